@@ -21,9 +21,10 @@ use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{RangeId, ReplicaRole};
 
 use crate::error::RaftError;
+use crate::leadership::LeaderSeen;
 use crate::node::{MultiRaft, NodeShared};
 use crate::position::{Position, VoteRecord};
-use crate::replica::{LeaderSeen, LiveInstance, Replica};
+use crate::replica::{LiveInstance, Replica};
 
 /// After how long without anything to do a replica goes cold, unless another time is set.
 pub const COLD_AFTER: Duration = Duration::from_secs(30);

@@ -19,9 +19,10 @@ use cribwork_transport::{Class, Message};
 use cribwork_types::codec::Reader;
 use cribwork_types::{CodecError, RangeId, ReplicaId, StoreId};
 
+use crate::leadership::LeaderSeen;
 use crate::node::NodeShared;
 use crate::raft::kind;
-use crate::replica::{LeaderSeen, LiveInstance, Replica};
+use crate::replica::{LiveInstance, Replica};
 
 const VERSION: u8 = 1;
 

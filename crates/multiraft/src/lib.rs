@@ -37,6 +37,7 @@ mod follow;
 mod fuzz;
 mod inbound;
 mod keys;
+mod leadership;
 mod leads;
 mod liveness;
 mod load;
@@ -76,6 +77,7 @@ pub use compare::{Comparison, Outcome, RangeComparison, ReplicaComparison, Store
 pub use error::RaftError;
 pub use fate::Applied;
 pub use fingerprint::{Fingerprint, fingerprints};
+pub use leadership::LeaderView;
 pub use load::{LoadMeter, REQUEST_BYTES};
 pub use log_view::{StoredEntry, StoredLog, has_open_split, stored_logs};
 pub use looks::unhurried;
@@ -91,7 +93,7 @@ pub use recover::{
     Continuation, FreeIds, HighestIds, Loss, RecoveredRange, Recovery, RecoveryPlan,
 };
 pub use removal::tombstones;
-pub use replica::{LeaderView, Replica, ReplicaState, SavedVote};
+pub use replica::{Replica, ReplicaState, SavedVote};
 pub use room::Room;
 pub use split::NewRange;
 pub use stale_rows::StaleRow;
