@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_types::StoreId;
+use cribwork_transport::{Class, Message};
+use cribwork_types::{RuntimeExt, StoreId};
 use dashmap::DashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::oneshot;
+
+use crate::node::NodeShared;
 
 /// How long a call may stay unanswered before the driver's sweep gives it up. One deadline for all,
 /// so that a call costs no timer.
@@ -74,6 +77,43 @@ impl Calls {
         self.open.retain(|_, call| {
             call.since.is_none_or(|since| now.saturating_sub(since) < CALL_TIMEOUT)
         });
+    }
+}
+
+impl NodeShared {
+    /// Sends `request` under a new number and waits for its answer, at most for `limit`. The error says why none came.
+    pub(crate) async fn call(
+        &self,
+        to: StoreId,
+        class: Class,
+        request: Message,
+        limit: Duration,
+    ) -> Result<Bytes, &'static str> {
+        let (call, answer) = self.calls.open(to, self.runtime.now());
+        if !self.send(to, class, Message { call, ..request }) {
+            self.calls.drop_call(call);
+            return Err("the peer's queue is full or the peer is unknown");
+        }
+        match self.runtime.timeout(limit, answer).await {
+            Ok(answer) => answer.map_err(|_| "the connection to the peer broke"),
+            Err(_) => {
+                self.calls.drop_call(call);
+                Err("no answer in time")
+            }
+        }
+    }
+
+    /// Answers a request of `store`. The kind of an answer is the one after that of its request.
+    pub(crate) fn answer(&self, store: StoreId, request: &Message, payload: Bytes) {
+        let Message { range, from, to, kind, call, .. } = *request;
+        let answer = Message { range, from: to, to: from, kind: kind + 1, call, payload };
+        self.send(store, Class::Control, answer);
+    }
+
+    /// Answers a request with nothing: its sender learns at once that it has to try again later,
+    /// instead of waiting for its time-out.
+    pub(crate) fn refuse(&self, from: StoreId, request: &Message) {
+        self.answer(from, request, Bytes::new());
     }
 }
 

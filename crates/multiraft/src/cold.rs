@@ -121,8 +121,27 @@ impl Replica {
         if has(Bug::ColdMidWork) && leads {
             return Some(standing);
         }
-        let descriptor = self.descriptor();
-        let settled = self.is_initialised()
+        let is_led = match leads {
+            true => {
+                let (term, candidate) = (seen.term, self.replica_id());
+                let has_all = |id| id == candidate || live.raft.matched(id) == Some(last.index);
+                vote == VoteRecord { term, candidate, committed: true }
+                    && self.serving_term.load(Ordering::Acquire) == term
+                    && self.descriptor().replicas.iter().all(|it| has_all(it.id))
+            }
+            // A leader that was elected cold has sent nothing by which its vote would be stored here.
+            false => vote.term <= seen.term && seen.heard && self.has_live_leader(),
+        };
+        let at_rest = is_led
+            && self.is_quiet()
+            && last.index == self.applied_index()
+            && live.raft.fatal().is_none();
+        at_rest.then_some(standing)
+    }
+
+    /// True if nothing is under way that needs an instance.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.is_initialised()
             && self.range_id() != RangeId::PLACEMENT
             && !self.removing.load(Ordering::Acquire)
             && self.handing_over_to.load(Ordering::Acquire) == 0
@@ -133,34 +152,20 @@ impl Replica {
             && self.changing.try_lock().is_ok()
             && self.fates.is_empty()
             && self.batcher.is_empty()
-            && descriptor.replicas.iter().all(|it| it.role == ReplicaRole::Voter)
-            && vote.committed
-            && seen.leader == Some(vote.candidate)
-            && seen.term == vote.term
-            && last.index == self.applied_index()
-            && live.raft.fatal().is_none();
-        let at_rest = settled
-            && match leads {
-                true => {
-                    self.serving_term.load(Ordering::Acquire) == seen.term
-                        && descriptor
-                            .replicas
-                            .iter()
-                            .filter(|it| it.id != self.replica_id())
-                            .all(|it| live.raft.matched(it.id) == Some(last.index))
-                }
-                false => seen.heard && self.has_live_leader(),
-            };
-        at_rest.then_some(standing)
+            && self.descriptor().replicas.iter().all(|it| it.role == ReplicaRole::Voter)
     }
 
-    /// A new range's first leader, elected by the seeds of all members, leads without having been live.
-    /// Nobody may know this replica yet.
-    pub(crate) fn lead_from_cold(&self, term: u64) {
-        let leader = Some(self.replica_id());
-        *self.seen.lock() = LeaderSeen { leader, term, ..LeaderSeen::default() };
+    /// Leads in `term` without having been live in it: elected by the seeds of a new range, or while it was cold.
+    /// Nobody may build an instance meanwhile. False if a later term is known already.
+    pub(crate) fn lead_from_cold(&self, term: u64) -> bool {
+        let mut seen = self.seen.lock();
+        if seen.term > term {
+            return false;
+        }
+        *seen = LeaderSeen { leader: Some(self.replica_id()), term, ..LeaderSeen::default() };
         self.resumes.store(true, Ordering::Release);
         self.serving_term.store(term, Ordering::Release);
+        true
     }
 
     /// Closes the instance unless something comes up meanwhile.

@@ -18,6 +18,7 @@ use cribwork_types::quirk::{Quirk, at_work, hold_up, strikes};
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{RangeId, ReplicaDescriptor, ReplicaId, RuntimeExt, StoreId};
 
+use crate::cold_election::NotElected;
 use crate::looks::unhurried;
 use crate::node::NodeShared;
 use crate::raft::kind;
@@ -55,6 +56,9 @@ const UNUSED: u8 = 3;
 
 /// Looks at logs and instances, among which each idle replica is looked at once.
 const IDLE_LOOKS: u64 = 10;
+
+/// Cold leaders that one such look wakes for members that are back: a node may return to thousands.
+const WOKEN_MAX: usize = 64;
 
 /// When a replica without a leader campaigns next.
 #[derive(Debug, Default)]
@@ -196,11 +200,13 @@ fn sweep(shared: &Arc<NodeShared>, number: u64) {
     }
     shared.calls.expire(shared.runtime.now());
     shared.incoming.expire(shared);
+    let mut woken = 0;
     for replica in shared.replicas().iter() {
         let turn = replica.range_id().get() % IDLE_LOOKS == number / SLOW_SWEEPS % IDLE_LOOKS
             || at_work(Quirk::EagerCold);
         if turn || replica.has_news() {
             maintain(replica);
+            woken += usize::from(woken < WOKEN_MAX && replica.wake_for_absent());
         }
     }
 }
@@ -338,7 +344,7 @@ fn is_leaderless(replica: &Arc<Replica>) -> bool {
     !replica.has_live_leader() && votes(replica)
 }
 
-/// By the newest membership in its log, which may not be applied yet. A cold member is built to find
+/// By the newest membership in its log, which may not be applied yet. A cold member campaigns to find
 /// out: an entry that it has not applied may have promoted it.
 fn votes(replica: &Arc<Replica>) -> bool {
     let is_member = || replica.descriptor().replica(replica.replica_id()).is_some();
@@ -381,20 +387,25 @@ fn campaign(replica: &Arc<Replica>) {
     let begun = shared.runtime.now();
     shared.elections.begin();
     shared.runtime.clone().spawn(Box::pin(async move {
-        match replica.instance().await {
-            Ok(live) => {
-                hold_up(Quirk::HeldCampaign, &*shared.runtime).await;
-                let decided = replica.changed.notified();
-                live.raft.campaign().await;
-                let limit = Duration::from_millis(RETRY_MS);
-                let _ = shared.runtime.timeout(limit, decided).await;
-            }
-            Err(error) => {
-                tracing::warn!(range = %replica.range_id(), %error, "cannot campaign");
-            }
+        if replica.campaign_cold().await == Err(NotElected::NeedsInstance) {
+            campaign_live(&replica).await;
         }
         shared.elections.end(shared.runtime.now().saturating_sub(begun));
     }));
+}
+
+/// Has openraft campaign, and waits until something comes of it or the next attempt is due.
+async fn campaign_live(replica: &Arc<Replica>) {
+    let runtime = &replica.shared().runtime;
+    match replica.instance().await {
+        Ok(live) => {
+            hold_up(Quirk::HeldCampaign, &**runtime).await;
+            let decided = replica.changed.notified();
+            live.raft.campaign().await;
+            let _ = runtime.timeout(Duration::from_millis(RETRY_MS), decided).await;
+        }
+        Err(error) => tracing::warn!(range = %replica.range_id(), %error, "cannot campaign"),
+    }
 }
 
 /// An election has got somewhere: this replica has voted for itself or for another one, which now collects the votes.

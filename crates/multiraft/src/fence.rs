@@ -83,7 +83,7 @@ impl Replica {
 
     /// Waits until everything that this leader proposed in `term` before has a fate: once a later
     /// proposal of the term is applied, or the term is over. A later leadership of this replica
-    /// begins with a barrier behind all of it.
+    /// reads only once an entry behind all of it is applied.
     async fn settle(self: &Arc<Self>, term: u64) {
         while self.still_leads(term, Duration::MAX) && !self.shared().is_stopping() {
             let evaluated = Evaluated { term, epoch: self.descriptor().epoch };

@@ -107,6 +107,7 @@ impl Inbound {
         }
         if matches!(message.kind, kind::VOTE | kind::PRE_VOTE) {
             replica.answer_stranger(from, message.from);
+            return replica.deliver_vote(from, message);
         }
         replica.deliver(from, message);
     }

@@ -16,7 +16,7 @@ use crate::replica::Replica;
 pub struct LeaderView {
     /// The leader, if one is known.
     pub leader: Option<ReplicaDescriptor>,
-    /// True if this replica leads and has applied its own barrier: it may evaluate and read.
+    /// True if this replica leads and has applied all that earlier leaders committed: it may evaluate, and ask to read.
     pub is_self: bool,
     /// The term of that leadership.
     pub term: u64,

@@ -132,6 +132,10 @@ impl NodeShared {
             };
             let Some(claim) = replica.claim_to(from, lost) else { continue };
             let leads = claim.leader.is_some();
+            if leads && lost.applied > 0 {
+                // It has data, knows that it does not lead, and is sent below what it lacks.
+                replica.absent.lock().retain(|store| *store != from);
+            }
             if leads && all {
                 replica.resign_if_alone(claim.term);
             }
@@ -183,6 +187,12 @@ impl Replica {
         Lost { range, replica, applied: self.applied_index() }
     }
 
+    /// Tells the member on `store` that this replica leads in `term`.
+    pub(crate) fn tell_of_leadership(&self, store: StoreId, term: u64) {
+        let claim = Claim { range: self.range_id(), leader: Some(self.replica_id()), term };
+        self.shared().send_leads(store, kind::LEADS, encode_claims(&[claim]));
+    }
+
     /// Asks the store of this replica's leader whether it still leads.
     pub(crate) fn ask_leader(&self) {
         let Some(leader) = self.leader().leader.filter(|it| it.id != self.replica_id()) else {
@@ -201,11 +211,13 @@ impl Replica {
     /// that may be lost. A follower that has more in its log than it has applied, and hears nothing,
     /// asks: a leader that is ahead of whoever asks repeats it.
     pub(crate) fn ask_if_behind(&self, live: &LiveInstance) {
-        let (_, last) = live.log.bounds();
-        let behind = last.is_some_and(|last| last.index > self.applied_index());
-        if behind && !self.within(&self.last_message_ms, BEHIND_PATIENCE) {
+        if self.has_unapplied(live) && !self.within(&self.last_message_ms, BEHIND_PATIENCE) {
             self.ask_leader();
         }
+    }
+
+    fn has_unapplied(&self, live: &LiveInstance) -> bool {
+        live.log.bounds().1.is_some_and(|last| last.index > self.applied_index())
     }
 
     /// What to tell a member on `store` that does not know its leader. Whoever is no member any more
@@ -278,6 +290,11 @@ impl Replica {
         self.changed.notify_waiters();
         let leader = self.leader().leader;
         self.shared().observer.leader_changed(self.range_id(), leader, claim.term, false);
+        // A cold leader does not say by itself how far its log is committed. What waits for that may be a split, whose
+        // new range lacks this store's vote until then.
+        if self.live().is_some_and(|live| self.has_unapplied(&live)) {
+            self.ask_leader();
+        }
     }
 
     /// A store says that its replica does not lead in `term`, which is the newest that it knows of. Whoever

@@ -23,6 +23,7 @@ mod apply;
 mod bond;
 mod calls;
 mod cold;
+mod cold_election;
 mod command;
 mod compare;
 mod driver;

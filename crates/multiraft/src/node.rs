@@ -136,20 +136,6 @@ impl NodeShared {
         self.sender.get().is_some_and(|sender| sender.send(to, class, message).is_ok())
     }
 
-    /// Answers a request with nothing: its sender learns at once that it has to try again later,
-    /// instead of waiting for its time-out.
-    pub(crate) fn refuse(&self, from: StoreId, message: &Message) {
-        let answer = Message {
-            range: message.range,
-            from: message.to,
-            to: message.from,
-            kind: message.kind + 1,
-            call: message.call,
-            payload: bytes::Bytes::new(),
-        };
-        self.send(from, Class::Control, answer);
-    }
-
     /// The liveness message for `peer`.
     pub(crate) fn say_alive(&self, peer: StoreId) -> bytes::Bytes {
         self.liveness.ping(self.support.word(peer))
@@ -273,7 +259,7 @@ impl NodeShared {
                 replica.recall_leader(seed.vote());
             }
             match begin {
-                Beginning::LeadCold => replica.lead_from_cold(seed.term),
+                Beginning::LeadCold => _ = replica.lead_from_cold(seed.term),
                 Beginning::Follow(life) if !seed.keep_vote => replica.expect_leader(life),
                 Beginning::Follow(_) | Beginning::Wait | Beginning::Lead => {}
             }

@@ -6,8 +6,8 @@ use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor};
 
 /// Receives changes. Called from inside the node's tasks: implementations must not block.
 pub trait Observer: Send + Sync + 'static {
-    /// The leader of `range` as seen here changed. `is_self` once this replica leads AND its own
-    /// barrier is applied, so that it can serve.
+    /// The leader of `range` as seen here changed. `is_self` once this replica leads AND has
+    /// applied all that earlier leaders committed, so that it can serve.
     fn leader_changed(
         &self,
         range: RangeId,

@@ -151,8 +151,8 @@ impl Replica {
         }
     }
 
-    /// A view for evaluating a command: this replica leads and has applied everything before its
-    /// own barrier. No lease is needed, because the command is checked again when it is applied.
+    /// A view for evaluating a command: this replica leads and has applied all that earlier leaders
+    /// committed. No lease is needed, because the command is checked again when it is applied.
     ///
     /// # Errors
     /// [`RaftError::NotLeader`] if this replica does not lead.
@@ -206,9 +206,17 @@ impl Replica {
         let fenced = self.fences.load(Ordering::SeqCst) != 0 && !has(Bug::FenceForgotten);
         !fenced
             && !self.is_frozen()
+            && self.has_applied_in(term)
             && (!hands_over || has(Bug::TransferKeepsLease))
             && self.bond.term() <= term
             && self.serving_term.load(Ordering::SeqCst) == term
+    }
+
+    /// Until an entry of its own term is committed, what an earlier leader has left on a minority may still be
+    /// committed by a later one (Ongaro's thesis, 3.6.2): a commit would appear below a snapshot that was read here.
+    /// Only a leader that was elected cold serves before then.
+    fn has_applied_in(&self, term: u64) -> bool {
+        self.applied.lock().position.is_some_and(|at| at.term == term) || has(Bug::SkipBarrier)
     }
 
     fn handle(&self, snapshot: Arc<dyn EngineSnapshot>, term: u64) -> ReadHandle {

@@ -107,7 +107,7 @@ pub struct Replica {
     pub(crate) log_room: AtomicU64,
     /// How far they have got.
     pub(crate) progress: Mutex<OnTheirWay>,
-    /// The term in which this replica leads with its barrier applied; 0 if it does not.
+    /// The term in which this replica leads and has applied all that earlier leaders committed; 0 if it does not.
     pub(crate) serving_term: AtomicU64,
     /// The last term that this replica led and will never lead again, whatever it finds on disk.
     pub(crate) resigned_term: AtomicU64,
@@ -137,8 +137,12 @@ pub struct Replica {
     /// Runtime clock, milliseconds: last message of another member, and when the instance was built.
     pub(crate) last_message_ms: AtomicU64,
     pub(crate) live_since_ms: AtomicU64,
-    /// This replica went cold as a leader, and leads on in its term when it is built next.
+    /// This replica is a cold leader, and leads on in its term when it is built next.
     pub(crate) resumes: AtomicBool,
+    /// The last vote that this replica has given since it had an instance.
+    pub(crate) cold_vote: Mutex<Option<VoteRecord>>,
+    /// Stores whose members may not know that it was elected since then.
+    pub(crate) absent: Mutex<Vec<StoreId>>,
     /// Bytes of the commands applied since the process started.
     pub(crate) written: AtomicU64,
     load: LoadMeter,
@@ -194,6 +198,8 @@ impl Replica {
             last_message_ms: AtomicU64::new(0),
             live_since_ms: AtomicU64::new(0),
             resumes: AtomicBool::new(false),
+            cold_vote: Mutex::default(),
+            absent: Mutex::default(),
             written: AtomicU64::new(0),
             load: LoadMeter::default(),
             deleted: AtomicU64::new(0),
@@ -246,9 +252,10 @@ impl Replica {
         &self.load
     }
 
-    /// The last vote that this replica has made durable since its instance was built. For observers.
+    /// The last vote that this replica has made durable since its instance was built or closed. For observers.
     pub fn saved_vote(&self) -> Option<SavedVote> {
-        let VoteRecord { term, candidate, committed } = self.live()?.log.saved_vote()?;
+        let saved = self.live().map_or(*self.cold_vote.lock(), |live| live.log.saved_vote());
+        let VoteRecord { term, candidate, committed } = saved?;
         Some(SavedVote { term, candidate, leads: committed })
     }
 
@@ -344,22 +351,25 @@ impl Replica {
         if self.removing.load(Ordering::Acquire) || self.shared.is_installing(self.range) {
             return Err(self.gone());
         }
-        let log = RangeLog::open(
-            self.range,
-            self.shared.engine.clone(),
-            self.shared.writer.clone(),
-            self.shared.tails.clone(),
-        )
-        .map_err(|error| RaftError::Engine(error.to_string()))?;
+        let log = self.open_log()?;
         let restore = restore || self.resumes.load(Ordering::Acquire);
         let raft = self.shared.factory.build(self.clone(), log.clone(), restore).await?;
         self.resumes.store(false, Ordering::Release);
+        *self.cold_vote.lock() = None;
+        *self.absent.lock() = Vec::new();
         self.live_since_ms.store(self.now_ms(), Ordering::Relaxed);
         let live = Arc::new(LiveInstance { raft, log });
         self.instance.store(Some(live.clone()));
         self.shared.metrics.live_replicas.inc();
         self.changed.notify_waiters();
         Ok(live)
+    }
+
+    /// For who holds `building` and has found no instance: there is one open log at a time.
+    pub(crate) fn open_log(&self) -> Result<Arc<RangeLog>, RaftError> {
+        let NodeShared { engine, writer, tails, .. } = &*self.shared;
+        RangeLog::open(self.range, engine.clone(), writer.clone(), tails.clone())
+            .map_err(|error| RaftError::Engine(error.to_string()))
     }
 
     /// Hands a message to the instance, in the order of arrival; builds the instance if the replica

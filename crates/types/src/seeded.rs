@@ -249,6 +249,10 @@ bugs! {
     ColdMidWork = "cold-mid-work",
     /// A cold replica sleeps on when its leader dies.
     ColdSleepsOn = "cold-sleeps-on",
+    /// In an election among cold replicas, nobody compares the ends of their logs.
+    ColdVoteBlind = "cold-vote-blind",
+    /// A cold replica stands for election, and serves at once, although it has not applied its log.
+    ColdUnapplied = "cold-unapplied",
     /// A snapshot that was being installed when its node died is taken for whole.
     HalfIsWhole = "half-is-whole",
     /// What an instance had queued when it was closed is applied all the same.

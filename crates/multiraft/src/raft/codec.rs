@@ -163,41 +163,89 @@ pub(super) fn decode_append_result<A: AsyncRuntime>(
     Ok(Appended { result, promised: matches!(kind, 0 | 1) })
 }
 
+/// A request for a vote or a pre-vote: `vote, last, transfer u8`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Candidacy {
+    /// The vote that is asked for.
+    pub(crate) vote: VoteRecord,
+    /// Where the candidate's log ends.
+    pub(crate) last: Option<Position>,
+    /// The leader wants this election, to hand over.
+    pub(crate) transfer: bool,
+}
+
+impl Candidacy {
+    pub(crate) fn encode(self) -> Bytes {
+        let mut out = start(40);
+        self.vote.encode_into(&mut out);
+        Position::encode_option_into(self.last, &mut out);
+        out.put_u8(self.transfer as u8);
+        out.freeze()
+    }
+
+    pub(crate) fn decode(bytes: Bytes) -> Result<Self, CodecError> {
+        let mut reader = open("vote request", bytes)?;
+        let vote = VoteRecord::decode(&mut reader)?;
+        let (last, transfer) = (Position::decode_option(&mut reader)?, reader.flag()?);
+        reader.finish()?;
+        Ok(Self { vote, last, transfer })
+    }
+}
+
+/// The answer to a [`Candidacy`]: `vote, granted u8, last`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Ballot {
+    /// The vote that the voter has stored now.
+    pub(crate) vote: VoteRecord,
+    pub(crate) granted: bool,
+    /// Where the voter's log ends.
+    pub(crate) last: Option<Position>,
+}
+
+impl Ballot {
+    pub(crate) fn encode(self) -> Bytes {
+        let mut out = start(40);
+        self.vote.encode_into(&mut out);
+        out.put_u8(self.granted as u8);
+        Position::encode_option_into(self.last, &mut out);
+        out.freeze()
+    }
+
+    pub(crate) fn decode(bytes: Bytes) -> Result<Self, CodecError> {
+        let mut reader = open("vote response", bytes)?;
+        let (vote, granted) = (VoteRecord::decode(&mut reader)?, reader.flag()?);
+        let last = Position::decode_option(&mut reader)?;
+        reader.finish()?;
+        Ok(Self { vote, granted, last })
+    }
+}
+
 pub(super) fn encode_vote_request<A: AsyncRuntime>(request: &VoteRequest<Types<A>>) -> Bytes {
-    let mut out = start(40);
-    put_vote(&request.vote, &mut out);
-    put_log_id(request.last_log_id.as_ref(), &mut out);
-    out.put_u8(request.leadership_transfer as u8);
-    out.freeze()
+    let vote = types::vote_record(&request.vote);
+    let last = request.last_log_id.as_ref().map(types::position);
+    Candidacy { vote, last, transfer: request.leadership_transfer }.encode()
 }
 
 pub(super) fn decode_vote_request<A: AsyncRuntime>(
     bytes: Bytes,
 ) -> Result<VoteRequest<Types<A>>, CodecError> {
-    let mut reader = open("vote request", bytes)?;
-    let mut request = VoteRequest::new(get_vote(&mut reader)?, get_log_id(&mut reader)?);
-    request.leadership_transfer = reader.flag()?;
-    reader.finish()?;
+    let Candidacy { vote, last, transfer } = Candidacy::decode(bytes)?;
+    let mut request = VoteRequest::new(types::vote(vote), last.map(types::log_id));
+    request.leadership_transfer = transfer;
     Ok(request)
 }
 
 pub(super) fn encode_vote_response<A: AsyncRuntime>(response: &VoteResponse<Types<A>>) -> Bytes {
-    let mut out = start(40);
-    put_vote(&response.vote, &mut out);
-    out.put_u8(response.vote_granted as u8);
-    put_log_id(response.last_log_id.as_ref(), &mut out);
-    out.freeze()
+    let vote = types::vote_record(&response.vote);
+    let last = response.last_log_id.as_ref().map(types::position);
+    Ballot { vote, granted: response.vote_granted, last }.encode()
 }
 
 pub(super) fn decode_vote_response<A: AsyncRuntime>(
     bytes: Bytes,
 ) -> Result<VoteResponse<Types<A>>, CodecError> {
-    let mut reader = open("vote response", bytes)?;
-    let vote = get_vote(&mut reader)?;
-    let granted = reader.flag()?;
-    let last_log_id = get_log_id(&mut reader)?;
-    reader.finish()?;
-    Ok(VoteResponse::new(vote, last_log_id, granted))
+    let Ballot { vote, granted, last } = Ballot::decode(bytes)?;
+    Ok(VoteResponse::new(types::vote(vote), last.map(types::log_id), granted))
 }
 
 pub(super) fn encode_transfer<A: AsyncRuntime>(request: &TransferLeaderRequest<Types<A>>) -> Bytes {

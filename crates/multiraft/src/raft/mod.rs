@@ -20,7 +20,7 @@ use bytes::Bytes;
 use cribwork_transport::Message;
 use cribwork_types::{BoxFuture, ReplicaId, StoreId};
 
-pub(crate) use codec::{brings_entries, without_log};
+pub(crate) use codec::{Ballot, Candidacy, brings_entries, without_log};
 pub(crate) use instance::OpenraftFactory;
 pub(crate) use streams::stream_append;
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cribwork_transport::{Class, Message};
 use cribwork_types::quirk::{Quirk, strikes};
 use cribwork_types::seeded::{Bug, has};
-use cribwork_types::{ReplicaId, RuntimeExt, StoreId};
+use cribwork_types::{ReplicaId, StoreId};
 use futures::Stream;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -96,20 +96,8 @@ impl<A: AsyncRuntime> Network<A> {
         payload: Bytes,
         limit: Duration,
     ) -> Result<Bytes, RPCError<Types<A>>> {
-        let shared = self.replica.shared();
-        let (call, answer) = shared.calls.open(self.store, shared.runtime.now());
-        if !shared.send(self.store, class, self.message(kind, call, payload)) {
-            shared.calls.drop_call(call);
-            return Err(unreachable("the peer's queue is full or the peer is unknown"));
-        }
-        match shared.runtime.timeout(limit, answer).await {
-            Ok(Ok(bytes)) => Ok(bytes),
-            Ok(Err(_)) => Err(unreachable("the connection to the peer broke")),
-            Err(_) => {
-                shared.calls.drop_call(call);
-                Err(unreachable("no answer in time"))
-            }
-        }
+        let request = self.message(kind, 0, payload);
+        self.replica.shared().call(self.store, class, request, limit).await.map_err(unreachable)
     }
 
     /// Sends what nobody waits for, some seconds from now at most.

@@ -8,16 +8,16 @@ use cribwork_types::StoreId;
 
 use crate::harness::{Cluster, RANGE, put, stores, wait_for};
 
-fn replicas(cluster: &Cluster) -> Vec<Arc<Replica>> {
+pub fn replicas(cluster: &Cluster) -> Vec<Arc<Replica>> {
     cluster.nodes.keys().map(|store| cluster.replica(*store, RANGE).unwrap()).collect()
 }
 
-fn all_are(cluster: &Cluster, state: ReplicaState) -> bool {
+pub fn all_are(cluster: &Cluster, state: ReplicaState) -> bool {
     replicas(cluster).iter().all(|replica| replica.state() == state)
 }
 
 /// A range that was written to and then left alone until all of it is cold.
-async fn cold_range() -> Cluster {
+pub async fn cold_range() -> Cluster {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
     for node in cluster.nodes.values() {
@@ -27,7 +27,7 @@ async fn cold_range() -> Cluster {
     cluster
 }
 
-fn home(replica: &Replica) -> StoreId {
+pub fn home(replica: &Replica) -> StoreId {
     replica.descriptor().replica(replica.replica_id()).unwrap().store
 }
 

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, missing_docs, unreachable_pub)]
 
 mod cold;
+mod cold_elections;
 mod compare;
 mod follow;
 mod harness;

@@ -682,7 +682,7 @@ impl Core {
 ///
 /// The entry may still sit in the log of this leader, ahead of everything that it proposes later. So
 /// the fate is known once a later proposal of the same term has one, or once the term is over: a
-/// later leadership of this replica begins with a barrier behind the entry.
+/// later leadership of this replica serves only once its whole log is applied.
 async fn settle(core: Arc<Core>, replica: Arc<Replica>, token: WriteToken, hold: Hold) {
     let _place = Place::take(&core.in_flight, 0);
     loop {
