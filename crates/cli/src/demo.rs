@@ -1,7 +1,6 @@
 //! A whole cluster in one process: each node with its own directory, thread, runtime and metrics, and
 //! real gRPC between them; then bank.
 
-use std::collections::HashMap;
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
@@ -9,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use cribwork_client::{Client, GrpcConnector};
+use cribwork_embedded::LocalNode;
 use cribwork_server::{Config, Node, NodeOptions, RunningNode, TokioRuntime, tokio_runtime};
 use cribwork_types::{Runtime, RuntimeExt};
 use cribwork_workload::{BankOptions, CommonOptions};
@@ -18,7 +17,6 @@ use tokio::sync::oneshot;
 
 use crate::args::{Demo, Format, Global};
 use crate::failure::Failure;
-use crate::in_process::{InProcessConnector, LocalNode};
 use crate::run::Context;
 use crate::signals::Signals;
 use crate::workload;
@@ -59,7 +57,7 @@ async fn prove(
     cluster: &mut Cluster,
 ) -> Result<(), Failure> {
     let endpoints = cluster.wait_started().await?;
-    let global = Global { endpoints: endpoints.clone(), ..global.clone() };
+    let global = Global { endpoints, ..global.clone() };
     let context = Context { global, runtime: runtime.clone() };
     let admin = context.admin().with_timeout(context.global.init_timeout());
     admin.init(flags.ranges).await?;
@@ -74,12 +72,7 @@ async fn prove(
             ));
         }
     };
-    let options = context.options();
-    let grpc =
-        GrpcConnector::new(runtime.clone(), options.connect_timeout, options.attempt_timeout);
-    let nodes: HashMap<_, _> = endpoints.into_iter().zip(locals).collect();
-    let connector = Arc::new(InProcessConnector::new(nodes, grpc));
-    let client = Client::connect_with(options, connector, runtime.clone()).await?;
+    let client = cribwork_embedded::connect(context.options(), locals, runtime.clone()).await?;
     let bank = BankOptions {
         common: CommonOptions {
             workers: flags.workers,
@@ -232,7 +225,6 @@ async fn run_node(
             std::process::exit(1);
         }
     }));
-    let runtime = options.runtime.clone();
     let node = match Node::start(options).await {
         Ok(node) => node,
         Err(error) => {
@@ -247,7 +239,7 @@ async fn run_node(
         return;
     }
     tokio::select! {
-        local = become_ready(&node, runtime) => {
+        local = become_ready(&node) => {
             if let Some(local) = local {
                 // As above.
                 let _ = tell_ready.send(local);
@@ -259,10 +251,10 @@ async fn run_node(
     }
 }
 
-async fn become_ready(node: &RunningNode, runtime: Arc<dyn Runtime>) -> Option<LocalNode> {
+async fn become_ready(node: &RunningNode) -> Option<LocalNode> {
     node.wait_member().await;
     node.wait_ready().await;
-    Some(LocalNode { kv: node.kv()?, place: node.place()?, runtime })
+    LocalNode::of(node)
 }
 
 /// Ports of 127.0.0.1 that nobody uses right now. Held all at once, so that they differ.

@@ -13,7 +13,6 @@ mod data;
 mod demo;
 mod explain;
 mod failure;
-mod in_process;
 mod logging;
 mod moves;
 mod output;

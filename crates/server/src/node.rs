@@ -200,6 +200,11 @@ impl RunningNode {
         &self.state.address
     }
 
+    /// The runtime that the node was started with.
+    pub fn runtime(&self) -> Arc<dyn Runtime> {
+        self.state.runtime.clone()
+    }
+
     /// Cluster and store, once the node is a member.
     pub fn identity(&self) -> Option<(ClusterId, StoreId)> {
         self.state.member.get().map(|member| (member.cluster(), member.store()))

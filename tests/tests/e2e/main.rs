@@ -10,6 +10,7 @@ mod bank;
 mod commands;
 mod crash;
 mod damage;
+mod embedded;
 mod factor;
 mod full_disk;
 mod garbage;

@@ -23,7 +23,7 @@ pub const REGION_ALLOWED: &[(&str, &str)] = &[
     ("crates/server/src/finisher.rs", "speaks the wire format to the leaders of other ranges"),
     ("crates/server/src/pd", "implements the wire format's placement service"),
     ("crates/client/src/", "speaks the wire format to nodes"),
-    ("crates/cli/src/in_process.rs", "speaks the wire format to nodes in the same process"),
+    ("crates/embedded/src/connector.rs", "speaks the wire format to nodes in the same process"),
     ("crates/server/src/tests/disk.rs", "speaks the wire format to a node"),
     ("crates/server/src/tests/single.rs", "speaks the wire format to a node"),
     ("crates/server/src/tests/garbage.rs", "speaks the wire format to a node"),

@@ -11,9 +11,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cribwork_client::{
-    AdminChannel, Answer, ChannelError, Command, Connector, GrpcConnector, Members, PdChannel,
-    Placed, StoreAddress, StoreChannel, UnaryAnswer, UnaryRequest,
+    AdminChannel, Answer, ChannelError, Client, ClientError, ClientOptions, Command, Connector,
+    GrpcConnector, Members, PdChannel, Placed, StoreAddress, StoreChannel, UnaryAnswer,
+    UnaryRequest,
 };
+use cribwork_server::RunningNode;
 use cribwork_server::kv::KvService;
 use cribwork_server::place::Place;
 use cribwork_types::{CodedError, KeyRange, RangeId, Runtime, StoreId, Timestamp};
@@ -21,14 +23,22 @@ use tokio::sync::oneshot;
 
 /// A node of this process.
 #[derive(Clone)]
-pub(crate) struct LocalNode {
-    pub(crate) kv: KvService,
-    pub(crate) place: Place,
+pub struct LocalNode {
+    /// The gRPC address that it advertises.
+    address: String,
+    kv: KvService,
+    place: Place,
     /// The node's own.
-    pub(crate) runtime: Arc<dyn Runtime>,
+    runtime: Arc<dyn Runtime>,
 }
 
 impl LocalNode {
+    /// Takes hold of `node`, whose store stays open as long as this is held. `None` until it is a member of a cluster.
+    pub fn of(node: &RunningNode) -> Option<Self> {
+        let address = node.advertised().to_owned();
+        Some(Self { address, kv: node.kv()?, place: node.place()?, runtime: node.runtime() })
+    }
+
     /// Runs `work` on the node's runtime; `None` if the node ended meanwhile.
     async fn run<T: Send + 'static>(
         &self,
@@ -43,17 +53,26 @@ impl LocalNode {
     }
 }
 
-/// Opens channels to the nodes of this process, and over gRPC to all others.
-pub(crate) struct InProcessConnector {
-    nodes: HashMap<String, LocalNode>,
-    grpc: GrpcConnector,
+/// As [`Client::connect`], but the client calls `nodes` directly. Its own tasks run on `runtime`.
+///
+/// # Errors
+/// As [`Client::connect`].
+pub async fn connect(
+    options: ClientOptions,
+    nodes: impl IntoIterator<Item = LocalNode>,
+    runtime: Arc<dyn Runtime>,
+) -> Result<Client, ClientError> {
+    let nodes = nodes.into_iter().map(|node| (node.address.clone(), node)).collect();
+    let grpc =
+        GrpcConnector::new(runtime.clone(), options.connect_timeout, options.attempt_timeout);
+    Client::connect_with(options, Arc::new(InProcessConnector { nodes, grpc }), runtime).await
 }
 
-impl InProcessConnector {
-    /// `nodes` by the gRPC address that they advertise.
-    pub(crate) fn new(nodes: HashMap<String, LocalNode>, grpc: GrpcConnector) -> Self {
-        Self { nodes, grpc }
-    }
+/// Opens channels to the nodes of this process, and over gRPC to all others.
+struct InProcessConnector {
+    /// By address.
+    nodes: HashMap<String, LocalNode>,
+    grpc: GrpcConnector,
 }
 
 #[async_trait]
