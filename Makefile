@@ -58,6 +58,7 @@ chaos: setup ## faults on real processes under load, as root (ARGS="--duration 3
 	$(CARGO_TARGET_DIR)/release/cribwork-chaos $(ARGS)
 
 figures: build ## measure whether the promised figures hold, about an hour (ARGS="kill drain"; tests/figures)
+	cargo build --release -p cribwork-checker --example second_opinion
 	tests/figures/all.sh $(ARGS)
 
 # The tests of the modules `fuzz`, built as `make test` builds them.

@@ -2,8 +2,8 @@
 
 use cribwork_checker::{Isolation, Options, append};
 
-use crate::adya_agrees::adya_says;
 use crate::append::txns;
+use crate::second_opinion::adya_says;
 
 /// Transactions side by side, the last of which sees all appends; how the one fault is called; whether snapshot
 /// isolation allows it.

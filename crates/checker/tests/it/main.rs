@@ -14,4 +14,5 @@ mod registers;
 mod replay;
 mod rng;
 mod run;
+mod second_opinion;
 mod store;
