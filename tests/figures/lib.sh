@@ -140,10 +140,41 @@ all_ready() {
 
 wait_ready() { await "all nodes to be ready" 120 all_ready; }
 
-# metric NAME: its sum over the nodes that run. Names are in docs/metrics.md.
+# Ends all nodes as a crash does, and starts them again; `restart_ms` is how long it took until all served.
+restart_all() {
+  local node begun
+  for node in 1 2 3; do kill_node "$node"; done
+  begun=$(now_ms)
+  for node in 1 2 3; do start_node "$node"; done
+  wait_ready
+  restart_ms=$(($(now_ms) - begun))
+}
+
+# CPU time of all nodes. The command name may hold spaces: fields count from its closing parenthesis.
+cpu_ms() {
+  local pid stat fields ticks=0
+  for pid in "${pids[@]}"; do
+    read -r stat <"/proc/$pid/stat"
+    read -ra fields <<<"${stat##*) }"
+    ticks=$((ticks + fields[11] + fields[12]))
+  done
+  # Linux counts 100 of them a second here, whatever it does inside.
+  echo $((ticks * 10))
+}
+
+# What all nodes together take of one core during a minute: garbage collection looks at each range once in that time.
+idle_cpu_percent() {
+  local before
+  before=$(cpu_ms)
+  say "a minute of idleness"
+  sleep 60
+  jq -n "($(cpu_ms) - $before) / 600 | . * 100 | round / 100"
+}
+
+# metric NAME [NODE]: its sum over the nodes that run, or of that one. Names are in docs/metrics.md.
 metric() {
   local node text name value sum=0
-  for node in "${!pids[@]}"; do
+  for node in ${2:-"${!pids[@]}"}; do
     text=$(get "$node" /metrics) || fail "node $node tells no metrics"
     while read -r name value _; do
       if [[ ${name%%\{*} == "$1" ]]; then sum=$((sum + value)); fi
@@ -188,6 +219,11 @@ wait_calm() {
     sleep 0.2
   done
 }
+
+# wait_swept RANGES: until garbage collection has been through them, for versions and for expired values. It does so
+# once under each new leader, and wakes each for that.
+wait_swept() { await "garbage collection to look at all ranges" 300 has_swept "$1"; }
+has_swept() { (($(metric cribwork_gc_sweeps_total) >= 2 * $1)); }
 
 # begin_load SECONDS ARGUMENT...: starts `cribwork workload ARGUMENT...`.
 begin_load() {

@@ -10,16 +10,6 @@ readonly FEW=16
 # Ranges of the loads, beside the others. From 2,000 live replicas on, a node would not leave idle ones alone for 30 s.
 readonly LOADED=1800
 
-# Ends all nodes as a crash does, and starts them again; `restart_ms` is how long it took until all served.
-restart_all() {
-  local node begun
-  for node in 1 2 3; do kill_node "$node"; done
-  begun=$(now_ms)
-  for node in 1 2 3; do start_node "$node"; done
-  wait_ready
-  restart_ms=$(($(now_ms) - begun))
-}
-
 live() { metric cribwork_raft_live_replicas; }
 at_most_live() { (($(live) <= $1)); }
 
@@ -36,18 +26,6 @@ memory_kib() {
   echo "$sum"
 }
 
-# CPU time of all nodes. The command name may hold spaces: fields count from its closing parenthesis.
-cpu_ms() {
-  local pid stat fields ticks=0
-  for pid in "${pids[@]}"; do
-    read -r stat <"/proc/$pid/stat"
-    read -ra fields <<<"${stat##*) }"
-    ticks=$((ticks + fields[11] + fields[12]))
-  done
-  # Linux counts 100 of them a second here, whatever it does inside.
-  echo $((ticks * 10))
-}
-
 say "three nodes with $FEW ranges, to compare their memory"
 start_cluster 3 "$FEW"
 restart_all
@@ -61,11 +39,9 @@ say "they served after $init_ms ms; all are killed and started again"
 restart_all
 say "they served after $restart_ms ms"
 wait_calm 900
+wait_swept "$RANGES"
 wait_cold "$RANGES"
-many_kib=$(memory_kib) cpu=$(cpu_ms)
-say "30 s of idleness"
-sleep 30
-cpu=$(($(cpu_ms) - cpu))
+many_kib=$(memory_kib) idle=$(idle_cpu_percent)
 
 say "$LOADED more ranges are made and written to"
 run_load 1 kv --ranges "$LOADED"
@@ -99,7 +75,7 @@ conclude "$wanted" \
     and $woken_replicas > 4000 and $cold_ms < 35000 and $first_writes >= 300 and $first_write_p99_ms < 20
     and $ranges_of_killed >= 200 and $after_kill_ms < 1000 and $errors_after_kill == 0' \
   ranges="$RANGES" init_ms="$init_ms" restart_ms="$restart_ms" \
-  idle_cpu_percent="$(jq -n "$cpu / 300 | . * 100 | round / 100")" \
+  idle_cpu_percent="$idle" \
   cold_replica_kib="$(jq -n "($many_kib - $few_kib) / (3 * ($RANGES - $FEW)) | . * 100 | round / 100")" \
   woken_replicas="$woken" cold_ms="$cold_ms" \
   first_writes="$first_writes" first_write_p99_ms="$first_write_p99_ms" \
