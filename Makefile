@@ -83,5 +83,5 @@ bench: setup ## criterion benchmarks, then one table
 	@cargo run --quiet -p cribwork-xtask -- bench-table
 
 peers: build ## beside etcd (run) and PostgreSQL (bank), about ten minutes (ARGS="run"; benches/README.md)
-	cargo build --release -p cribwork-benches --bins
+	cargo build --release -p cribwork-peers
 	set -e; for script in $(or $(ARGS),run bank); do benches/peers/$$script.sh; done

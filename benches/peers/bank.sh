@@ -22,7 +22,7 @@ readonly PORT_POSTGRES=25430
 
 [[ -x $PG_BIN/postgres ]] || fail "no $PG_BIN/postgres: apt-get install postgresql, or set PG_BIN"
 need_built cribwork-cli "$CRIBWORK"
-need_built cribwork-benches "$PG_BANK"
+need_built cribwork-peers "$PG_BANK"
 make_work
 
 # PostgreSQL refuses to run as root.

@@ -22,7 +22,7 @@ readonly ETCD_ENDPOINTS=127.0.0.1:23790,127.0.0.1:23791,127.0.0.1:23792
 
 command -v "$ETCD" >/dev/null || fail "etcd is not installed: apt-get install etcd-server"
 need_built cribwork-cli "$CRIBWORK"
-need_built cribwork-benches "$ETCD_LOAD"
+need_built cribwork-peers "$ETCD_LOAD"
 make_work
 
 start_etcd() {

@@ -1,5 +1,4 @@
-//! Benchmarks of Cribwork: criterion benchmarks of the crates in `benches/`, and in `peers/` a load
-//! generator for etcd with a script that runs it side by side with Cribwork.
+//! Criterion benchmarks of the crates, in `benches/`. The comparisons with other systems are a package of their own, `peers/`.
 //!
 //! This library holds what the criterion benchmarks share:
 //!

@@ -47,6 +47,7 @@ pub const LAYERS: &[(&str, Uses)] = &[
     ("cribwork-chaos", Uses::Crates(&["cribwork-checker"])),
     ("cribwork-xtask", Uses::Crates(&[])),
     ("cribwork-fuzz", Uses::Crates(&[])),
+    ("cribwork-peers", Uses::Crates(&[])),
     ("cribwork-sim", Uses::Any),
     ("cribwork-tests", Uses::Any),
     ("cribwork-benches", Uses::Any),
