@@ -35,9 +35,11 @@ now_ms() { echo $((${EPOCHREALTIME/[.,]/} / 1000)); }
 
 # gone PID: whether a process has ended.
 gone() {
-  local stat
+  local stat fields
   { read -r stat <"/proc/$1/stat"; } 2>/dev/null || return 0
-  [[ ${stat##*) } == Z* ]]
+  # Its first thread may end before the others, which hold its files and ports.
+  read -ra fields <<<"${stat##*) }"
+  [[ ${fields[0]} == Z ]] && ((fields[17] <= 1))
 }
 
 kill_now() {
