@@ -1,6 +1,9 @@
 //! Compiles every file under `proto/` (at the top of the repository) with a compiler written in
 //! Rust, so that no `protoc` has to be installed, and saves the descriptors for gRPC reflection.
 
+#[path = "src/boxed.rs"]
+mod boxed;
+
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -34,10 +37,15 @@ fn main() -> Result<(), Box<dyn Error>> {
     // Names, for the codec to find a message among the descriptors.
     let mut config = tonic_prost_build::Config::new();
     config.enable_type_names();
+    for file in &descriptors.file {
+        for message in &file.message_type {
+            for field in message.field.iter().filter(|field| boxed::is_boxed(field)) {
+                config.boxed(format!(".{}.{}.{}", file.package(), message.name(), field.name()));
+            }
+        }
+    }
     tonic_prost_build::configure()
         .bytes(".")
-        // A pair has room for an error of a thousand bytes, and hardly ever has one.
-        .boxed(".kvrpcpb.KvPair.error")
         .codec_path("crate::codec::BoundedCodec")
         .compile_fds_with_config(descriptors, config)?;
     Ok(())

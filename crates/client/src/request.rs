@@ -50,7 +50,7 @@ pub(crate) trait RangeRequest: Clone + Send + Sync + 'static {
     fn into_wire(self) -> Wire;
     /// `None` if the answer is one to another request.
     fn from_wire(answer: WireAnswer) -> Option<Self::Response>;
-    fn take_region_error(response: &mut Self::Response) -> Option<errorpb::Error>;
+    fn take_region_error(response: &mut Self::Response) -> Option<Box<errorpb::Error>>;
     /// Why the store does not know what became of the request, if it says so of its keys: such an answer is as good
     /// as a lost one.
     fn doubt(_: &Self::Response) -> Option<String> {
@@ -80,12 +80,12 @@ macro_rules! range_requests {
                 }
             }
 
-            fn take_region_error(response: &mut Self::Response) -> Option<errorpb::Error> {
+            fn take_region_error(response: &mut Self::Response) -> Option<Box<errorpb::Error>> {
                 response.region_error.take()
             }
 
             $(fn doubt(response: &Self::Response) -> Option<String> {
-                response.$errors.iter().find_map(key_in_doubt)
+                response.$errors.iter().find_map(|error| key_in_doubt(error))
             })?
         }
     )*};

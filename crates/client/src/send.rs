@@ -259,7 +259,7 @@ impl Core {
                     why: "the answer is one to another request".to_owned(),
                 })?;
                 match (R::take_region_error(&mut response), R::doubt(&response)) {
-                    (Some(error), _) => self.repair(call, R::EFFECT, route, replica, error),
+                    (Some(error), _) => self.repair(call, R::EFFECT, route, replica, *error),
                     (None, Some(why)) => lost(call, R::EFFECT, why),
                     (None, None) => Ok(Ok(response)),
                 }

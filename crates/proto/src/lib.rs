@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]
 
+mod boxed;
 mod codec;
 mod convert;
 #[cfg(test)]

@@ -13,6 +13,7 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
 use crate::FILE_DESCRIPTOR_SET;
+use crate::boxed::is_boxed;
 
 /// Bytes up to which elements of repeated fields may grow in memory: the most pairs that one request may
 /// name ([`cribwork_types::limits::BATCH_KEYS_MAX`]) with room to spare.
@@ -23,9 +24,6 @@ pub const DECODED_BYTES_MAX: usize = 32 << 20;
 const UNCHECKED_BYTES: usize = 8 * 1024;
 /// Deeper messages are not followed; prost refuses them.
 const DEPTH_MAX: usize = 100;
-
-/// Fields that the build script puts into boxes.
-const BOXED: &[(&str, &str)] = &[("kvrpcpb.KvPair", "error")];
 
 /// Bytes of a field that is bytes or text, of a list, of a boxed message and of a number.
 const TEXT_BYTES: usize = 32;
@@ -115,15 +113,15 @@ impl Schema {
         let inner = |field: &FieldDescriptorProto| {
             names.get(field.type_name().trim_start_matches('.')).copied()
         };
-        let kind = |(name, message): &(String, DescriptorProto)| {
+        let kind = |(_, message): &(String, DescriptorProto)| {
             let fields = message.field.iter().filter_map(|field| {
                 let many = field.label() == Label::Repeated;
                 let what = match (field.r#type(), inner(field)) {
                     (Type::Message | Type::Group, Some(kind)) if many => Field::Many(kind),
-                    (Type::Message | Type::Group, Some(kind)) => {
-                        let is_boxed = BOXED.contains(&(name.as_str(), field.name()));
-                        if is_boxed { Field::Boxed(kind) } else { Field::One(kind) }
+                    (Type::Message | Type::Group, Some(kind)) if is_boxed(field) => {
+                        Field::Boxed(kind)
                     }
+                    (Type::Message | Type::Group, Some(kind)) => Field::One(kind),
                     (Type::Bytes | Type::String, _) if many => Field::Texts,
                     _ if many => Field::Numbers,
                     _ => return None,
@@ -262,6 +260,11 @@ mod tests {
         for (assumed, real) in sizes {
             assert!((real..2 * real).contains(&assumed), "{sizes:?}");
         }
+    }
+
+    #[test]
+    fn an_answer_has_no_room_for_errors_that_it_does_not_have() {
+        assert!(size_of::<crate::tikvpb::batch_commands_response::Response>() <= 256);
     }
 
     #[test]

@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 const KEYS_MAX: usize = 1024;
 
 /// A leader's answer, or why the range did not serve.
-type Answer<T> = Result<(Option<errorpb::Error>, T), Status>;
+type Answer<T> = Result<(Option<Box<errorpb::Error>>, T), Status>;
 
 /// Asks ranges wherever they are.
 pub(crate) struct Finisher {

@@ -300,7 +300,7 @@ macro_rules! serve {
                     stringify!($name),
                     request.context.as_ref().unwrap(),
                     |error| $answers::$name(kv::$response {
-                        region_error: Some(error),
+                        region_error: Some(Box::new(error)),
                         ..Default::default()
                     }),
                     |data| $answers::$name(data.$execute(request)),
@@ -344,8 +344,10 @@ impl StoreChannel for Link {
     async fn unary(&self, request: UnaryRequest) -> Result<UnaryAnswer, ChannelError> {
         if let UnaryRequest::Refresh(request) = &request {
             let context = request.context.as_ref().unwrap();
-            let refuse =
-                |error| RefreshResponse { region_error: Some(error), ..Default::default() };
+            let refuse = |error| RefreshResponse {
+                region_error: Some(Box::new(error)),
+                ..Default::default()
+            };
             let refresh = |data: &mut Data| {
                 self.cluster.assert_inside(context, &request.spans);
                 data.refresh(request)
@@ -355,7 +357,10 @@ impl StoreChannel for Link {
         }
         if let UnaryRequest::Traces(request) = &request {
             let context = request.context.as_ref().unwrap();
-            let refuse = |error| TracesResponse { region_error: Some(error), ..Default::default() };
+            let refuse = |error| TracesResponse {
+                region_error: Some(Box::new(error)),
+                ..Default::default()
+            };
             let look = |data: &mut Data| {
                 let range = self.cluster.span(context);
                 assert!(range.contains(&request.start), "{request:?} is not for {range}");
@@ -366,8 +371,10 @@ impl StoreChannel for Link {
         }
         if let UnaryRequest::SplitRegion(request) = &request {
             let context = request.context.as_ref().unwrap();
-            let refuse =
-                |error| kv::SplitRegionResponse { region_error: Some(error), ..Default::default() };
+            let refuse = |error| kv::SplitRegionResponse {
+                region_error: Some(Box::new(error)),
+                ..Default::default()
+            };
             let split = |_: &mut Data| self.cluster.split_at(request);
             let answer =
                 self.cluster.serve(self.store, "SplitRegion", context, refuse, split).await;

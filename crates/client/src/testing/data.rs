@@ -219,7 +219,7 @@ impl Data {
         self.max_ts = self.max_ts.max(request.version);
         let context = request.context.as_ref().unwrap();
         if let Some(error) = self.blocking(&request.key, request.version, context) {
-            return kv::GetResponse { error: Some(error), ..Default::default() };
+            return kv::GetResponse { error: Some(Box::new(error)), ..Default::default() };
         }
         let value = self.read(&request.key, request.version);
         kv::GetResponse {
@@ -252,7 +252,7 @@ impl Data {
         let pairs = self.pairs(request.keys.iter(), request.version, context);
         match self.too_large(&pairs) {
             None => kv::BatchGetResponse { pairs, ..Default::default() },
-            error => kv::BatchGetResponse { error, ..Default::default() },
+            error => kv::BatchGetResponse { error: error.map(Box::new), ..Default::default() },
         }
     }
 
@@ -277,7 +277,7 @@ impl Data {
         }
         match self.too_large(&pairs) {
             None => kv::ScanResponse { pairs, ..Default::default() },
-            error => kv::ScanResponse { error, ..Default::default() },
+            error => kv::ScanResponse { error: error.map(Box::new), ..Default::default() },
         }
     }
 
@@ -547,7 +547,7 @@ impl Data {
 
     pub(crate) fn commit(&mut self, request: &kv::CommitRequest) -> kv::CommitResponse {
         if let error @ Some(_) = self.doubt("Commit") {
-            return kv::CommitResponse { error, ..Default::default() };
+            return kv::CommitResponse { error: error.map(Box::new), ..Default::default() };
         }
         let start = request.start_version;
         if self.pushes > 0
@@ -578,7 +578,7 @@ impl Data {
         if error.is_none() {
             request.keys.iter().for_each(|key| self.settle(key, start, request.commit_version));
         }
-        kv::CommitResponse { error, ..Default::default() }
+        kv::CommitResponse { error: error.map(Box::new), ..Default::default() }
     }
 
     fn roll_back(&mut self, key: &Bytes, start: u64) {
@@ -602,7 +602,7 @@ impl Data {
         request: &kv::CheckTxnStatusRequest,
     ) -> kv::CheckTxnStatusResponse {
         if let error @ Some(_) = self.doubt("CheckTxnStatus") {
-            return kv::CheckTxnStatusResponse { error, ..Default::default() };
+            return kv::CheckTxnStatusResponse { error: error.map(Box::new), ..Default::default() };
         }
         let (key, start) = (&request.primary_key, request.lock_ts);
         let mut response = kv::CheckTxnStatusResponse::default();
@@ -610,7 +610,8 @@ impl Data {
             let (lock, _) = self.locks.get_mut(key).unwrap();
             if request.verify_is_primary && lock.primary_lock != key {
                 let primary_mismatch = Some(kv::PrimaryMismatch { lock_info: Some(lock.clone()) });
-                response.error = Some(kv::KeyError { primary_mismatch, ..Default::default() });
+                response.error =
+                    Some(Box::new(kv::KeyError { primary_mismatch, ..Default::default() }));
                 return response;
             }
             let ends = Timestamp(start).physical_ms().saturating_add(lock.lock_ttl);
@@ -634,7 +635,7 @@ impl Data {
             None => {
                 let missing = kv::TxnNotFound { start_ts: start, primary_key: key.clone() };
                 let error = kv::KeyError { txn_not_found: Some(missing), ..Default::default() };
-                response.error = Some(error);
+                response.error = Some(Box::new(error));
             }
         }
         response
@@ -645,7 +646,10 @@ impl Data {
         request: &kv::CheckSecondaryLocksRequest,
     ) -> kv::CheckSecondaryLocksResponse {
         if let error @ Some(_) = self.doubt("CheckSecondaryLocks") {
-            return kv::CheckSecondaryLocksResponse { error, ..Default::default() };
+            return kv::CheckSecondaryLocksResponse {
+                error: error.map(Box::new),
+                ..Default::default()
+            };
         }
         let mut response = kv::CheckSecondaryLocksResponse::default();
         for key in &request.keys {
@@ -665,7 +669,7 @@ impl Data {
 
     pub(super) fn resolve(&mut self, request: &kv::ResolveLockRequest) -> kv::ResolveLockResponse {
         if let error @ Some(_) = self.doubt("ResolveLock") {
-            return kv::ResolveLockResponse { error, ..Default::default() };
+            return kv::ResolveLockResponse { error: error.map(Box::new), ..Default::default() };
         }
         for key in &request.keys {
             self.settle(key, request.start_version, request.commit_version);

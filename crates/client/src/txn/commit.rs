@@ -305,7 +305,7 @@ impl Committer {
                 return Ok(Decision::Pushed(Timestamp(expired.min_commit_ts)));
             }
             // Refused for good: a lock is gone, so somebody has rolled the transaction back.
-            return Err(match key_failure(error) {
+            return Err(match key_failure(*error) {
                 Ok(lock) => {
                     ClientError::Aborted { why: format!("locked by {}", lock.lock_version) }
                 }

@@ -101,7 +101,7 @@ impl Snapshot {
             let response = self.core.send_key(&mut call, &route_key, &request).await?;
             match response.error {
                 None => return Ok((!response.not_found).then_some(response.value)),
-                Some(error) => self.wait(&mut call, vec![key_failure(error)?]).await?,
+                Some(error) => self.wait(&mut call, vec![key_failure(*error)?]).await?,
             }
         }
     }
@@ -254,7 +254,7 @@ impl Snapshot {
 
 /// The rows of an answer, or the locks that block it.
 fn take_rows(
-    error: Option<kvrpcpb::KeyError>,
+    error: Option<Box<kvrpcpb::KeyError>>,
     pairs: Vec<kvrpcpb::KvPair>,
 ) -> Result<Result<Vec<KvPair>, Vec<kvrpcpb::LockInfo>>, ClientError> {
     let (mut rows, mut locks) = (Vec::with_capacity(pairs.len()), Vec::new());
@@ -265,7 +265,7 @@ fn take_rows(
         }
     }
     if let Some(error) = error {
-        locks.push(key_failure(error)?);
+        locks.push(key_failure(*error)?);
     }
     Ok(if locks.is_empty() { Ok(rows) } else { Err(locks) })
 }

@@ -10,7 +10,7 @@ pub(crate) enum Slot<'a> {
     /// A text.
     Text(&'a mut String),
     /// One key error.
-    Key(&'a mut Option<kvrpcpb::KeyError>),
+    Key(&'a mut Option<Box<kvrpcpb::KeyError>>),
     /// Many of them.
     Keys(&'a mut Vec<kvrpcpb::KeyError>),
     /// Nowhere but in a pair.
@@ -20,7 +20,7 @@ pub(crate) enum Slot<'a> {
 /// The answer to a call.
 pub(crate) trait Answer: Default + Send + 'static {
     /// The region error.
-    fn region_error(&mut self) -> &mut Option<errorpb::Error>;
+    fn region_error(&mut self) -> &mut Option<Box<errorpb::Error>>;
     /// Where other errors go.
     fn slot(&mut self) -> Slot<'_>;
     /// Bytes of values in it, roughly: answers are gathered up to a size.
@@ -32,12 +32,12 @@ pub(crate) trait Answer: Default + Send + 'static {
     fn of(failure: Failure) -> Self {
         let mut answer = Self::default();
         if let Failure::Region(error) = failure {
-            *answer.region_error() = Some(*error);
+            *answer.region_error() = Some(error);
             return answer;
         }
         match answer.slot() {
             Slot::Text(text) => *text = failure.into_text(),
-            Slot::Key(slot) => *slot = Some(failure.into_key_error()),
+            Slot::Key(slot) => *slot = Some(Box::new(failure.into_key_error())),
             Slot::Keys(errors) => errors.push(failure.into_key_error()),
             Slot::Pairs(pairs) => {
                 let error = Some(Box::new(failure.into_key_error()));
@@ -78,7 +78,7 @@ pub(crate) fn pairs_bytes(pairs: &[kvrpcpb::KvPair]) -> usize {
 macro_rules! answers {
     ($($slot:ident($field:ident): $($name:ident $(= $weight:expr)?),* ;)*) => {$($(
         impl Answer for kvrpcpb::$name {
-            fn region_error(&mut self) -> &mut Option<errorpb::Error> {
+            fn region_error(&mut self) -> &mut Option<Box<errorpb::Error>> {
                 &mut self.region_error
             }
 

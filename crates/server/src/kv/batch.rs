@@ -44,8 +44,6 @@ pub(crate) const MESSAGES_QUEUED_MAX: usize = 4;
 const MESSAGE_BYTES: usize = 1 << 20;
 /// Answers that one message holds at most.
 const MESSAGE_ANSWERS: usize = 1024;
-/// Answers that a message has room for at first. Each takes more than a kilobyte, and would be moved for the next ones.
-const MESSAGE_ANSWERS_LIKELY: usize = 4;
 /// Bytes of answers that wait to be sent before no more is read from the client.
 const READY_BYTES_MAX: usize = 16 << 20;
 
@@ -284,9 +282,6 @@ impl Ready {
         let has_some = !self.message.responses.is_empty();
         if has_some && self.message_bytes + weight > MESSAGE_BYTES {
             self.close();
-        }
-        if self.message.responses.is_empty() {
-            self.message.responses.reserve(MESSAGE_ANSWERS_LIKELY);
         }
         self.message.responses.push(Response { cmd });
         self.message.request_ids.push(id);

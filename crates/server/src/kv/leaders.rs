@@ -148,7 +148,7 @@ fn fate(answer: &CheckTxnStatusResponse) -> Fate {
 
 #[cfg(test)]
 mod tests {
-    use cribwork_proto::{errorpb, kvrpcpb};
+    use cribwork_proto::kvrpcpb;
 
     use super::*;
 
@@ -161,8 +161,8 @@ mod tests {
         let open = [
             CheckTxnStatusResponse { lock_ttl: 1, ..answer() },
             CheckTxnStatusResponse { lock_info: Some(kvrpcpb::LockInfo::default()), ..answer() },
-            CheckTxnStatusResponse { error: Some(kvrpcpb::KeyError::default()), ..answer() },
-            CheckTxnStatusResponse { region_error: Some(errorpb::Error::default()), ..answer() },
+            CheckTxnStatusResponse { error: Some(Box::default()), ..answer() },
+            CheckTxnStatusResponse { region_error: Some(Box::default()), ..answer() },
         ];
         assert!(open.iter().all(|answer| fate(answer) == Fate::Open));
     }

@@ -45,7 +45,7 @@ const STEP_KEYS: usize = 256;
 const LOCKS_MAX: usize = 256;
 
 impl Answer for RefreshResponse {
-    fn region_error(&mut self) -> &mut Option<errorpb::Error> {
+    fn region_error(&mut self) -> &mut Option<Box<errorpb::Error>> {
         &mut self.region_error
     }
 

@@ -135,7 +135,7 @@ tikv! {
         let answer = match self.core.read_index(request.into_inner()).await {
             Ok(read_index) => ReadIndexResponse { read_index, ..Default::default() },
             Err(Failure::Region(error)) => {
-                ReadIndexResponse { region_error: Some(*error), ..Default::default() }
+                ReadIndexResponse { region_error: Some(error), ..Default::default() }
             }
             Err(failure) => return Err(Status::failed_precondition(failure.into_text())),
         };

@@ -29,7 +29,7 @@ const STEPS_MAX: usize = 32;
 const FOUND_BYTES: usize = 256 << 10;
 
 impl Answer for TracesResponse {
-    fn region_error(&mut self) -> &mut Option<errorpb::Error> {
+    fn region_error(&mut self) -> &mut Option<Box<errorpb::Error>> {
         &mut self.region_error
     }
 

@@ -66,7 +66,7 @@ fn execute(node: &TestNode, command: impl FnOnce(Option<Context>) -> Cmd) -> Ans
     node.wait(node.node().kv().unwrap().execute(command(Some(context))))
 }
 
-fn put(node: &TestNode) -> Option<errorpb::Error> {
+fn put(node: &TestNode) -> Option<Box<errorpb::Error>> {
     let put = |context| {
         let (key, value) = ("k".into(), "v".into());
         Cmd::RawPut(RawPutRequest { context, key, value, ..Default::default() })

@@ -21,7 +21,7 @@ impl Wire {
         let error = written.region_error.expect("a range error");
         assert_eq!(got.region_error.as_ref(), Some(&error), "reads are refused as writes are");
         assert!(!error.message.is_empty(), "{error:?}");
-        error
+        *error
     }
 }
 

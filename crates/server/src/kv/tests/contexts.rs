@@ -17,7 +17,7 @@ async fn get_error(node: &Node, change: impl FnOnce(&mut Context)) -> errorpb::E
     change(&mut context);
     let answer = get(node, Some(context), "a").await;
     assert!(answer.error.is_empty() && !answer.not_found);
-    answer.region_error.unwrap()
+    *answer.region_error.unwrap()
 }
 
 #[tokio::test]

@@ -35,7 +35,7 @@ async fn read(node: &Node) -> Result<String, errorpb::Error> {
     assert!(answer.error.is_empty(), "{answer:?}");
     match answer.region_error {
         None => Ok(String::from_utf8(answer.value.into()).unwrap()),
-        Some(error) => Err(error),
+        Some(error) => Err(*error),
     }
 }
 

@@ -33,7 +33,7 @@ fn prewrite(node: &Node, op: Op, key: &'static str, start: u64) -> PrewriteReque
     }
 }
 
-fn refused(error: Option<errorpb::Error>) {
+fn refused(error: Option<Box<errorpb::Error>>) {
     let full = error.and_then(|error| error.disk_full).expect("a full disk");
     assert_eq!(full.store_id, [1]);
 }
