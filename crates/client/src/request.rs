@@ -3,6 +3,7 @@
 
 use cribwork_proto::cribwork::txn;
 use cribwork_proto::{errorpb, kvrpcpb};
+use futures::{FutureExt, TryFutureExt};
 
 use crate::channel::{Answer, ChannelError, Command, StoreChannel, UnaryAnswer, UnaryRequest};
 use crate::error::key_in_doubt;
@@ -26,17 +27,22 @@ pub(crate) enum Wire {
 }
 
 /// An answer on its way.
-#[allow(clippy::large_enum_variant, reason = "one lives for one call: a box would cost more")]
 pub(crate) enum WireAnswer {
     Command(Answer),
     Unary(UnaryAnswer),
 }
 
 impl Wire {
-    pub(crate) async fn send(self, channel: &dyn StoreChannel) -> Result<WireAnswer, ChannelError> {
+    /// No `async fn`, which would keep room for the request in each future around it.
+    pub(crate) fn send(
+        self,
+        channel: &dyn StoreChannel,
+    ) -> impl Future<Output = Result<WireAnswer, ChannelError>> + Send {
         match self {
-            Wire::Command(command) => channel.call(command).await.map(WireAnswer::Command),
-            Wire::Unary(request) => channel.unary(request).await.map(WireAnswer::Unary),
+            Wire::Command(command) => {
+                channel.call(command).map_ok(WireAnswer::Command).left_future()
+            }
+            Wire::Unary(request) => channel.unary(request).map_ok(WireAnswer::Unary).right_future(),
         }
     }
 }

@@ -48,6 +48,16 @@ pub(crate) type Attempt<T> = Result<T, Setback>;
 impl Core {
     /// The range that holds `key`, from the cache or the placement service.
     pub(crate) async fn route(&self, call: &mut Call, key: &Bytes) -> Result<Route, ClientError> {
+        let cached = self.cache.read().route(key);
+        match cached {
+            Some(route) => Ok(route),
+            // A future is as large as the largest thing that it may wait for, and is copied as a whole. So here and
+            // on the other paths of each request, what is rare has a box of its own.
+            None => Box::pin(self.look_up(call, key)).await,
+        }
+    }
+
+    async fn look_up(&self, call: &mut Call, key: &Bytes) -> Result<Route, ClientError> {
         loop {
             if let Some(route) = self.cache.read().route(key) {
                 return Ok(route);
@@ -237,7 +247,7 @@ impl Core {
         let slot = self.stores.slot(replica.store);
         let opened = match slot.channel.initialized() {
             true => Ok(()),
-            false => self.open(replica.store, &slot).await,
+            false => Box::pin(self.open(replica.store, &slot)).await,
         };
         let outcome = match (opened, slot.channel.get()) {
             (Err(error), _) => Err(unsent(error)),

@@ -45,7 +45,7 @@ where
         let probed = tokio::select! {
             biased;
             answer = &mut answer => return answer,
-            probed = runtime.timeout(PATIENCE, probe()) => probed,
+            probed = runtime.timeout(PATIENCE, Box::pin(probe())) => probed,
         };
         // A refusal is a sign of life.
         if !matches!(probed, Ok(Ok(()) | Err(ChannelError::Refused { .. } | ChannelError::Full(_))))

@@ -326,7 +326,7 @@ impl Replica {
                 Ok(Err(WriteError::LeaseExpired)) => {
                     let left = deadline.saturating_sub(shared.runtime.now());
                     let limit = left.min(Duration::from_millis(500));
-                    let confirmed = self.confirm(&live, limit).await;
+                    let confirmed = Box::pin(self.confirm(&live, limit)).await;
                     if !matches!(confirmed, Ok(now) if now == term) && !self.still_leads(term, left)
                     {
                         return self.fates.decide_all(id.number, Fate::NotProposed);

@@ -123,9 +123,14 @@ impl Replica {
     /// # Errors
     /// [`RaftError::NotLeader`] if leadership cannot be proven in time.
     pub async fn read(self: &Arc<Self>) -> Result<ReadHandle, RaftError> {
-        if let Some(handle) = self.read_by_lease().await {
-            return Ok(handle);
+        match self.read_by_lease().await {
+            Some(handle) => Ok(handle),
+            // In a box, or every request would carry the room that this takes.
+            None => Box::pin(self.read_by_majority()).await,
         }
+    }
+
+    async fn read_by_majority(self: &Arc<Self>) -> Result<ReadHandle, RaftError> {
         let deadline = self.shared().runtime.now() + self.shared().options.read_timeout;
         loop {
             let term = self.serving(deadline).await?;
@@ -177,7 +182,7 @@ impl Replica {
             true => term,
             false => {
                 let now = self.shared().runtime.now();
-                self.serving(now + self.shared().options.read_timeout).await?
+                Box::pin(self.serving(now + self.shared().options.read_timeout)).await?
             }
         };
         Ok(WriteToken { term, epoch: self.descriptor().epoch })

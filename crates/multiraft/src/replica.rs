@@ -331,7 +331,7 @@ impl Replica {
         if let Some(live) = self.live() {
             return Ok(live);
         }
-        self.build(has(Bug::SameTermRestore)).await
+        Box::pin(self.build(has(Bug::SameTermRestore))).await
     }
 
     /// Builds the instance unless there is one. `restore` lets a leader resume its term: only for

@@ -146,7 +146,9 @@ impl Committer {
         let mut call = self.limits.call(&self.core, "commit");
         let prewritten = match self.prewrite(&mut call).await {
             Ok(prewritten) => prewritten,
-            Err((error, unlocked)) => return self.not_prewritten(&call, error, unlocked).await,
+            Err((error, unlocked)) => {
+                return Box::pin(self.not_prewritten(&call, error, unlocked)).await;
+            }
         };
         // What happened to prewrites says nothing about the commit record.
         call.lost = false;
@@ -156,7 +158,7 @@ impl Committer {
                 let locked = self.locked_keys();
                 match locked.is_empty() {
                     true => Ok(Committed { commit_ts: self.start_ts, rest: Vec::new() }),
-                    false => self.second_phase(&mut call, min_commit_ts, locked).await,
+                    false => Box::pin(self.second_phase(&mut call, min_commit_ts, locked)).await,
                 }
             }
         }
@@ -318,7 +320,7 @@ impl Committer {
     async fn heartbeat(&self) -> Infallible {
         loop {
             self.core.runtime.sleep(self.core.heartbeat_period()).await;
-            self.core.heartbeat(self.start_ts, self.begun, &self.primary).await;
+            Box::pin(self.core.heartbeat(self.start_ts, self.begun, &self.primary)).await;
         }
     }
 }

@@ -189,7 +189,7 @@ impl Committer {
             let met = *met_locks_at.get_or_insert(self.core.runtime.now());
             let holds_locks = pending.len() + later.len() < self.mutations.len();
             let waiter = self.waiter(&locks, met, holds_locks);
-            if let Err(error) = self.core.wait_for_locks(call, locks, waiter).await {
+            if let Err(error) = Box::pin(self.core.wait_for_locks(call, locks, waiter)).await {
                 pending.append(&mut later);
                 return Err((error, pending));
             }

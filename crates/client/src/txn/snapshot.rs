@@ -77,7 +77,7 @@ impl Snapshot {
     ) -> Result<(), ClientError> {
         let pushes = call.turn >= PATIENT_LOOKS;
         let waiter = Waiter::Reader { ts: self.ts, bypassed: &self.bypassed, pushes };
-        self.core.wait_for_locks(call, locks, waiter).await?;
+        Box::pin(self.core.wait_for_locks(call, locks, waiter)).await?;
         // Not the first attempt any more, so it goes to the leader: others may not know yet that the locks are gone.
         call.turn = call.turn.max(1);
         Ok(())

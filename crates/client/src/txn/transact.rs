@@ -151,7 +151,7 @@ impl Client {
     ) -> Result<Transaction, ClientError> {
         let mut terms = options.transaction;
         if !lost.is_empty() {
-            return self.begin_with(terms).await?.holding(lost).await;
+            return Box::pin(self.begin_with(terms).await?.holding(lost)).await;
         }
         if options.locks_after_conflict && !is_last && terms.mode == Mode::Optimistic {
             // Who has locked a key that this run has read commits it later than that, so the run has lost already. In
@@ -170,7 +170,7 @@ async fn carry_out<T>(
     body: impl Future<Output = Result<T, ClientError>>,
 ) -> Result<(T, Timestamp), ClientError> {
     let value = match body_timeout {
-        Some(limit) => run_within(runtime, limit, body).await?,
+        Some(limit) => Box::pin(run_within(runtime, limit, body)).await?,
         None => body.await?,
     };
     Ok((value, transaction.commit().await?))

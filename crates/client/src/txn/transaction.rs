@@ -153,13 +153,13 @@ impl Transaction {
         // An optimistic one may hold keys, too, and still reads nothing that is newer than the rest.
         let locks = self.locks.as_ref().filter(|_| self.options.mode == Mode::Pessimistic);
         if let Some(locks) = locks.filter(|locks| !locks.holds(&key)) {
-            let taken = match locks.take(&key).await {
+            let taken = match Box::pin(locks.take(&key)).await {
                 Ok(value) => self.hold(locks, &key, value),
                 Err(error) => Err(error),
             };
             if let Err(error) = taken {
                 if self.finish().is_ok() {
-                    locks.give_up(&error).await;
+                    Box::pin(locks.give_up(&error)).await;
                 }
                 return Err(error);
             }
@@ -396,7 +396,7 @@ impl Transaction {
         let limits = Limits::of_commit(&self.options, self.core.runtime.now());
         let held = match &self.locks {
             Some(locks) if !mutations.is_empty() => {
-                Some(locks.take_rest(&mutations, limits, &self.progress).await?)
+                Some(Box::pin(locks.take_rest(&mutations, limits, &self.progress)).await?)
             }
             _ => None,
         };

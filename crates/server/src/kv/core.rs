@@ -422,22 +422,19 @@ impl Core {
         let mut hold = Hold::default();
         let mut deciding = None;
         let span = || self.spans.entry(range).or_default().clone();
-        let busy = |_| self.busy("a range of keys is being deleted");
         let slots = match locking {
             Locking::Nothing => return Ok(hold),
             Locking::Span => {
-                hold._exclusive = Some(self.alone(range, span(), SPAN_WAIT).await?);
+                hold._exclusive = Some(Box::pin(self.alone(range, span(), SPAN_WAIT)).await?);
                 return Ok(hold);
             }
             Locking::RawKeys(slots) => slots,
             Locking::TxnKeys(slots) => {
-                let shared = self.runtime.timeout(SPAN_WAIT, span().read_owned()).await;
-                hold._shared = Some(shared.map_err(busy)?);
+                hold._shared = Some(self.among_others(span()).await?);
                 slots
             }
             Locking::Deciding(keys, at_least) => {
-                let shared = self.runtime.timeout(SPAN_WAIT, span().read_owned()).await;
-                hold._shared = Some(shared.map_err(busy)?);
+                hold._shared = Some(self.among_others(span()).await?);
                 let slots = keys.iter().map(|key| slot(Cf::Lock, key)).collect();
                 deciding = Some((keys, at_least));
                 slots
@@ -459,6 +456,18 @@ impl Core {
     pub(crate) async fn drain(&self, range: RangeId) -> Result<(), Failure> {
         let Some(span) = self.spans.get(&range).map(|span| span.clone()) else { return Ok(()) };
         self.alone(range, span, DRAIN_WAIT).await.map(drop)
+    }
+
+    /// Waits until nobody is alone in the range whose span this is. Hardly ever anybody is, and then it takes no timer.
+    async fn among_others(
+        &self,
+        span: Arc<RwLock<()>>,
+    ) -> Result<OwnedRwLockReadGuard<()>, Failure> {
+        if let Ok(shared) = span.clone().try_read_owned() {
+            return Ok(shared);
+        }
+        let shared = Box::pin(self.runtime.timeout(SPAN_WAIT, span.read_owned())).await;
+        shared.map_err(|_| self.busy("a range of keys is being deleted"))
     }
 
     /// Waits until no transactional write of `range`, whose span this is, is under way.
