@@ -6,8 +6,8 @@
 //!  group 3 --append--+                      write, sync        calls back +--> done(3)   of the queue
 //! ```
 //!
-//! What gathers while one fsync runs is the next batch. While many groups append, batches start a
-//! little apart, so that fewer and larger ones do the same work; who appends alone waits for nobody.
+//! What gathers while one fsync runs is the next batch. A worker that is idle is woken only after the node's tasks have had a
+//! turn: groups append in crowds, and the first of one would have an fsync to itself.
 //!
 //! Callbacks wake tasks of the node. Each wake from another thread is a system call, and the first of a batch would
 //! take the processor from the worker before it has told the others, who then miss the frame in which
@@ -42,9 +42,6 @@ const WORKER_NAME: &str = "log-writer";
 /// How long a disk that the simulator makes slow takes.
 const SLOW_LOG: Duration = Duration::from_millis(60);
 
-/// Appends in one batch from which on others are taken to be at work, so that a pause brings more.
-const CROWD: usize = 3;
-
 /// Batches whose callbacks may wait for their turn before the worker does.
 const BATCHES_DONE_MAX: usize = 64;
 
@@ -73,19 +70,11 @@ pub struct LogWriterOptions {
     pub queue_bytes_max: usize,
     /// Bytes of keys and values after which a batch is closed. One append may pass it.
     pub batch_bytes_max: usize,
-    /// Least time from the start of one batch to the start of the next while several groups append.
-    /// Each batch costs an fsync, thread switches, and a frame to each peer, however small it is.
-    pub pace: Duration,
 }
 
 impl Default for LogWriterOptions {
     fn default() -> Self {
-        Self {
-            queue_max: 4096,
-            queue_bytes_max: 64 << 20,
-            batch_bytes_max: 4 << 20,
-            pace: Duration::from_millis(2),
-        }
+        Self { queue_max: 4096, queue_bytes_max: 64 << 20, batch_bytes_max: 4 << 20 }
     }
 }
 
@@ -117,6 +106,8 @@ struct Shared {
     ended: AtomicBool,
     failure: OnceLock<EngineError>,
     syncs: SyncTimes,
+    /// Tells [`wake_worker`] of an append.
+    appended: Notify,
     /// Tells the worker of work.
     work: Notify,
     /// Tells appenders that the queue was drained or closed, and closers that the worker ended.
@@ -124,7 +115,7 @@ struct Shared {
 }
 
 impl LogWriter {
-    /// Starts the worker, and the task that calls back.
+    /// Starts the worker, and the tasks that wake it and call back.
     ///
     /// `on_fatal` is called once, and before any callback hears of it, with the first
     /// failure of the engine (or with [`EngineError::Stopped`] if a callback panicked). It should end
@@ -144,6 +135,7 @@ impl LogWriter {
             ended: AtomicBool::new(false),
             failure: OnceLock::new(),
             syncs: SyncTimes::default(),
+            appended: Notify::new(),
             work: Notify::new(),
             progress: Notify::new(),
         });
@@ -151,6 +143,7 @@ impl LogWriter {
         let (done, batches) = mpsc::channel(BATCHES_DONE_MAX);
         let caller = Half(Arc::clone(&ending));
         runtime.spawn(Box::pin(call_back(caller, batches)));
+        runtime.spawn(Box::pin(wake_worker(Arc::clone(&shared))));
         let worker =
             Worker { engine, runtime: Arc::clone(&runtime), metrics, done, half: Half(ending) };
         runtime.spawn_worker(WORKER_NAME, Box::pin(worker.run()));
@@ -255,7 +248,7 @@ impl Shared {
             *write = Some(back);
             return None;
         }
-        self.work.notify_one();
+        self.appended.notify_one();
         // Pairs with the fence in `Ending`: either its last look at the queue finds this append, or
         // we see that it has ended.
         fence(Ordering::SeqCst);
@@ -273,6 +266,7 @@ impl Shared {
 
     fn begin_close(&self) {
         self.closing.store(true, Ordering::SeqCst);
+        self.appended.notify_one();
         self.work.notify_one();
         self.progress.notify_waiters();
     }
@@ -352,6 +346,16 @@ async fn call_back(half: Half, mut batches: mpsc::Receiver<Batch>) {
     }
 }
 
+/// Passes appends on to the worker, once all tasks that are about to append have done so. After the close the worker
+/// needs no waking: it ends when the queue is empty.
+async fn wake_worker(shared: Arc<Shared>) {
+    while !shared.closing.load(Ordering::SeqCst) {
+        shared.appended.notified().await;
+        tokio::task::yield_now().await;
+        shared.work.notify_one();
+    }
+}
+
 struct Worker {
     // Before its half, so that the writer has let go of the engine once it has ended.
     engine: Arc<dyn Engine>,
@@ -364,8 +368,6 @@ struct Worker {
 impl Worker {
     async fn run(self) {
         let shared = Arc::clone(&self.half.0.shared);
-        // Before this, no batch starts.
-        let mut due = Duration::ZERO;
         while shared.failure.get().is_none() {
             let closing = shared.closing.load(Ordering::SeqCst);
             if shared.queue.is_empty() {
@@ -376,18 +378,11 @@ impl Worker {
                 continue;
             }
             // Before anything is taken out: what the queue holds is answered even if this never wakes.
-            let early = due.saturating_sub(self.runtime.now());
-            if !early.is_zero() && !closing {
-                self.runtime.sleep(early).await;
-            }
             if strikes(Quirk::SlowLog) {
                 self.runtime.sleep(SLOW_LOG).await;
             }
             let Some(first) = shared.pop() else { continue };
-            let started = self.runtime.now();
             let batch = self.commit(first);
-            let crowded = batch.callbacks.len() >= CROWD;
-            due = if crowded { started + shared.options.pace } else { Duration::ZERO };
             if let Err(unheard) = self.done.send(batch).await {
                 // The node's runtime is gone, or a callback has panicked.
                 return unheard.0.call_back(&self.half.0);

@@ -72,6 +72,7 @@ mod staging;
 mod stale_rows;
 mod support;
 mod verify;
+mod waves;
 
 pub use cold::COLD_AFTER;
 pub use compare::{Comparison, Outcome, RangeComparison, ReplicaComparison, StoreView, compare};

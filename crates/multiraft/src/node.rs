@@ -45,6 +45,7 @@ use crate::spare;
 use crate::staging;
 use crate::support::Support;
 use crate::verify::Verifier;
+use crate::waves::Waves;
 
 /// Leaderships that a stopping node hands over at once.
 const HAND_OVERS_AT_ONCE: usize = 16;
@@ -98,6 +99,7 @@ pub(crate) struct NodeShared {
     pub(crate) last_read_ms: AtomicU64,
     pub(crate) cold: ColdPolicy,
     pub(crate) calls: Calls,
+    pub(crate) waves: Arc<Waves>,
     pub(crate) incoming: Incoming,
     /// What ranges will be whose snapshots are being brought into place.
     pub(crate) installing: Mutex<BTreeMap<RangeId, RangeDescriptor>>,
@@ -407,6 +409,7 @@ impl MultiRaft {
         let shared = Arc::new(NodeShared {
             liveness: Liveness::new(options.store, nonce, options.liveness_timeout, clock()),
             support: Support::new(nonce, lease, safe_lease, clock()),
+            waves: Waves::new(clock()),
             leaders_changed: AtomicBool::new(true),
             last_read_ms: AtomicU64::new(0),
             started_at: parts.runtime.now(),

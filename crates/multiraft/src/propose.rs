@@ -1,8 +1,8 @@
 //! The proposal batcher: what queued while the last round of a range ran goes into one entry.
 //!
 //! A round costs the same for one command or a hundred, so commands per round decide throughput.
-//! Batches form by nature, from what is waiting. Only what nobody waits for is held back for others to go
-//! with ([`Replica::propose_lazily`]).
+//! Batches form from what is waiting when the node's next wave begins ([`crate::waves`]). What nobody waits for is
+//! held back for longer, for others to go with ([`Replica::propose_lazily`]).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -86,14 +86,17 @@ impl Batcher {
         until.map(|until| until.saturating_sub(now))
     }
 
-    /// Commands for one entry: all of one term, up to a size. None if nothing has to leave.
+    /// Whether another round is due. If not, the rounds are over until somebody starts them again.
+    fn goes_on(&self) -> bool {
+        let mut queue = self.queue.lock();
+        queue.running = queue.due > 0;
+        queue.running
+    }
+
+    /// Commands for one entry: all of one term, up to a size.
     fn next_round(&self) -> Option<(u64, Vec<Queued>)> {
         let mut queue = self.queue.lock();
-        let first = queue.commands.first().filter(|_| queue.due > 0);
-        let Some(term) = first.map(|command| command.term) else {
-            queue.running = false;
-            return None;
-        };
+        let term = queue.commands.first()?.term;
         let mut bytes = 0;
         let count = queue
             .commands
@@ -290,7 +293,10 @@ impl Replica {
     }
 
     async fn run_rounds(self: &Arc<Self>) {
-        while let Some((term, round)) = self.batcher.next_round() {
+        while self.batcher.goes_on() {
+            // First: what comes until the wave begins goes with it.
+            let _part = self.shared().waves.join().await;
+            let Some((term, round)) = self.batcher.next_round() else { continue };
             let (commands, callers): (Vec<Bytes>, Vec<FateSender>) =
                 round.into_iter().map(|queued| (queued.bytes, queued.caller)).unzip();
             self.shared().metrics.rounds.inc();

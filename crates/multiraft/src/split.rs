@@ -93,6 +93,10 @@ impl Replica {
         let live = self.instance().await?;
         // What waits for company goes first: the next leader would refuse it.
         self.hurry_proposals();
+        if !self.batcher.is_empty() {
+            // It leaves with the next wave.
+            self.shared().waves.join().await;
+        }
         self.catch_up(&live, target.id, store).await?;
         let free = self.handing_over_to.compare_exchange(
             0,

@@ -45,10 +45,11 @@ impl GatedEngine {
         self.release();
     }
 
-    /// Blocks until the worker hangs in a sync.
-    fn wait_until_stuck(&self) {
-        let mut gate = self.gate.lock();
-        self.changed.wait_while(&mut gate, |gate| gate.syncs_waiting == 0);
+    /// Completes when the worker hangs in a sync.
+    async fn wait_until_stuck(&self) {
+        while self.gate.lock().syncs_waiting == 0 {
+            tokio::task::yield_now().await;
+        }
     }
 
     fn counts(&self) -> (usize, usize) {
@@ -73,7 +74,6 @@ impl Engine for GatedEngine {
         let mut gate = self.gate.lock();
         gate.syncs += 1;
         gate.syncs_waiting += 1;
-        self.changed.notify_all();
         self.changed.wait_while(&mut gate, |gate| gate.held);
         gate.syncs_waiting -= 1;
         gate.failure.clone().map_or(Ok(()), Err)?;
@@ -156,7 +156,7 @@ impl Fixture {
     async fn stick(&self) {
         self.engine.hold();
         self.append(0).await;
-        self.engine.wait_until_stuck();
+        self.engine.wait_until_stuck().await;
     }
 
     fn is_durable(&self, number: u32) -> bool {
@@ -198,35 +198,6 @@ async fn what_gathers_during_a_sync_shares_the_next() {
     prometheus_client::encoding::text::encode(&mut text, &fixture.registry).unwrap();
     assert!(text.contains("cribwork_log_appends_total 102"), "{text}");
     assert!(text.contains(&format!("cribwork_log_fsync_seconds_count {syncs}")), "{text}");
-}
-
-#[tokio::test]
-async fn batches_of_a_crowd_start_apart_and_one_alone_waits_for_nobody() {
-    let pace = Duration::from_millis(300);
-    let fixture = start(LogWriterOptions { pace, ..LogWriterOptions::default() });
-    fixture.stick().await;
-    for number in 1..=CROWD as u32 {
-        fixture.append(number).await;
-    }
-    fixture.engine.release();
-    // The crowd's batch is written at once; the two behind it share the next one, whenever they come.
-    while fixture.heard.lock().len() <= CROWD {
-        tokio::task::yield_now().await;
-    }
-    let crowd_heard = std::time::Instant::now();
-    fixture.append(10).await;
-    fixture.append(11).await;
-    while fixture.heard.lock().len() < CROWD + 3 {
-        tokio::task::yield_now().await;
-    }
-    assert!(crowd_heard.elapsed() >= pace / 2, "{:?}", crowd_heard.elapsed());
-    assert_eq!(fixture.engine.counts(), (3, 3));
-    let alone = std::time::Instant::now();
-    fixture.append(12).await;
-    while fixture.heard.lock().len() < CROWD + 4 {
-        tokio::task::yield_now().await;
-    }
-    assert!(alone.elapsed() < pace / 2, "{:?}", alone.elapsed());
 }
 
 #[tokio::test]
