@@ -22,7 +22,7 @@ use cribwork_types::{RangeId, ReplicaRole};
 
 use crate::error::RaftError;
 use crate::leadership::LeaderSeen;
-use crate::node::{MultiRaft, NodeShared};
+use crate::node::MultiRaft;
 use crate::position::{Position, VoteRecord};
 use crate::replica::{LiveInstance, Replica};
 
@@ -55,12 +55,14 @@ impl Default for ColdPolicy {
 
 impl ColdPolicy {
     /// How long a replica has to be idle; none if it stays live.
-    fn after(&self, shared: &NodeShared) -> Option<Duration> {
+    fn after(&self, replica: &Replica) -> Option<Duration> {
+        let shared = replica.shared();
         let least = shared.options.lease * LEASES_MIN;
         if at_work(Quirk::EagerCold) {
             return Some(least);
         }
         let after = Duration::from_millis(self.after_ms.load(Ordering::Relaxed));
+        let after = if replica.is_unwritten() { after.min(least) } else { after };
         let live = usize::try_from(shared.metrics.live_replicas.get()).unwrap_or(0);
         idle_for(after, least, live > shared.options.live_idle_max)
     }
@@ -76,7 +78,7 @@ fn idle_for(after: Duration, least: Duration, crowded: bool) -> Option<Duration>
 }
 
 impl MultiRaft {
-    /// From now on replicas go cold when they have been idle for this long (two leases at least); zero
+    /// From now on replicas that were written to go cold when they have been idle for this long (two leases at least); zero
     /// for never, unless there are more instances than [`crate::MultiRaftOptions::live_idle_max`].
     pub fn set_cold_after(&self, after: Duration) {
         self.shared.cold.after_ms.store(after.as_millis() as u64, Ordering::Relaxed);
@@ -86,7 +88,7 @@ impl MultiRaft {
 impl Replica {
     /// Closes the instance if there is nothing for it to do, in a task of its own.
     pub(crate) fn rest(self: &Arc<Self>, live: &LiveInstance) {
-        let Some(after) = self.shared().cold.after(self.shared()) else { return };
+        let Some(after) = self.shared().cold.after(self) else { return };
         if !self.is_idle(after) || self.standing(live).is_none() {
             return;
         }
@@ -96,6 +98,12 @@ impl Replica {
                 tracing::warn!(range = %replica.range_id(), %error, "cannot put the replica to rest");
             }
         }));
+    }
+
+    /// True if no command was applied since the instance was built. Most likely it was needed to get a lease, which
+    /// holds on without it. Garbage collection asks every range for one, and would fill a node with instances.
+    fn is_unwritten(&self) -> bool {
+        self.written_bytes() == self.written_before.load(Ordering::Relaxed)
     }
 
     /// True if nothing was asked of the replica for so long, by a client or by another member.

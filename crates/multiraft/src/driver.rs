@@ -200,14 +200,18 @@ fn sweep(shared: &Arc<NodeShared>, number: u64) {
     }
     shared.calls.expire(shared.runtime.now());
     shared.incoming.expire(shared);
-    let mut woken = 0;
-    for replica in shared.replicas().iter() {
-        let turn = replica.range_id().get() % IDLE_LOOKS == number / SLOW_SWEEPS % IDLE_LOOKS
-            || at_work(Quirk::EagerCold);
-        if turn || replica.has_news() {
-            maintain(replica);
-            woken += usize::from(woken < WOKEN_MAX && replica.wake_for_absent());
+    let turn = number / SLOW_SWEEPS % IDLE_LOOKS;
+    for replica in shared.live_replicas() {
+        let has_turn = replica.range_id().get() % IDLE_LOOKS == turn || at_work(Quirk::EagerCold);
+        if has_turn || replica.has_news() {
+            maintain(&replica);
+        } else if let Some(live) = replica.live() {
+            replica.rest(&live);
         }
+    }
+    let mut woken = 0;
+    for replica in shared.replicas().iter().skip(turn as usize).step_by(IDLE_LOOKS as usize) {
+        woken += usize::from(woken < WOKEN_MAX && replica.wake_for_absent());
     }
 }
 
@@ -227,7 +231,7 @@ impl Renewals {
         let now = shared.runtime.now();
         if self.due(shared).is_some_and(|due| due <= now) {
             self.last = now;
-            shared.replicas().iter().for_each(renew_lease);
+            shared.live_replicas().iter().for_each(renew_lease);
         }
     }
 }

@@ -37,7 +37,7 @@ impl MessageHandler for Inbound {
     }
 
     fn on_connected(&self, peer: StoreId) {
-        for replica in self.shared.replicas().iter() {
+        for replica in self.shared.live_replicas() {
             let Some(live) = replica.live() else { continue };
             let Some(member) = replica.descriptor().replica_on(peer) else {
                 continue;

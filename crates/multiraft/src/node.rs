@@ -120,6 +120,8 @@ pub(crate) struct NodeShared {
     registry: DashMap<RangeId, Arc<Replica>>,
     /// All of the registry, by range id; empty after a change until somebody asks.
     sorted: Mutex<Option<Arc<[Arc<Replica>]>>>,
+    /// The ranges whose replicas have an instance.
+    pub(crate) live: Mutex<BTreeSet<RangeId>>,
     /// Stores that hold members of local ranges, and stores heard from.
     peers: Mutex<BTreeSet<StoreId>>,
     sender: OnceLock<Arc<dyn Sender>>,
@@ -183,6 +185,11 @@ impl NodeShared {
             all.into()
         });
         list.clone()
+    }
+
+    /// Those that have an instance, by range id, without a look at the others.
+    pub(crate) fn live_replicas(&self) -> Vec<Arc<Replica>> {
+        self.live.lock().iter().filter_map(|range| self.replica(*range)).collect()
     }
 
     /// The registry has changed.
@@ -436,6 +443,7 @@ impl MultiRaft {
             map: RwLock::new(RangeMap::new()),
             registry: DashMap::new(),
             sorted: Mutex::default(),
+            live: Mutex::default(),
             peers: Mutex::default(),
             sender: OnceLock::new(),
             apply_jobs,

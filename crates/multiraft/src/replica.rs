@@ -145,6 +145,8 @@ pub struct Replica {
     pub(crate) absent: Mutex<Vec<StoreId>>,
     /// Bytes of the commands applied since the process started.
     pub(crate) written: AtomicU64,
+    /// How many of them before the instance was built.
+    pub(crate) written_before: AtomicU64,
     load: LoadMeter,
     /// Rows that they deleted.
     deleted: AtomicU64,
@@ -201,6 +203,7 @@ impl Replica {
             cold_vote: Mutex::default(),
             absent: Mutex::default(),
             written: AtomicU64::new(0),
+            written_before: AtomicU64::new(0),
             load: LoadMeter::default(),
             deleted: AtomicU64::new(0),
             looked_at: AtomicU64::new(0),
@@ -358,8 +361,10 @@ impl Replica {
         *self.cold_vote.lock() = None;
         *self.absent.lock() = Vec::new();
         self.live_since_ms.store(self.now_ms(), Ordering::Relaxed);
+        self.written_before.store(self.written_bytes(), Ordering::Relaxed);
         let live = Arc::new(LiveInstance { raft, log });
         self.instance.store(Some(live.clone()));
+        self.shared.live.lock().insert(self.range);
         self.shared.metrics.live_replicas.inc();
         self.changed.notify_waiters();
         Ok(live)
@@ -476,6 +481,7 @@ impl Replica {
             // Whoever is built next tells its leader that it has all of that.
             self.shared.writer.barrier().await?;
         }
+        self.shared.live.lock().remove(&self.range);
         self.shared.metrics.live_replicas.dec();
         Ok(())
     }

@@ -58,6 +58,15 @@ async fn an_idle_range_goes_cold_and_leads_on_when_it_is_needed() {
     wait_for("all to go cold again", || all_are(&cluster, ReplicaState::Cold)).await;
 }
 
+#[tokio::test]
+async fn who_woke_for_a_read_goes_cold_again_soon() {
+    let cluster = Cluster::start().await;
+    assert_eq!(cluster.get(RANGE, "k").await, None);
+    assert_eq!(cluster.leader(RANGE).await.state(), ReplicaState::Live);
+    // It is given up long before `COLD_AFTER`.
+    wait_for("all replicas to go cold", || all_are(&cluster, ReplicaState::Cold)).await;
+}
+
 /// Here every instance is one too many.
 #[tokio::test]
 async fn above_their_bound_idle_instances_close_whatever_is_set() {
