@@ -4,9 +4,8 @@ use cribwork_placement::{SCATTER, StoreState};
 use cribwork_proto::{metapb, pdpb};
 use cribwork_types::{KeyRange, RangeId, StoreId};
 
-use crate::ServerError;
-use crate::place::view::StoreRow;
 use crate::place::{Place, RangeRow};
+use crate::{ServerError, StoreInfo};
 
 /// Ranges that one scan returns at most.
 const SCAN_RANGES_MAX: usize = 10_000;
@@ -120,18 +119,18 @@ pub(super) fn batch_scan(
     Ok(pdpb::BatchScanRegionsResponse { header: header(place), regions })
 }
 
-fn store(row: &StoreRow) -> metapb::Store {
-    let state = match row.info.state {
+fn store(info: &StoreInfo) -> metapb::Store {
+    let state = match info.state {
         StoreState::Decommissioned => metapb::StoreState::Tombstone,
         StoreState::Decommissioning => metapb::StoreState::Offline,
         // A store that is down is still "up" to clients: they find out by themselves.
         _ => metapb::StoreState::Up,
     };
     metapb::Store {
-        id: row.info.id.get(),
-        address: row.info.address.clone(),
-        peer_address: row.info.address.clone(),
-        status_address: row.info.http.clone(),
+        id: info.id.get(),
+        address: info.address.clone(),
+        peer_address: info.address.clone(),
+        status_address: info.http.clone(),
         state: state.into(),
         version: VERSION.to_owned(),
         ..Default::default()
@@ -139,8 +138,7 @@ fn store(row: &StoreRow) -> metapb::Store {
 }
 
 pub(super) fn get_store(place: &Place, id: u64) -> Result<pdpb::GetStoreResponse, ServerError> {
-    let rows = place.stores()?;
-    let found = rows.iter().find(|row| row.info.id.get() == id).map(store);
+    let found = place.store_infos()?.iter().find(|info| info.id.get() == id).map(store);
     let missing = || ServerError::NotFound(format!("store {id}"));
     Ok(pdpb::GetStoreResponse { header: header(place), store: Some(found.ok_or_else(missing)?) })
 }
@@ -151,8 +149,8 @@ pub(super) fn all_stores(
     exclude_tombstones: bool,
 ) -> Result<pdpb::GetAllStoresResponse, ServerError> {
     let wanted =
-        |row: &&StoreRow| !exclude_tombstones || row.info.state != StoreState::Decommissioned;
-    let stores = place.stores()?.iter().filter(wanted).map(store).collect();
+        |info: &&StoreInfo| !exclude_tombstones || info.state != StoreState::Decommissioned;
+    let stores = place.store_infos()?.iter().filter(wanted).map(store).collect();
     Ok(pdpb::GetAllStoresResponse { header: header(place), stores })
 }
 

@@ -88,7 +88,7 @@ impl Place {
                 let stays = |info: &&crate::StoreInfo| {
                     info.id != store && matches!(info.state, StoreState::Up | StoreState::Draining)
                 };
-                let wanted = lead.settings.policy().replication_factor.get();
+                let wanted = lead.settings.replication_factor().get();
                 (lead.stores.values().filter(stays).count(), wanted)
             };
             let (left, wanted) = self.with_lead(left)?;

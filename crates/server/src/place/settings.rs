@@ -287,12 +287,10 @@ impl Settings {
     /// What the schedulers may do.
     pub(super) fn policy(&self) -> PlacementPolicy {
         // What is stored was checked; a value that this build cannot read counts as not set.
-        let factor = self.value(REPLICATION_FACTOR).parse().ok();
-        let factor = factor.and_then(|factor| ReplicationFactor::new(factor).ok());
         let after = parse_duration(&self.value(REPAIR_AFTER)).ok();
         let after = after.map(|after| after.as_millis() as u64);
         PlacementPolicy {
-            replication_factor: factor.unwrap_or_default(),
+            replication_factor: self.replication_factor(),
             repair_after_ms: after.unwrap_or(REPAIR_AFTER_MS),
             leaders: leaders(),
             slow_sync_ms: parse_duration(&self.value(SLOW_SYNC))
@@ -303,6 +301,12 @@ impl Settings {
                 .map_or(MERGE_AFTER_MS, |after| after.as_millis() as u64),
             ..PlacementPolicy::default()
         }
+    }
+
+    /// Asked for with each range that is looked up, so no other setting is parsed for it.
+    pub(super) fn replication_factor(&self) -> ReplicationFactor {
+        let factor = self.set.get(REPLICATION_FACTOR).and_then(|factor| factor.parse().ok());
+        factor.and_then(|factor| ReplicationFactor::new(factor).ok()).unwrap_or_default()
     }
 }
 

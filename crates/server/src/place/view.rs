@@ -74,7 +74,7 @@ impl Lead {
     fn lacking(&self, voters: usize) -> usize {
         let gone = |info: &&StoreInfo| info.state != StoreState::Decommissioned;
         let stores = self.stores.values().filter(gone).count();
-        self.settings.policy().replication_factor.get().min(stores).saturating_sub(voters)
+        self.settings.replication_factor().get().min(stores).saturating_sub(voters)
     }
 }
 
@@ -127,12 +127,18 @@ impl Place {
         self.ranges(&KeyRange::all(), usize::MAX)
     }
 
-    /// All stores, by id.
+    /// Where each store is and what it was told to do, by id. Costs the same for any number of ranges: every client asks
+    /// when a store has died.
+    pub(crate) fn store_infos(&self) -> Result<Vec<StoreInfo>, ServerError> {
+        self.look(|lead, _| lead.stores.values().cloned().collect())
+    }
+
+    /// All stores, by id, with what they hold.
     pub(crate) fn stores(&self) -> Result<Vec<StoreRow>, ServerError> {
         self.look(|lead, now| {
             let mut led = std::collections::BTreeMap::<StoreId, u64>::new();
             for entry in lead.directory.map().iter() {
-                if let Some(leader) = row(lead, entry, now).leader {
+                if let Some(leader) = entry.leader.filter(|it| lead.hears(it.store, now)) {
                     *led.entry(leader.store).or_default() += 1;
                 }
             }
@@ -155,7 +161,7 @@ impl Place {
 
     /// How many replicas each range shall have.
     pub(crate) fn replication_factor(&self) -> Result<usize, ServerError> {
-        self.look(|lead, _| lead.settings.policy().replication_factor.get())
+        self.look(|lead, _| lead.settings.replication_factor().get())
     }
 
     /// Operators under way, and the physical part of the newest timestamp.
