@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use crate::backoff::Backoff;
 use crate::call::{Call, Pause, Setback};
-use crate::channel::{ChannelError, Command, Connector, PdChannel, Placed};
+use crate::channel::{ChannelError, Command, Connector, PdChannel, Placed, StoreChannel};
 use crate::request::Effect;
 use crate::silence::PATIENCE;
 use crate::stores::{Slot, Stores};
@@ -140,7 +140,11 @@ impl Core {
     }
 
     /// The channel to a store, opened if there is none.
-    pub(crate) async fn open(&self, store: StoreId, slot: &Slot) -> Result<(), ChannelError> {
+    pub(crate) async fn open<'s>(
+        &self,
+        store: StoreId,
+        slot: &'s Slot,
+    ) -> Result<&'s Arc<dyn StoreChannel>, ChannelError> {
         let open = async {
             let address = self.pd.get_store(store).await?.address;
             let channel = self.connector.connect_store(&address).await?;
@@ -155,9 +159,8 @@ impl Core {
         };
         // Twice: one part for the address, one for the connection.
         let limit = self.options.connect_timeout.saturating_mul(2);
-        let open = slot.channel.get_or_try_init(|| open);
-        match self.runtime.timeout(limit, open).await {
-            Ok(outcome) => outcome.map(|_| ()),
+        match self.runtime.timeout(limit, slot.channel.get_or_init(|| open)).await {
+            Ok(outcome) => outcome.as_ref().map_err(Clone::clone),
             Err(timed_out) => Err(ChannelError::Unsent(format!("store {store}: {timed_out}"))),
         }
     }

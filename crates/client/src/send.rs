@@ -245,19 +245,24 @@ impl Core {
         };
         aim(context, call, range, replica, limit);
         let slot = self.stores.slot(replica.store);
-        let opened = match slot.channel.initialized() {
-            true => Ok(()),
-            false => Box::pin(self.open(replica.store, &slot)).await,
+        let opened = match slot.channel.get() {
+            Some(Ok(channel)) => Ok(channel),
+            _ => Box::pin(self.open(replica.store, &slot)).await,
         };
-        let outcome = match (opened, slot.channel.get()) {
-            (Err(error), _) => Err(unsent(error)),
+        let outcome = match opened {
+            Err(ChannelError::Unsent(why) | ChannelError::Unknown(why)) => {
+                Err(ChannelError::Unsent(why))
+            }
+            Err(of_placement) => {
+                self.stores.forget(replica.store, &slot);
+                Err(of_placement)
+            }
             // Sent now, nobody would wait for the answer, and a write would have an unknown outcome.
             _ if limit.is_zero() => {
                 let why = format!("the time was up before store {} was asked", replica.store);
                 return Ok(Err(Setback::new(Pause::Grow, why)));
             }
-            (Ok(()), None) => Err(ChannelError::Unsent("the channel is closed".to_owned())),
-            (Ok(()), Some(channel)) => {
+            Ok(channel) => {
                 let sent = request.into_wire().send(&**channel);
                 self.answer(&**channel, replica.store, R::EFFECT, limit, sent).await
             }
@@ -427,14 +432,6 @@ fn aim(
     context.peer = Some(replica.into());
     context.max_execution_duration_ms = limit.as_millis() as u64;
     context.is_retry_request = call.turn > 0;
-}
-
-fn unsent(error: ChannelError) -> ChannelError {
-    match error {
-        // Nothing was sent while the channel was being opened.
-        ChannelError::Unknown(why) => ChannelError::Unsent(why),
-        error => error,
-    }
 }
 
 fn lost<T>(call: &Call, effect: Effect, why: String) -> Result<Attempt<T>, ClientError> {

@@ -7,16 +7,17 @@ use cribwork_types::StoreId;
 use dashmap::DashMap;
 use tokio::sync::OnceCell;
 
-use crate::channel::StoreChannel;
+use crate::channel::{ChannelError, StoreChannel};
 
 /// How long a store that failed is not asked while another replica may know more. Followers go on
 /// naming a dead leader until they have elected another one.
 const SUSPECT_FOR: Duration = Duration::from_secs(1);
 
-/// One store's channel, opened by whoever needs it first.
+/// One store's channel, opened by whoever needs it first. Who waits meanwhile shares a failure, too: each trying in
+/// turn, the last of hundreds would wait for seconds to learn that the store is dead. A slot that failed is replaced.
 #[derive(Default)]
 pub(crate) struct Slot {
-    pub(crate) channel: OnceCell<Arc<dyn StoreChannel>>,
+    pub(crate) channel: OnceCell<Result<Arc<dyn StoreChannel>, ChannelError>>,
 }
 
 /// Channels by store. As many entries as the cluster has stores.
@@ -35,13 +36,18 @@ impl Stores {
         self.slots.entry(store).or_default().clone()
     }
 
-    /// Drops a channel that failed; false if somebody else did already.
+    /// Drops a slot, so that the next caller opens a channel anew; false if somebody else did already.
+    pub(crate) fn forget(&self, store: StoreId, slot: &Arc<Slot>) -> bool {
+        self.slots.remove_if(&store, |_, current| Arc::ptr_eq(current, slot)).is_some()
+    }
+
+    /// The same where the store is to blame.
     pub(crate) fn fail(&self, store: StoreId, slot: &Arc<Slot>, now: Duration) -> bool {
-        let removed = self.slots.remove_if(&store, |_, current| Arc::ptr_eq(current, slot));
-        if removed.is_some() {
+        let is_news = self.forget(store, slot);
+        if is_news {
             self.suspects.insert(store, now + SUSPECT_FOR);
         }
-        removed.is_some()
+        is_news
     }
 
     pub(crate) fn is_suspect(&self, store: StoreId, now: Duration) -> bool {

@@ -51,6 +51,8 @@ pub(crate) struct Cluster {
     /// Raised when the log gets longer, or a timestamp is kept or not any more.
     changed: Notify,
     pub(crate) dead: Mutex<Vec<u64>>,
+    /// Connections that dead stores have refused.
+    pub(crate) refusals: AtomicU64,
     /// Paused or cut off: requests leave, and nothing comes back.
     pub(crate) silent: Mutex<Vec<u64>>,
     pub(crate) tso: AtomicU64,
@@ -98,6 +100,7 @@ impl Cluster {
             log: Mutex::default(),
             changed: Notify::new(),
             dead: Mutex::default(),
+            refusals: AtomicU64::new(0),
             silent: Mutex::default(),
             tso: AtomicU64::new(Timestamp::new(1_700_000_000_000, 0).get()),
             tso_requests: AtomicU64::new(0),
@@ -471,6 +474,9 @@ impl Connector for Link {
     async fn connect_store(&self, address: &str) -> Result<Arc<dyn StoreChannel>, ChannelError> {
         let store = address.parse().unwrap();
         if self.cluster.dead.lock().contains(&store) {
+            self.cluster.refusals.fetch_add(1, Ordering::Relaxed);
+            // Others come meanwhile.
+            tokio::task::yield_now().await;
             return Err(ChannelError::Unsent("connection refused".into()));
         }
         Ok(Arc::new(Link { cluster: self.cluster.clone(), store }))

@@ -51,6 +51,19 @@ async fn every_passing_region_error_is_repaired() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn all_who_wait_for_a_dead_store_learn_it_from_one_attempt() {
+    let cluster = Cluster::new(&[]);
+    let client = cluster.client().await;
+    let mut call = client.core().call("route", Effect::Read);
+    client.core().route(&mut call, &bytes("a")).await.unwrap();
+    cluster.dead.lock().push(1);
+    cluster.lead(1, 2);
+    let raw = client.raw();
+    futures::future::try_join_all((0..20).map(|_| raw.put("a", "1"))).await.unwrap();
+    assert_eq!(cluster.refusals.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_named_leader_is_asked_at_once() {
     let (cluster, client) = warm(&[]).await;
     cluster.lead(1, 3);
