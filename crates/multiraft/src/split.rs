@@ -134,6 +134,10 @@ impl Replica {
         let _ = self.confirm(live, limit).await;
         let raft = &live.raft;
         while !raft.caught_up(target) {
+            if !self.leads() {
+                // Mostly by the same transfer, asked for twice.
+                return Err(self.not_leader());
+            }
             if self.shared().runtime.now() >= deadline {
                 let (range, why) = (self.range_id(), "its log is behind");
                 return Err(RaftError::TransferFailed { range, target: store, why });

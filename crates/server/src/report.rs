@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cribwork_engine::LogWriter;
@@ -147,7 +147,8 @@ pub(crate) struct Reporter {
     placement_leader: AtomicU64,
     /// Runtime clock, milliseconds, of the last answer; 0 for none yet.
     answered_ms: AtomicU64,
-    operators_running: AtomicUsize,
+    /// Ranges whose leadership is being moved.
+    moving: Mutex<BTreeSet<RangeId>>,
     /// Ranges last reported as led by this store.
     led: Mutex<BTreeSet<RangeId>>,
     /// Ranges without a leader or data at the last look at all replicas.
@@ -165,7 +166,7 @@ impl Reporter {
             parts,
             placement_leader: AtomicU64::new(0),
             answered_ms: AtomicU64::new(0),
-            operators_running: AtomicUsize::new(0),
+            moving: Mutex::default(),
             led: Mutex::default(),
             doubts: Mutex::default(),
             differing: Mutex::default(),
@@ -437,9 +438,10 @@ impl Reporter {
             };
             let (range, to) = (RangeId(transfer.range), StoreId(transfer.to_store));
             let Some(replica) = self.parts.multi.replica(range) else { continue };
-            if self.operators_running.fetch_add(1, Ordering::AcqRel) >= OPERATORS_MAX {
-                self.operators_running.fetch_sub(1, Ordering::AcqRel);
-                return;
+            // Each answer repeats an order until placement has heard that it is done.
+            let mut moving = self.moving.lock();
+            if !replica.leads() || moving.len() >= OPERATORS_MAX || !moving.insert(range) {
+                continue;
             }
             let reporter = self.clone();
             self.parts.runtime.spawn(Box::pin(async move {
@@ -447,7 +449,7 @@ impl Reporter {
                     Ok(()) => tracing::debug!(%range, %to, "moved leadership for placement"),
                     Err(error) => tracing::info!(%range, %to, %error, "leadership stays"),
                 }
-                reporter.operators_running.fetch_sub(1, Ordering::AcqRel);
+                reporter.moving.lock().remove(&range);
             }));
         }
     }
