@@ -508,7 +508,7 @@ mod tests {
     use super::*;
     use crate::log::tests::OneThread;
     use crate::node::MultiRaft;
-    use crate::node::tests::{member, open_on, say_alive_from_store_1};
+    use crate::node::tests::{RANGE, follower, member, open_on, say_alive_from_store_1};
     use crate::records::ReplicaRecord;
     use crate::seed::put_record;
 
@@ -587,6 +587,20 @@ mod tests {
         let begun = campaigns(&multi.shared, &multi.replicas()[..1]);
         assert!(begun.waiting.is_empty() && begun.next.is_none() && !begun.all_led);
         assert!(campaigns(&multi.shared, &[]).all_led);
+    }
+
+    #[tokio::test]
+    async fn an_instance_that_has_died_is_built_anew() {
+        let multi = follower(true);
+        let replica = multi.replica(RANGE).unwrap();
+        let dead = replica.instance().await.unwrap();
+        dead.raft.shutdown().await;
+        (0..IDLE_LOOKS).for_each(|look| sweep(&multi.shared, look * SLOW_SWEEPS));
+        assert_eq!(multi.shared.metrics.rebuilt.get(), 1);
+        while replica.live().is_none_or(|live| Arc::ptr_eq(&live, &dead)) {
+            replica.changed.notified().await;
+        }
+        assert_eq!(replica.live().unwrap().raft.fatal(), None);
     }
 
     #[test]

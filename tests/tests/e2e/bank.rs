@@ -1,4 +1,4 @@
-//! Money moves while nodes crash.
+//! Money moves while nodes crash, and the other loads run.
 
 use std::time::Duration;
 
@@ -81,4 +81,25 @@ fn check_report(report: &Value) {
     assert!(report["committed"].as_u64() > Some(100), "{report}");
     let gap = report["max_gap_ms"].as_f64().unwrap();
     assert!(gap < GAP_MS_MAX, "nothing committed for {gap} ms: {report}");
+}
+
+#[test]
+fn every_kind_of_load_runs_without_an_error() {
+    let cluster = Cluster::with_ranges(3, 1);
+    let run = |kind: &[&str]| {
+        let load = ["--duration", "500ms", "--workers", "4", "--ranges", "2"];
+        let report = cluster.json(&[&["workload"], kind, &load[..]].concat());
+        assert!(report["ops"].as_u64() > Some(0) && report["errors"] == 0, "{kind:?}: {report}");
+        report
+    };
+    for mode in ["optimistic", "pessimistic"] {
+        for isolation in ["snapshot", "serializable"] {
+            cribwork_tests::assert_sound(&run(&["bank", "--mode", mode, "--isolation", isolation]));
+        }
+    }
+    for api in ["raw", "txn"] {
+        for mix in ["a", "b", "c", "d", "e", "f"] {
+            run(&["ycsb", "--workload", mix, "--api", api, "--keys", "200"]);
+        }
+    }
 }
