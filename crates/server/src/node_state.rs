@@ -135,7 +135,7 @@ impl NodeState {
 fn is_leaderless(replica: &Replica) -> bool {
     let view = replica.leader();
     let leads = view.leader.is_some_and(|leader| leader.id == replica.replica_id());
-    // A leader that has not applied its own barrier serves nothing yet.
+    // A leader that has not applied what earlier ones committed serves nothing yet.
     match leads {
         true => !view.is_self,
         // One that is only remembered, or whose node is gone, leads nothing.
