@@ -102,7 +102,7 @@ impl Replica {
 
     /// True if no command was applied since the instance was built. Most likely it was needed to get a lease, which
     /// holds on without it. Garbage collection asks every range for one, and would fill a node with instances.
-    fn is_unwritten(&self) -> bool {
+    pub(crate) fn is_unwritten(&self) -> bool {
         self.written_bytes() == self.written_before.load(Ordering::Relaxed)
     }
 

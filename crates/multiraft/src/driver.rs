@@ -5,8 +5,8 @@
 //!
 //! Level-triggered: a sweep looks at the state as it is, so a lost event delays nothing by more than a
 //! second, or ten on a node with ten thousand replicas. While nothing changes, most sweeps look at nothing at all:
-//! idle ranges cost little. Candidates of one range go in order of rank, spread by range so that a dead node's
-//! ranges do not all end up on one survivor, with jitter, and by pre-vote only. The first one goes
+//! idle ranges cost little. Candidates of one range go in order of rank, the longest log first, else spread
+//! by range over the survivors; with jitter, and by pre-vote only. The first one goes
 //! as soon as the promises to the dead leader end, and the driver wakes early for it.
 
 use std::sync::Arc;
@@ -37,8 +37,7 @@ const HOPELESS_RETRY_MS: u64 = 1000;
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 /// Least time between two looks whether there is room for campaigns that wait for nothing else.
 const ROOM_PAUSE: Duration = Duration::from_millis(5);
-/// By how much later than this replica the other voters heard the dead leader, as a rule. Who gets entries later
-/// ([`spare`]) may have heard it later still, and refuses then; the next candidate's turn comes soon.
+/// By how much later than this replica the other voters heard the dead leader, as a rule.
 const PROMISE_SLACK_MS: u64 = 10;
 /// Sweeps between two looks at every replica while nothing has changed and replicas are few ([`unhurried`]).
 const QUIET_SWEEPS: u32 = 10;
@@ -317,9 +316,8 @@ fn wants_to_campaign(shared: &Arc<NodeShared>, replica: &Arc<Replica>) -> Option
         return None;
     }
     let now = replica.now_ms();
-    // Nobody grants a vote earlier, so that asking would only cost a round and a pause.
-    let promised = replica.promised_until_ms() + PROMISE_SLACK_MS;
-    let due = *campaigning.next_ms.get_or_insert_with(|| now.max(promised) + delay_ms(replica));
+    let first = || now.max(all_free_ms(replica)) + delay_ms(replica);
+    let due = *campaigning.next_ms.get_or_insert_with(first);
     if now < due {
         return Some(Wish::Later(due));
     }
@@ -333,6 +331,16 @@ fn wants_to_campaign(shared: &Arc<NodeShared>, replica: &Arc<Replica>) -> Option
         false => UNUSED,
     };
     Some(Wish::Now(urgency, due))
+}
+
+/// When the other voters' promises to the last leader have ended, as a rule. Asking earlier would only cost a round and
+/// a pause.
+fn all_free_ms(replica: &Replica) -> u64 {
+    let options = &replica.shared().options;
+    // A spare member hears of the same entry up to a beat later.
+    let spare =
+        replica.seen.lock().heard_ms + (options.lease + options.lazy_append).as_millis() as u64;
+    spare.max(replica.promised_until_ms() + PROMISE_SLACK_MS)
 }
 
 /// Somebody waits for a leader, as everybody does for placement's, and there are enough voters to elect one. Those that
@@ -364,7 +372,13 @@ fn rank(replica: &Arc<Replica>) -> u64 {
     let shared = replica.shared();
     let stores = descriptor.voters().map(|voter| voter.store);
     let live = stores.filter(|store| shared.liveness.is_live(*store));
-    spare::place(descriptor.id, shared.options.store, live)
+    let led_from = replica.leader().leader.map(|leader| leader.store);
+    // Logs differ only where something was written lately.
+    let is_written = replica.live().is_some() && !replica.is_unwritten();
+    match led_from.filter(|store| is_written && !shared.liveness.is_live(*store)) {
+        Some(dead) => spare::place_after(dead, shared.options.store, live),
+        None => spare::place(descriptor.id, shared.options.store, live),
+    }
 }
 
 /// By how much the candidates of a range are kept apart.

@@ -599,6 +599,8 @@ impl MultiRaft {
         let mut leading = self.replicas().to_vec();
         leading.retain(|replica| replica.leader().is_self);
         leading.iter().for_each(Replica::hurry_proposals);
+        // For all at once, so that not each transfer waits for the beat of its spare member.
+        leading.iter().for_each(|replica| replica.hurry_followers());
         // Those in use first. Of a cold one nobody wants anything now, and whoever does later finds that
         // this store is gone, so that thousands of them are not worth the wait.
         leading.sort_by_key(|replica| replica.live().is_none());
@@ -625,9 +627,8 @@ impl MultiRaft {
     }
 }
 
-/// Moves one leadership away, to the first member that takes it. Members are tried in the order in which they would
-/// succeed a dead leader: it differs from range to range, so that one node's ranges spread, and who comes first has the
-/// whole log, while others may have to wait for its end ([`spare`]).
+/// Moves one leadership away, to the first member that takes it. The order in which members are tried differs
+/// from range to range, so that one node's ranges spread.
 async fn hand_over(replica: &Arc<Replica>) {
     let descriptor = replica.descriptor();
     let mut targets: Vec<StoreId> = descriptor

@@ -83,8 +83,8 @@ impl MultiRaftOptions {
             snapshot_memory_bytes_max: 64 << 20,
             snapshot_unasked_bytes: 512 << 20,
             lazy_commit: Duration::from_millis(5),
-            lazy_apply: Duration::from_millis(50),
-            lazy_append: Duration::from_millis(20),
+            lazy_apply: Duration::from_millis(100),
+            lazy_append: Duration::from_millis(40),
             lazy_write: Duration::from_millis(20),
         }
     }

@@ -10,7 +10,9 @@
 //! commit waits for the next message to the spare one, and from then on that one is ahead, and spare no longer. Nor is
 //! it while those before it are slower, or the leader's own disk is behind.
 //!
-//! Those are needed who would stand for election first if the leader died, because they have the longest logs.
+//! Those are needed whose stores come next after the leader's. So the ranges of a wave ([`crate::waves`]) wait for the same
+//! store where they can, and share one frame and one fsync there. They also stand for election first if the leader dies,
+//! because they have the longest logs.
 //!
 //! [`lazy_append`]: crate::MultiRaftOptions::lazy_append
 
@@ -23,8 +25,18 @@ use crate::replica::Replica;
 /// By how much a member may be slower than another and serve for it all the same.
 const SLOWER_MAX: Duration = Duration::from_millis(5);
 
-/// The place of `store` in the order in which `candidates`, itself among them, may succeed the leader of `range`.
-/// It is rotated by range, so that the ranges of a dead leader spread over the survivors.
+/// The place of `store` among `others`, itself among them, counted in a ring of store ids from the `leader`'s on.
+pub(crate) fn place_after(
+    leader: StoreId,
+    store: StoreId,
+    others: impl Iterator<Item = StoreId>,
+) -> u64 {
+    let distance = |store: StoreId| store.get().wrapping_sub(leader.get());
+    others.filter(|other| distance(*other) < distance(store)).count() as u64
+}
+
+/// The place of `store` in the order in which `candidates`, itself among them, may succeed the leader of `range` if their
+/// logs are equal. It is rotated by range, so that the ranges of one leader spread over the others.
 pub(crate) fn place(
     range: RangeId,
     store: StoreId,
@@ -43,7 +55,7 @@ pub(crate) fn place(
 #[derive(Clone, Copy)]
 struct Follower {
     id: ReplicaId,
-    /// See [`place`].
+    /// See [`place_after`].
     place: u64,
     /// The last entry that it is known to share with the leader, if that is known.
     matched: Option<u64>,
@@ -79,7 +91,8 @@ impl Replica {
             let others = descriptor.voters().filter(|voter| voter.id != self.replica_id());
             others.filter(|voter| is_live(voter.store))
         };
-        let place_of = |store| place(descriptor.id, store, others().map(|it| it.store));
+        let home = self.shared().options.store;
+        let place_of = |store| place_after(home, store, others().map(|it| it.store));
         let voters = descriptor.voters().count();
         // Too few come before the first ones to serve for them, whatever anybody holds.
         let is_first = |store| place_of(store) < voters as u64 / 2;
@@ -172,6 +185,17 @@ mod tests {
             [3],
             "the third serves for the second"
         );
+    }
+
+    #[test]
+    fn each_store_needs_the_next_one() {
+        let places = |leader, others: [u64; 2]| {
+            let others = others.map(StoreId);
+            others.map(|store| place_after(StoreId(leader), store, others.into_iter()))
+        };
+        assert_eq!(places(1, [4, 6]), [0, 1]);
+        assert_eq!(places(4, [1, 6]), [1, 0]);
+        assert_eq!(places(6, [1, 4]), [0, 1]);
     }
 
     #[test]

@@ -133,9 +133,9 @@ async fn a_shutdown_hands_leaders_over_first() {
     .await;
 }
 
-/// The other one may lack what was written last, and would keep the node that stops waiting for it.
+/// So the ranges of one node spread.
 #[tokio::test]
-async fn a_shutdown_hands_over_to_who_has_the_whole_log() {
+async fn a_shutdown_hands_over_by_range_not_by_the_order_of_members() {
     let [first, second, third] = stores();
     // Whatever the order in which members came, the third store is the first in line.
     let members = descriptor_on(&[first, third, second]);
