@@ -106,7 +106,7 @@ impl Replica {
     /// As [`Replica::stored`], for who wants to lead.
     async fn candidate(&self) -> Result<Stored<'_>, NotElected> {
         let no_builder = self.building.lock().await;
-        // On a slow disk, the campaign before this one may have been won meanwhile.
+        // It may have been elected since the driver looked.
         if self.is_elected() {
             return Err(NotElected::Refused);
         }

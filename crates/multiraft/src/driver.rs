@@ -63,6 +63,9 @@ const WOKEN_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct Campaigning {
     next_ms: Option<u64>,
+    /// A campaign without an instance is under way, and ends by itself. On a busy node that takes longer than the pause
+    /// before the next one, which would undo it.
+    canvasses: bool,
 }
 
 /// What one look at all replicas leaves to be done until the next.
@@ -318,6 +321,7 @@ fn wants_to_campaign(shared: &Arc<NodeShared>, replica: &Arc<Replica>) -> Option
     let now = replica.now_ms();
     let first = || now.max(all_free_ms(replica)) + delay_ms(replica);
     let due = *campaigning.next_ms.get_or_insert_with(first);
+    let due = if campaigning.canvasses { due.max(now + RETRY_MS) } else { due };
     if now < due {
         return Some(Wish::Later(due));
     }
@@ -399,13 +403,15 @@ fn campaign(replica: &Arc<Replica>) {
     let retry = if majority_lives(replica) { RETRY_MS } else { HOPELESS_RETRY_MS };
     let again = replica.now_ms() + retry + delay_ms(replica);
     let again = if has(Bug::CampaignOnce) { u64::MAX } else { again };
-    replica.campaigning.lock().next_ms = Some(again);
+    *replica.campaigning.lock() = Campaigning { next_ms: Some(again), canvasses: true };
     shared.metrics.campaigns.inc();
     let replica = replica.clone();
     let begun = shared.runtime.now();
     shared.elections.begin();
     shared.runtime.clone().spawn(Box::pin(async move {
-        if replica.campaign_cold().await == Err(NotElected::NeedsInstance) {
+        let outcome = replica.campaign_cold().await;
+        replica.campaigning.lock().canvasses = false;
+        if outcome == Err(NotElected::NeedsInstance) {
             campaign_live(&replica).await;
         }
         shared.elections.end(shared.runtime.now().saturating_sub(begun));

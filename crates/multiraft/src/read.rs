@@ -252,7 +252,8 @@ impl Replica {
             // would be sent back, and use up its attempts within a moment. Where somebody waits, the
             // election comes first.
             self.last_wait_ms.store(self.now_ms().max(1), Ordering::Relaxed);
-            if self.live().is_none() {
+            // An instance would only make the election of a cold range longer.
+            if self.live().is_none() && !self.is_quiet() {
                 self.wake();
             }
             let left = deadline.saturating_sub(self.shared().runtime.now());

@@ -59,10 +59,11 @@ fn row(lead: &Lead, entry: &RangeEntry, now: std::time::Duration) -> RangeRow {
     let leader = entry.leader.filter(|leader| up(leader.store));
     let heir = match leader {
         Some(_) => None,
-        // In turns: one may be unable to win.
+        // In turns: one may be unable to win. By range, too, so that no store gets them all.
         None => {
             let live: Vec<_> = descriptor.voters().filter(|it| up(it.store)).collect();
-            let turn = (now.as_secs() / HEIR_TURN_S) as usize % live.len().max(1);
+            let turn = (now.as_secs() / HEIR_TURN_S).wrapping_add(descriptor.id.get()) as usize
+                % live.len().max(1);
             live.get(turn).copied()
         }
     };
