@@ -555,3 +555,19 @@ async fn a_commit_pushed_by_a_reader_takes_a_later_timestamp() {
     let commit_ts = transaction.commit().await.unwrap();
     assert!(commit_ts.get() >= pushed);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_asks_nobody_about_a_lock_that_goes_at_once() {
+    let (cluster, client) = setup().await;
+    put(&client, &[("a", "free")]).await;
+    let start_ts = abandon(&cluster, &client, &["b"]).await;
+    let commit_ts = client.timestamp().await.unwrap();
+    let snapshot = client.snapshot(client.timestamp().await.unwrap());
+    let commit = async {
+        assert!(cluster.until(|| cluster.sent("BatchGet") == 1).await);
+        commit_key(&cluster, "b", start_ts, commit_ts);
+    };
+    let (rows, ()) = tokio::join!(snapshot.batch_get(["a", "b", "c"]), commit);
+    assert_eq!(rows.unwrap(), [(bytes("a"), bytes("free")), (bytes("b"), bytes("abandoned"))]);
+    assert_eq!(["BatchGet", "CheckTxnStatus"].map(|name| cluster.sent(name)), [2, 0]);
+}

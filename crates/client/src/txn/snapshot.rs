@@ -1,5 +1,6 @@
 //! Reads at one timestamp.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use parking_lot::Mutex;
 use super::resolve::{Waiter, key_failure};
 use super::walk::RowsWalk;
 use crate::ClientError;
-use crate::call::Call;
+use crate::call::{Call, Pause, Setback};
 use crate::core::Core;
 use crate::pages::{Pages, Sought, halved};
 use crate::raw::{KvPair, checked_count, checked_key, checked_limit};
@@ -20,6 +21,11 @@ use crate::send::{TxnKey, txn_route_key};
 /// How often a reader looks whether a lock is gone before it asks the transaction to commit above it: for about as
 /// long as a commit takes.
 const PATIENT_LOOKS: usize = 3;
+/// After so many of these looks it asks nobody what became of a young transaction. That takes a timestamp and one or two
+/// more requests, and most finish by themselves sooner.
+const QUIET_LOOKS: usize = 2;
+/// A transaction is young if it began no longer before the snapshot, milliseconds.
+const YOUNG_MS: u64 = 100;
 
 /// Which replicas answer the reads of a snapshot. The answers are the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,6 +81,18 @@ impl Snapshot {
         call: &mut Call,
         locks: Vec<kvrpcpb::LockInfo>,
     ) -> Result<(), ClientError> {
+        let age_ms = |lock: &kvrpcpb::LockInfo| {
+            self.ts.physical_ms().saturating_sub(Timestamp(lock.lock_version).physical_ms())
+        };
+        let is_young = |lock: &kvrpcpb::LockInfo| age_ms(lock) < YOUNG_MS.min(lock.lock_ttl);
+        let is_known = |lock: &kvrpcpb::LockInfo| self.core.statuses.knows(lock.lock_version);
+        if call.turn < QUIET_LOOKS && locks.iter().all(|lock| is_young(lock) && !is_known(lock)) {
+            let setback = Setback::new(Pause::Lock, "locked by a transaction that has just begun");
+            // Where no time is left for that, the lock is named below.
+            if call.pause(&*self.core.runtime, vec![setback]).await.is_ok() {
+                return Ok(());
+            }
+        }
         let pushes = call.turn >= PATIENT_LOOKS;
         let waiter = Waiter::Reader { ts: self.ts, bypassed: &self.bypassed, pushes };
         Box::pin(self.core.wait_for_locks(call, locks, waiter)).await?;
@@ -133,7 +151,14 @@ impl Snapshot {
                 })
                 .await?;
             let mut locks = Vec::new();
-            for (group, response) in answers {
+            for (mut group, mut response) in answers {
+                if response.error.is_none() && names_locks_only(&response.pairs) {
+                    // What is not locked is read: at this timestamp it stays as it is.
+                    let read = response.pairs.extract_if(.., |pair| pair.error.is_none());
+                    rows.extend(read.map(|pair| (pair.key, pair.value)));
+                    let locked: HashSet<_> = response.pairs.iter().filter_map(locked_key).collect();
+                    group.retain(|sought| locked.contains(&sought.key.0));
+                }
                 match take_rows(response.error, response.pairs) {
                     Ok(Ok(found)) => rows.extend(found),
                     Ok(Err(blocking)) => {
@@ -250,6 +275,16 @@ impl Snapshot {
             ..Default::default()
         }
     }
+}
+
+fn locked_key(pair: &kvrpcpb::KvPair) -> Option<&Bytes> {
+    Some(&pair.error.as_ref()?.locked.as_ref()?.key)
+}
+
+/// True if some of `pairs` are errors, and each of these is a lock.
+fn names_locks_only(pairs: &[kvrpcpb::KvPair]) -> bool {
+    let mut errors = pairs.iter().filter(|pair| pair.error.is_some()).peekable();
+    errors.peek().is_some() && errors.all(|pair| locked_key(pair).is_some())
 }
 
 /// The rows of an answer, or the locks that block it.
