@@ -179,6 +179,14 @@ impl LogWriter {
         receiver.await.unwrap_or(Err(EngineError::Closed))
     }
 
+    /// Whether appends are taken.
+    ///
+    /// # Errors
+    /// As [`Self::append`]. After a failure the engine may show what is not durable.
+    pub fn check_open(&self) -> Result<(), EngineError> {
+        self.handle.shared.check_open()
+    }
+
     /// How long a sync takes lately: in half of the last ten seconds there was one that took as long or longer, be it
     /// under way still. `None` if too few of them had any. `now` is by the clock of the writer's runtime.
     pub fn sync_time(&self, now: Duration) -> Option<Duration> {

@@ -373,6 +373,8 @@ impl Replica {
     /// For who holds `building` and has found no instance: there is one open log at a time.
     pub(crate) fn open_log(&self) -> Result<Arc<RangeLog>, RaftError> {
         let NodeShared { engine, writer, tails, .. } = &*self.shared;
+        // A log takes what it finds for durable. A vote whose sync has failed would be given without another.
+        writer.check_open()?;
         RangeLog::open(self.range, engine.clone(), writer.clone(), tails.clone())
             .map_err(|error| RaftError::Engine(error.to_string()))
     }

@@ -1,12 +1,14 @@
 //! Ranges that nobody uses get a leader without a Raft instance.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use cribwork_engine::Engine;
+use cribwork_engine::{DiskSpace, Engine};
 use cribwork_multiraft::{Replica, ReplicaState};
-use cribwork_types::StoreId;
+use cribwork_types::{Cf, Mutation, StoreId};
 
 use crate::cold::{all_are, cold_range, home, replicas};
+use crate::dying::Dying;
 use crate::harness::{Cluster, RANGE, descriptor_on, stores, wait_for};
 
 /// The leader of a term after `term`, once there is one.
@@ -47,6 +49,24 @@ async fn votes_given_cold_survive_a_power_cut_of_all() {
     assert!(replicas(&cluster).iter().all(|it| it.leader().term == term && !it.leads()));
     successor(&cluster, term).await;
     assert_eq!(cluster.get(RANGE, "k").await.unwrap(), "v");
+}
+
+/// The vote is in the store then, where an instance that took over would find it, and repeat it.
+#[tokio::test]
+async fn a_vote_whose_sync_has_failed_elects_nobody() {
+    let mut cluster = cold_range().await;
+    let [_, voter, candidate] = stores().map(|store| cluster.kill(store));
+    let is_vote = |it: &Mutation| matches!(it, Mutation::Put { cf: Cf::Raft, .. });
+    let disk = Dying::new(&voter, is_vote, DiskSpace::default());
+    cluster.boot_behind(StoreId(2), voter, disk.clone());
+    // It stands first.
+    cluster.boot(StoreId(3), candidate);
+    wait_for("the vote to be written", || disk.is_dead.load(Ordering::SeqCst)).await;
+    let is_led = || replicas(&cluster).iter().any(|it| it.leads());
+    let campaigns = || cluster.counted("cribwork_raft_campaigns_total");
+    let before = campaigns();
+    wait_for("more attempts", || is_led() || campaigns() > before + 3).await;
+    assert!(!is_led());
 }
 
 /// Either of the two may stand first.

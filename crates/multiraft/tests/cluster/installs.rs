@@ -1,74 +1,18 @@
 //! The power goes in the middle of the installation of a snapshot.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
-use cribwork_engine::{DiskSpace, Engine, EngineError, EngineSnapshot, MemoryEngine};
+use cribwork_engine::{DiskSpace, Engine, MemoryEngine};
 use cribwork_multiraft::{MultiRaftOptions, stored_logs};
 use cribwork_types::{Cf, KeyRange, Mutation, StoreId, WriteBatch};
 
+use crate::dying::Dying;
 use crate::harness::{Cluster, RANGE, stores, wait_for};
 
-/// Takes the batch that replaces a range, and nothing more: neither a sync nor a write.
-struct Dying {
-    engine: Arc<MemoryEngine>,
-    is_dead: AtomicBool,
-    space: DiskSpace,
-}
-
-impl Dying {
-    fn new(engine: &Arc<MemoryEngine>, space: DiskSpace) -> Arc<Self> {
-        Arc::new(Self { engine: engine.clone(), is_dead: AtomicBool::new(false), space })
-    }
-
-    fn check(&self) -> Result<(), EngineError> {
-        match self.is_dead.load(Ordering::SeqCst) {
-            true => Err(EngineError::Io { what: "disk", detail: "the power is off".to_owned() }),
-            false => Ok(()),
-        }
-    }
-}
-
-impl Engine for Dying {
-    fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
-        self.check()?;
-        self.engine.write(batch)?;
-        let replaces = |it: &Mutation| matches!(it, Mutation::DeleteRange { cf: Cf::Raw, .. });
-        if batch.mutations.iter().any(replaces) {
-            self.is_dead.store(true, Ordering::SeqCst);
-        }
-        Ok(())
-    }
-
-    fn sync(&self) -> Result<(), EngineError> {
-        self.check()?;
-        self.engine.sync()
-    }
-
-    fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.engine.get(cf, key)
-    }
-
-    fn snapshot(&self) -> Arc<dyn EngineSnapshot> {
-        self.engine.snapshot()
-    }
-
-    fn approximate_size_bytes(&self, cf: Cf, range: &KeyRange) -> u64 {
-        self.engine.approximate_size_bytes(cf, range)
-    }
-
-    fn used_bytes(&self) -> u64 {
-        self.engine.used_bytes()
-    }
-
-    fn disk_space(&self) -> DiskSpace {
-        self.space
-    }
-
-    fn flush(&self) -> Result<(), EngineError> {
-        self.sync()
-    }
+/// Of the batch that replaces a range.
+fn replaces(mutation: &Mutation) -> bool {
+    matches!(mutation, Mutation::DeleteRange { cf: Cf::Raw, .. })
 }
 
 /// What a store holds of the keys `old`, which is deleted while it is away, and `new`.
@@ -120,7 +64,7 @@ async fn the_power_goes(
         cluster.put(RANGE, "new", "v").await;
     }
     cluster.wait_for_cut_log(home, RANGE).await;
-    let disk = Dying::new(&engine, DiskSpace::default());
+    let disk = Dying::new(&engine, replaces, DiskSpace::default());
     cluster.boot_behind(behind, engine, disk.clone());
     wait_for("the installation", || disk.is_dead.load(Ordering::SeqCst)).await;
 
@@ -203,7 +147,7 @@ async fn a_large_snapshot_that_fits_only_once_is_refused_before_anything_is_repl
     let (mut cluster, behind, engine) = one_behind(staged).await;
     // Of 600 kB that come.
     let space = DiskSpace { capacity_bytes: 100 << 20, available_bytes: 400_000 };
-    let disk = Dying::new(&engine, space);
+    let disk = Dying::new(&engine, replaces, space);
     cluster.boot_behind(behind, engine.clone(), disk.clone());
     wait_for("the snapshot to be refused", || {
         cluster.counted("cribwork_raft_snapshots_refused_total") > 0

@@ -5,6 +5,7 @@
 mod cold;
 mod cold_elections;
 mod compare;
+mod dying;
 mod follow;
 mod harness;
 mod installs;
