@@ -75,7 +75,9 @@ def transactions(endpoints):
         raise AssertionError("an update was lost")
 
     txn = client.begin(pessimistic=False)
-    found = [found for found, _ in txn.scan(key(0), b"\xff\xff", limit=100)]
+    # Around the keys that a demo's own bank has left.
+    spans = [(key(0), b"bank"), (b"banl", b"\xff\xff")]
+    found = [found for span in spans for found, _ in txn.scan(*span, limit=100)]
     expect(found, accounts, "all accounts in order")
     for account in accounts:
         txn.delete(account)
