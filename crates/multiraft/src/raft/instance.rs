@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_transport::{Class, Message};
+use cribwork_transport::Message;
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{BoxFuture, ReplicaId, StoreId};
 use openraft::errors::{
@@ -73,6 +73,24 @@ fn config(options: &MultiRaftOptions, restore: bool) -> Result<Config, String> {
     config.validate().map_err(|error| error.to_string())
 }
 
+async fn open<A: AsyncRuntime>(
+    replica: &Arc<Replica>,
+    log: &Arc<RangeLog>,
+    restore: bool,
+) -> Result<RaftOf<A>, RaftError> {
+    let fatal = |why: String| RaftError::Fatal { range: replica.range_id(), why };
+    let config = config(&replica.shared().options, restore).map_err(fatal)?;
+    RaftOf::<A>::new(
+        replica.replica_id().get(),
+        Arc::new(config),
+        NetworkFactory::<A>::new(replica.clone()),
+        LogStore::<A>::new(log.clone()),
+        StateMachine::<A>::new(replica.clone(), log.clone()),
+    )
+    .await
+    .map_err(|error| fatal(error.to_string()))
+}
+
 impl<A> InstanceFactory for OpenraftFactory<A>
 where
     A: AsyncRuntime,
@@ -85,18 +103,7 @@ where
         restore: bool,
     ) -> BoxFuture<Result<Arc<dyn Instance>, RaftError>> {
         Box::pin(async move {
-            let range = replica.range_id();
-            let fatal = |why: String| RaftError::Fatal { range, why };
-            let config = config(&replica.shared().options, restore).map_err(fatal)?;
-            let raft = RaftOf::<A>::new(
-                replica.replica_id().get(),
-                Arc::new(config),
-                NetworkFactory::<A>::new(replica.clone()),
-                LogStore::<A>::new(log.clone()),
-                StateMachine::<A>::new(replica.clone(), log.clone()),
-            )
-            .await
-            .map_err(|error| fatal(error.to_string()))?;
+            let raft = open::<A>(&replica, &log, restore).await?;
             let instance =
                 Arc::new(Live { raft, replica, log, streams: InboundStreams::<A>::new() });
             instance.watch_votes(restore);
@@ -139,21 +146,9 @@ where
         }));
     }
 
-    fn answer(&self, to: StoreId, request: &Message, kind: u8, payload: Bytes) {
-        let message = Message {
-            range: request.range,
-            from: request.to,
-            to: request.from,
-            kind,
-            call: request.call,
-            payload,
-        };
-        self.replica.shared().send(to, Class::Control, message);
-    }
-
     /// Runs a request against openraft and answers it with what `run` makes of it; no answer on a
     /// fatal error or damaged bytes, so that the caller times out and tries again.
-    fn respond<R, F>(&self, from: StoreId, message: Message, kind: u8, run: R)
+    fn respond<R, F>(&self, from: StoreId, message: Message, run: R)
     where
         R: FnOnce(RaftOf<A>, Bytes) -> F,
         F: Future<Output = Option<Bytes>> + Send + 'static,
@@ -163,15 +158,7 @@ where
         let work = run(raft, payload);
         replica.shared().runtime.clone().spawn(Box::pin(async move {
             let Some(payload) = work.await else { return };
-            let reply = Message {
-                range: message.range,
-                from: message.to,
-                to: message.from,
-                kind,
-                call: message.call,
-                payload,
-            };
-            replica.shared().send(from, Class::Control, reply);
+            replica.shared().answer(from, &message, payload);
         }));
     }
 
@@ -180,13 +167,16 @@ where
             self.replica.shared().metrics.malformed_messages.inc();
             return;
         };
-        let kind = if pre_vote { kind::PRE_VOTE_RESULT } else { kind::VOTE_RESULT };
         request.leadership_transfer |= has(Bug::PromiseBroken);
         let may_grant = self.replica.may_grant(from, message.from, request.leadership_transfer);
         // openraft would keep the promise in the round before the vote.
         if !may_grant || (pre_vote && has(Bug::PromiseBroken)) {
             let response = self.vote_response(may_grant);
-            self.answer(from, &message, kind, codec::encode_vote_response::<A>(&response));
+            self.replica.shared().answer(
+                from,
+                &message,
+                codec::encode_vote_response::<A>(&response),
+            );
             return;
         }
         let behind = request.last_log_id < self.log.bounds().1.map(types::log_id);
@@ -196,7 +186,7 @@ where
             replica.last_wait_ms.store(replica.now_ms().max(1), Ordering::Relaxed);
         }
         let replica = self.replica.clone();
-        self.respond(from, message, kind, move |raft, _| async move {
+        self.respond(from, message, move |raft, _| async move {
             match pre_vote {
                 true => raft
                     .pre_vote(request)
@@ -216,7 +206,7 @@ where
             Ok(Taken::Part) => return,
             Ok(Taken::Accepted) => {
                 let yes = Bytes::from_static(&[1]);
-                return self.answer(from, &message, kind::SNAPSHOT_RESULT, yes);
+                return replica.shared().answer(from, &message, yes);
             }
             Ok(Taken::Whole(complete)) => *complete,
             Ok(Taken::Asked(written)) => {
@@ -228,19 +218,19 @@ where
                     // Told nothing at all, the sender would wait for its time-out.
                     Some(Bytes::from_static(if is_kept { &[1] } else { &[] }))
                 };
-                return self.respond(from, message, kind::SNAPSHOT_RESULT, move |_, _| work);
+                return self.respond(from, message, move |_, _| work);
             }
             Err(why) => {
                 let (range, metrics) = (message.range, &replica.shared().metrics);
                 tracing::warn!(%range, store = %from, why, "snapshot refused");
                 metrics.snapshots_refused.inc();
-                return self.answer(from, &message, kind::SNAPSHOT_RESULT, Bytes::new());
+                return replica.shared().refuse(from, &message);
             }
         };
         // No message comes before the answer, and an instance that goes cold takes no snapshot.
         let held = replica.live();
-        self.respond(from, message, kind::SNAPSHOT_RESULT, move |raft, _| async move {
-            let installed = install(raft, complete).await;
+        self.respond(from, message, move |raft, _| async move {
+            let installed = install(&replica, raft, complete).await;
             drop(held);
             Some(installed.unwrap_or_default())
         });
@@ -268,7 +258,15 @@ async fn give_vote<A: AsyncRuntime>(
     may_leave.then(|| codec::encode_vote_response::<A>(&response))
 }
 
-async fn install<A: AsyncRuntime>(raft: RaftOf<A>, complete: Complete) -> Option<Bytes> {
+/// Brings the replica as far as a snapshot reaches; the answer to its sender.
+///
+/// Who holds the snapshot's last entry only needs to hear that it is committed (Ongaro's thesis, figure 5.3), and
+/// openraft then drops the snapshot. If it installed it, it would take the entries behind it for not written yet.
+async fn install<A: AsyncRuntime>(
+    replica: &Replica,
+    raft: RaftOf<A>,
+    complete: Complete,
+) -> Option<Bytes> {
     let vote = codec::decode_vote(complete.header).ok()?;
     let meta = openraft::SnapshotMeta {
         last_log_id: complete.applied.position.map(types::log_id),
@@ -276,6 +274,12 @@ async fn install<A: AsyncRuntime>(raft: RaftOf<A>, complete: Complete) -> Option
     };
     // Not in the state machine: what waits there may outlive the instance.
     complete.data.kept().await.ok()?;
+    if replica.is_initialised() {
+        // Not by a look at the log: appends may still wait in openraft's queue, and a snapshot would pass them.
+        let (last, entries) = (meta.last_log_id, Vec::new());
+        let news = AppendEntriesRequest { vote, prev_log_id: last, entries, leader_commit: last };
+        raft.append_entries(news).await.ok()?;
+    }
     let snapshot = RaftSnapshot { meta, snapshot: complete.data };
     let response = raft.install_full_snapshot(vote, snapshot).await.ok()?;
     Some(codec::encode_vote(&response.vote))
@@ -406,19 +410,14 @@ where
             }
             kind::HEARTBEAT => {
                 let replica = self.replica.clone();
-                self.respond(
-                    from,
-                    message,
-                    kind::HEARTBEAT_RESULT,
-                    move |raft, payload| async move {
-                        append_one::<A>(&replica, raft, from, payload).await
-                    },
-                );
+                self.respond(from, message, move |raft, payload| async move {
+                    append_one::<A>(&replica, raft, from, payload).await
+                });
             }
             kind::VOTE => self.deliver_vote(from, message, false),
             kind::PRE_VOTE => self.deliver_vote(from, message, true),
             kind::TRANSFER => {
-                self.respond(from, message, kind::TRANSFER_RESULT, |raft, payload| async move {
+                self.respond(from, message, |raft, payload| async move {
                     let request = codec::decode_transfer::<A>(payload).ok()?;
                     let accepted = raft.handle_transfer_leader(request).await.ok()?.is_ok();
                     Some(codec::encode_flag(accepted))
@@ -531,3 +530,6 @@ where
         })
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -135,22 +135,17 @@ pub(crate) trait InstanceFactory: Send + Sync + 'static {
     ) -> BoxFuture<Result<Arc<dyn Instance>, RaftError>>;
 }
 
-/// Kinds of transport messages. Requests are even, answers odd.
+/// Kinds of transport messages. Requests are even; the answer to one is of the next, odd, kind.
 pub(crate) mod kind {
     /// Append of a pipelined stream: `life u64, stream u64, append`.
     pub(crate) const APPEND: u8 = 2;
     pub(crate) const APPEND_RESULT: u8 = 3;
     /// A single append: a heartbeat.
     pub(crate) const HEARTBEAT: u8 = 4;
-    pub(crate) const HEARTBEAT_RESULT: u8 = 5;
     pub(crate) const VOTE: u8 = 6;
-    pub(crate) const VOTE_RESULT: u8 = 7;
     pub(crate) const PRE_VOTE: u8 = 8;
-    pub(crate) const PRE_VOTE_RESULT: u8 = 9;
     pub(crate) const TRANSFER: u8 = 10;
-    pub(crate) const TRANSFER_RESULT: u8 = 11;
     pub(crate) const SNAPSHOT: u8 = 12;
-    pub(crate) const SNAPSHOT_RESULT: u8 = 13;
     /// Between nodes, not groups.
     pub(crate) const LIVENESS: u8 = 14;
     /// The receiver holds no log of the range and needs a snapshot.
