@@ -106,17 +106,16 @@ impl Replica {
         self.written_bytes() == self.written_before.load(Ordering::Relaxed)
     }
 
-    /// True if nothing was asked of the replica for so long, by a client or by another member.
+    /// True if nothing was asked of the replica for so long, by a client or by another member. Reads under the support
+    /// of its members do not count: they need no instance, and garbage collection makes one every minute.
     fn is_idle(&self, after: Duration) -> bool {
-        let times = [
-            &self.last_read_ms,
-            &self.last_write_ms,
-            &self.last_wait_ms,
-            &self.last_message_ms,
-            &self.live_since_ms,
-        ];
+        let term = self.serving_term.load(Ordering::Acquire);
+        let is_read = self.within(&self.last_read_ms, after) && !self.is_supported(term);
+        let times =
+            [&self.last_write_ms, &self.last_wait_ms, &self.last_message_ms, &self.live_since_ms];
         let last = times.map(|at| at.load(Ordering::Relaxed)).into_iter().max().unwrap_or(0);
-        self.now_ms().saturating_sub(last) > after.as_millis() as u64 || has(Bug::ColdMidWork)
+        !is_read && self.now_ms().saturating_sub(last) > after.as_millis() as u64
+            || has(Bug::ColdMidWork)
     }
 
     /// What the replica stands for, if it is settled: nothing under way, nothing left to apply, and its

@@ -67,6 +67,17 @@ async fn who_woke_for_a_read_goes_cold_again_soon() {
     wait_for("all replicas to go cold", || all_are(&cluster, ReplicaState::Cold)).await;
 }
 
+#[tokio::test]
+async fn reads_that_need_no_instance_keep_none() {
+    let cluster = cold_range().await;
+    cluster.put(RANGE, "k", "w").await;
+    let leader = cluster.leader(RANGE).await;
+    wait_for("a read of the cold leader", || {
+        leader.try_read().is_some() && leader.state() == ReplicaState::Cold
+    })
+    .await;
+}
+
 /// Here every instance is one too many.
 #[tokio::test]
 async fn above_their_bound_idle_instances_close_whatever_is_set() {
