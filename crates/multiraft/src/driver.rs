@@ -27,7 +27,7 @@ use crate::spare;
 
 /// Pause between candidates of neighbouring rank.
 const RANK_STEP_MS: u64 = 100;
-/// Random part of every delay.
+/// Random part of a delay.
 const JITTER_MS: u64 = 40;
 /// Pause before a candidate tries again.
 const RETRY_MS: u64 = 150;
@@ -319,7 +319,7 @@ fn wants_to_campaign(shared: &Arc<NodeShared>, replica: &Arc<Replica>) -> Option
         return None;
     }
     let now = replica.now_ms();
-    let first = || now.max(all_free_ms(replica)) + delay_ms(replica);
+    let first = || now.max(all_free_ms(replica)) + first_delay_ms(replica);
     let due = *campaigning.next_ms.get_or_insert_with(first);
     let due = if campaigning.canvasses { due.max(now + RETRY_MS) } else { due };
     if now < due {
@@ -371,23 +371,39 @@ fn votes(replica: &Arc<Replica>) -> bool {
 }
 
 /// This replica's place among the live voters that may succeed the leader.
-fn rank(replica: &Arc<Replica>) -> u64 {
+enum Rank {
+    /// The range was written to until its leader died: those whom that one needed have the longest logs.
+    ByLog(u64),
+    /// Any would do.
+    ByTurn(u64),
+}
+
+fn rank(replica: &Arc<Replica>) -> Rank {
     let descriptor = replica.descriptor();
     let shared = replica.shared();
     let stores = descriptor.voters().map(|voter| voter.store);
     let live = stores.filter(|store| shared.liveness.is_live(*store));
     let led_from = replica.leader().leader.map(|leader| leader.store);
-    // Logs differ only where something was written lately.
     let is_written = replica.live().is_some() && !replica.is_unwritten();
     match led_from.filter(|store| is_written && !shared.liveness.is_live(*store)) {
-        Some(dead) => spare::place_after(dead, shared.options.store, live),
-        None => spare::place(descriptor.id, shared.options.store, live),
+        Some(dead) => Rank::ByLog(spare::place_after(dead, shared.options.store, live)),
+        None => Rank::ByTurn(spare::place(descriptor.id, shared.options.store, live)),
     }
 }
 
 /// By how much the candidates of a range are kept apart.
 fn delay_ms(replica: &Arc<Replica>) -> u64 {
-    rank(replica) * RANK_STEP_MS + replica.shared().runtime.random_u64() % JITTER_MS
+    let (Rank::ByLog(place) | Rank::ByTurn(place)) = rank(replica);
+    place * RANK_STEP_MS + replica.shared().runtime.random_u64() % JITTER_MS
+}
+
+/// The same at the first attempt. The heir of a dead store stands for all its busy ranges at once: the elections share
+/// frames and fsyncs, and are over before the clients of the first ones are back with their load.
+fn first_delay_ms(replica: &Arc<Replica>) -> u64 {
+    match rank(replica) {
+        Rank::ByLog(0) => 0,
+        _ => delay_ms(replica),
+    }
 }
 
 /// As far as this replica's descriptor tells, which may be out of date.
