@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_proto::{errorpb, kvrpcpb, metapb};
 use cribwork_router::Route;
+use cribwork_types::quirk::{Quirk, hold_up};
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor, StoreId};
 use futures::StreamExt;
@@ -234,6 +235,7 @@ impl Core {
         route: &Route,
         mut request: R,
     ) -> Result<Attempt<R::Response>, ClientError> {
+        hold_up(Quirk::HeldRequest, &*self.runtime).await;
         let range = &route.descriptor;
         let limit = self.attempt_limit(call);
         let context = request.context().get_or_insert_default();

@@ -140,12 +140,12 @@ const OTHERS_WEIGHT_MAX: u64 = 4;
 /// What a run is mostly about.
 ///
 /// A sequence of events that needs several rare ones in a row hardly ever comes about while everything
-/// goes wrong at once. So every other seed has a theme, by its number: some faults and quirks come for
+/// goes wrong at once. So most seeds have a theme, by their number: some faults and quirks come for
 /// certain and often, beside a part of what the seed draws anyway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Theme {
-    /// None: most even seeds.
+    /// None: seeds 4n.
     Everything,
     /// Members come and go, on five nodes whose halves lose each other: seeds 8n + 1.
     Members,
@@ -160,6 +160,10 @@ pub enum Theme {
     Stores,
     /// Leaderships are handed over, and the request for it is late: seeds 8n + 7.
     Transfers,
+    /// Coordinators are slow, or die, and others take them for dead: seeds 16n + 2.
+    Coordinators,
+    /// Garbage collection is on the heels of slow transactions, and of locks that are left: seeds 16n + 10.
+    Garbage,
 }
 
 impl Theme {
@@ -167,6 +171,8 @@ impl Theme {
     pub fn of(seed: u64) -> Self {
         match seed % 8 {
             1 => Theme::Members,
+            2 if seed % 16 == 2 => Theme::Coordinators,
+            2 => Theme::Garbage,
             3 => Theme::Snapshots,
             5 => Theme::Splits,
             7 => Theme::Transfers,
@@ -180,6 +186,7 @@ impl Theme {
     fn faults(self) -> &'static [(FaultKind, u64)] {
         match self {
             Theme::Everything => &[],
+            Theme::Coordinators | Theme::Garbage => &[(FaultKind::Split, 24)],
             Theme::Members => &[
                 (FaultKind::ChangeMembers, 24),
                 (FaultKind::Halves, 6),
@@ -223,6 +230,8 @@ impl Theme {
             Theme::Splits => &[Quirk::SlowLog],
             Theme::Leases => &[Quirk::HeldCampaign, Quirk::HeldAck, Quirk::BreakStream],
             Theme::Transfers => &[Quirk::HoldTransfer],
+            Theme::Coordinators => &[Quirk::HeldRequest, Quirk::BriefLocks],
+            Theme::Garbage => &[Quirk::BriefVersions, Quirk::LeaveLocks],
         }
     }
 
@@ -242,6 +251,11 @@ impl Theme {
         plan.pause = random.millis(200..900);
         match self {
             Theme::Snapshots => plan.log_entries_max = random.within(6..20),
+            Theme::Coordinators => {
+                (plan.workers.bank, plan.workers.append, plan.workers.straggler) = (6, 6, 1);
+            }
+            Theme::Garbage => plan.workers.straggler = 3,
+            Theme::Transfers => plan.workers.straggler = 1,
             Theme::Stores => {
                 plan.faults.retain(|(kind, _)| *kind != FaultKind::ChangeMembers);
                 // To make a whole store anew takes a while.
@@ -306,6 +320,8 @@ pub struct Workers {
     pub sweep: u64,
     /// Raw values with an end.
     pub mortal: u64,
+    /// Transactions that take their time.
+    pub straggler: u64,
 }
 
 /// How many of 100 transactions are what.
@@ -376,6 +392,7 @@ impl Plan {
                 bank: random.within(1..4),
                 sweep: 0,
                 mortal: 0,
+                straggler: 0,
             },
             modes: Modes::of(seed),
             faults,

@@ -8,6 +8,7 @@ mod raw;
 mod register;
 mod scan;
 mod stores;
+mod straggler;
 mod sweep;
 mod terms;
 
@@ -239,7 +240,8 @@ async fn insist<T, Fut: Future<Output = Result<T, ClientError>>>(
 pub(crate) fn start(sim: &mut turmoil::Sim<'_>, plan: &Plan, shared: &Arc<Shared>) {
     let workers = plan.workers;
     let always = workers.raw + workers.append + workers.register + workers.bank + 3;
-    shared.struggling.store(always + workers.sweep + workers.mortal, Ordering::Relaxed);
+    let rare = workers.sweep + workers.mortal + workers.straggler;
+    shared.struggling.store(always + rare, Ordering::Relaxed);
     for (number, name) in CLIENTS.into_iter().enumerate() {
         let shared = shared.clone();
         sim.client(name, async move {
@@ -297,6 +299,9 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
     }
     for worker in here(1, workers.mortal) {
         tasks.push(tokio::spawn(worker.run(mortal::once)));
+    }
+    for worker in here(0, workers.straggler) {
+        tasks.push(tokio::spawn(worker.run(straggler::once)));
     }
     let administrator = tokio::spawn(administrate(shared.clone(), client.clone(), number));
     for task in tasks {

@@ -58,6 +58,8 @@ pub(crate) struct Watch {
     entries: BTreeMap<(RangeId, u64, u64), (StoreId, u32)>,
     /// Who led a range in a term.
     leaders: BTreeMap<(RangeId, u64), StoreId>,
+    /// The last term in which a range was served, and how far its leader had applied.
+    served: BTreeMap<RangeId, (u64, u64)>,
     seen: BTreeMap<(usize, RangeId, ReplicaId), Seen>,
     pub(crate) found: Vec<Found>,
 }
@@ -220,12 +222,7 @@ impl Watch {
         for replica in multi.replicas().iter() {
             let (range, view) = (replica.range_id(), replica.leader());
             if view.is_self {
-                let first = *self.leaders.entry((range, view.term)).or_insert(store);
-                if first != store {
-                    let term = view.term;
-                    let what = format!("{now:?}: stores {first} and {store}, {range}, term {term}");
-                    self.found("one-leader-a-term", what);
-                }
+                self.look_at_leader(store, replica, view.term, now);
             }
             if replica.lease_term().is_some() {
                 let span = match range {
@@ -250,6 +247,22 @@ impl Watch {
                 let (name, value) = ("applied-index".to_owned(), next.applied);
                 recorder.observed(now, process, Op::Watermark { name, of, value });
             }
+        }
+    }
+
+    /// A term has one leader, which has applied all that earlier ones have when it serves.
+    fn look_at_leader(&mut self, store: StoreId, leader: &Replica, term: u64, now: Duration) {
+        let (range, applied) = (leader.range_id(), leader.applied_index());
+        let first = *self.leaders.entry((range, term)).or_insert(store);
+        if first != store {
+            let what = format!("{now:?}: stores {first} and {store}, {range}, term {term}");
+            self.found("one-leader-a-term", what);
+        }
+        let served = self.served.entry(range).or_default();
+        let (earlier, reached) = std::mem::replace(served, (*served).max((term, applied)));
+        if earlier < term && applied < reached {
+            let what = format!("{now:?}: {store} serves {range} at {applied}, not at {reached}");
+            self.found("leader-completeness", what);
         }
     }
 

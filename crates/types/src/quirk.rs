@@ -90,6 +90,12 @@ quirks! {
     BriefVersions = "brief-versions", 1 in 1,
     /// Snapshots are taken for too large for memory, however small they are.
     StagedSnapshots = "staged-snapshots", 1 in 1,
+    /// A request stands still in its client, and those that were made after it pass it.
+    HeldRequest = "held-request", 1 in 20,
+    /// Locks expire at once, under the hands of a coordinator that lives.
+    BriefLocks = "brief-locks", 1 in 2,
+    /// A client that has committed leaves its last lock, and remembers nothing, as if it had died.
+    LeaveLocks = "leave-locks", 1 in 2,
 }
 
 /// Longest time that something stands still, milliseconds: two leases.

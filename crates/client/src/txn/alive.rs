@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_proto::kvrpcpb::TxnHeartBeatRequest;
 use cribwork_types::Timestamp;
+use cribwork_types::quirk::{Quirk, strikes};
 
 use crate::call::Call;
 use crate::core::Core;
@@ -20,6 +21,9 @@ impl Core {
     /// Milliseconds after its start timestamp at which locks expire that a transaction takes or prolongs now.
     /// `begun`: on the clock of the runtime.
     pub(super) fn lock_ttl_ms(&self, begun: Duration) -> u64 {
+        if strikes(Quirk::BriefLocks) {
+            return 1;
+        }
         let elapsed = self.runtime.now().saturating_sub(begun);
         (elapsed + self.options.lock_ttl).as_millis() as u64
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use cribwork_proto::kvrpcpb::{self, CommandPri};
 use cribwork_types::Timestamp;
+use cribwork_types::quirk::{Quirk, strikes};
 
 use crate::core::Core;
 use crate::request::Effect;
@@ -16,9 +17,12 @@ pub(super) async fn commit(
     core: &Arc<Core>,
     start_ts: Timestamp,
     commit_ts: Timestamp,
-    keys: Vec<TxnKey>,
+    mut keys: Vec<TxnKey>,
     urgent: bool,
 ) {
+    if strikes(Quirk::LeaveLocks) {
+        keys.pop();
+    }
     if keys.is_empty() {
         return;
     }

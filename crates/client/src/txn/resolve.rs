@@ -13,6 +13,7 @@ use bytes::Bytes;
 use cribwork_proto::deadlock::WaitForEntry;
 use cribwork_proto::kvrpcpb::{self, LockInfo};
 use cribwork_types::Timestamp;
+use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::seeded::{Bug, has};
 use futures::StreamExt;
 use parking_lot::Mutex;
@@ -62,6 +63,9 @@ impl StatusCache {
 
     /// 0 for rolled back.
     pub(super) fn insert(&self, start_ts: u64, commit_ts: u64) {
+        if at_work(Quirk::LeaveLocks) {
+            return;
+        }
         let (fates, order) = &mut *self.inner.lock();
         if fates.insert(start_ts, commit_ts).is_none() {
             order.push_back(start_ts);

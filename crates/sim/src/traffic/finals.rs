@@ -4,7 +4,7 @@ use cribwork_client::ClientError;
 use cribwork_types::Timestamp;
 
 use super::terms::Terms;
-use super::{Worker, append, bank, insist, raw, register, sweep};
+use super::{Worker, append, bank, insist, raw, register, straggler, sweep};
 use cribwork_checker::Step;
 
 /// Reads every key that any worker may have written.
@@ -30,7 +30,7 @@ pub(super) async fn read_everything(mut worker: Worker) {
 /// Meets every lock that a client could not let go: readers pass pessimistic ones.
 async fn lock_everything(worker: &Worker) -> Result<Timestamp, ClientError> {
     let transaction = worker.client.begin().await?;
-    let registers = register::KEYS.map(register::key);
+    let registers = register::KEYS.map(register::key).chain(straggler::keys());
     for key in append::KEYS.map(append::key).chain(registers).chain(bank::keys()) {
         transaction.lock(key)?;
     }
@@ -45,7 +45,7 @@ async fn read_transactional(
     for number in append::KEYS {
         append::list(&transaction, &append::key(number), false, steps).await?;
     }
-    for key in register::KEYS.map(register::key).chain(bank::keys()) {
+    for key in register::KEYS.map(register::key).chain(straggler::keys()).chain(bank::keys()) {
         register::get(&transaction, &key, false, steps).await?;
     }
     transaction.commit().await

@@ -106,7 +106,8 @@ fn value(unique: u64) -> Bytes {
     format!("{unique:0width$}").into()
 }
 
-fn put(
+/// Writes one register.
+pub(super) fn put(
     transaction: &Transaction,
     key: &Bytes,
     unique: u64,
