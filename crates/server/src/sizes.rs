@@ -15,7 +15,12 @@ const PERIOD: Duration = Duration::from_secs(1);
 const DISK_EVERY: u64 = 10;
 /// Ranges that one look estimates whether they were written to or not, in turns.
 const IN_TURN_MAX: usize = 8;
-/// As many of those that were written to, the most written first.
+/// Looks for which a range lets its turns pass. An estimate walks all its rows in memtables: with few ranges, whose turn
+/// comes every second, that would take a twentieth of a busy node.
+const FRESH_LOOKS: u64 = 10;
+/// Not one that is smaller than this.
+const SMALL_BYTES: u64 = 64 << 10;
+/// Ranges that one look estimates because they were written to, the most written first.
 const WRITTEN_MAX: usize = 8;
 /// A range is reported again if its size moved by so much.
 const NEWS_BYTES: u64 = 1 << 20;
@@ -43,6 +48,16 @@ struct Size {
     size_bytes: u64,
     /// [`Replica::written_bytes`] at the last look.
     written_bytes: u64,
+    /// Which look that was, and the version of the range then.
+    look: u64,
+    version: u64,
+}
+
+impl Size {
+    /// True if look number `look` need not estimate it again, at a range of that `version`.
+    fn is_fresh(&self, look: u64, version: u64) -> bool {
+        self.size_bytes >= SMALL_BYTES && self.version == version && look < self.look + FRESH_LOOKS
+    }
 }
 
 impl RangeSizes {
@@ -104,8 +119,10 @@ impl RangeSizes {
     /// True if the size moved by much.
     fn measure(&self, known: &mut Known, replica: &Arc<Replica>) -> bool {
         let written_bytes = replica.written_bytes();
-        let size_bytes = size_bytes(&*self.engine, &replica.descriptor().span);
-        let now = Size { size_bytes, written_bytes };
+        let range = replica.descriptor();
+        let size_bytes = size_bytes(&*self.engine, &range.span);
+        let now =
+            Size { size_bytes, written_bytes, look: known.looks, version: range.epoch.version };
         let before = known.ranges.insert(replica.range_id(), now).unwrap_or_default();
         before.size_bytes.abs_diff(size_bytes) >= NEWS_BYTES
     }
@@ -130,14 +147,31 @@ fn due<'a>(known: &mut Known, here: &[&'a Arc<Replica>], notable: u64) -> Vec<&'
     due.truncate(WRITTEN_MAX);
     let after = here.partition_point(|replica| replica.range_id() <= known.turn);
     let in_turn = here.iter().cycle().skip(after).take(IN_TURN_MAX.min(here.len()));
-    let in_turn: Vec<_> = in_turn.copied().collect();
+    let mut in_turn: Vec<_> = in_turn.copied().collect();
     if let Some(last) = in_turn.last() {
         known.turn = last.range_id();
     }
+    in_turn.retain(|replica| {
+        let size = known.ranges.get(&replica.range_id());
+        !size.is_some_and(|size| size.is_fresh(known.looks, replica.descriptor().epoch.version))
+    });
     due.into_iter().map(|(_, replica)| replica).chain(in_turn).collect()
 }
 
 /// Estimated bytes of everything in `span`.
 fn size_bytes(engine: &dyn Engine, span: &KeyRange) -> u64 {
     Cf::DATA.iter().map(|cf| engine.approximate_size_bytes(*cf, span)).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_estimate_that_costs_something_lasts_for_a_while_and_for_its_bounds() {
+        let size = Size { size_bytes: 1 << 20, written_bytes: 0, look: 5, version: 2 };
+        assert!(size.is_fresh(14, 2) && !size.is_fresh(15, 2));
+        assert!(!size.is_fresh(6, 3), "it was split or merged");
+        assert!(!Size { size_bytes: 100, ..size }.is_fresh(6, 2));
+    }
 }

@@ -61,16 +61,16 @@ fn the_room_of_old_versions_comes_back() {
     for version in 0..versions() {
         clients.block_on(write_all(&client, version));
     }
+    let live = u64::from(KEYS) * (VALUE_BYTES as u64 + 40);
     let mut full = 0;
     wait_until("the sizes to be known", LIMIT, || {
         let before = std::mem::replace(&mut full, size_bytes(&cluster));
-        if full > 0 && full == before { Ok(()) } else { Err(format!("{full} bytes")) }
+        if full > 2 * live && full == before { Ok(()) } else { Err(format!("{full} bytes")) }
     });
     let quiet = clients.block_on(read(&client, 2000));
     let ts = clients.block_on(client.timestamp()).unwrap();
     assert_eq!(clients.block_on(client.update_gc_safe_point(ts)).unwrap(), ts);
     let mut busy = Duration::ZERO;
-    let live = u64::from(KEYS) * (VALUE_BYTES as u64 + 40);
     let begun = Instant::now();
     wait_until("the room to come back", LIMIT, || {
         busy = busy.max(clients.block_on(read(&client, 2000)));
