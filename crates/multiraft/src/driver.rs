@@ -205,6 +205,9 @@ fn sweep(shared: &Arc<NodeShared>, number: u64) {
     let turn = number / SLOW_SWEEPS % IDLE_LOOKS;
     for replica in shared.live_replicas() {
         let has_turn = replica.range_id().get() % IDLE_LOOKS == turn || at_work(Quirk::EagerCold);
+        if has_turn && let Some(live) = replica.live() {
+            replica.trim_log(&live);
+        }
         if has_turn || replica.has_news() {
             maintain(&replica);
         } else if let Some(live) = replica.live() {
@@ -519,7 +522,8 @@ fn maintain(replica: &Arc<Replica>) {
         shared.metrics.log_cuts.inc();
         // A heavy log of few entries is cut down to a few.
         let keep = if long { options.log_entries_kept } else { (held / 4).max(1) };
-        shared.runtime.spawn(Box::pin(async move { live.raft.cut_log(keep).await }));
+        let upto = applied.saturating_sub(keep);
+        shared.runtime.spawn(Box::pin(async move { live.raft.cut_log(upto).await }));
     }
 }
 

@@ -71,6 +71,7 @@ mod split;
 mod staging;
 mod stale_rows;
 mod support;
+mod trim;
 mod verify;
 mod waves;
 

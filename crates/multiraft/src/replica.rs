@@ -73,6 +73,8 @@ pub struct SavedVote {
 pub(crate) struct LiveInstance {
     pub(crate) raft: Arc<dyn Instance>,
     pub(crate) log: Arc<RangeLog>,
+    /// Index up to which [`Replica::trim_log`] may drop entries next time; zero for none.
+    pub(crate) trim_to: AtomicU64,
 }
 
 /// One member of a range on this store.
@@ -362,7 +364,7 @@ impl Replica {
         *self.absent.lock() = Vec::new();
         self.live_since_ms.store(self.now_ms(), Ordering::Relaxed);
         self.written_before.store(self.written_bytes(), Ordering::Relaxed);
-        let live = Arc::new(LiveInstance { raft, log });
+        let live = Arc::new(LiveInstance { raft, log, trim_to: AtomicU64::new(0) });
         self.instance.store(Some(live.clone()));
         self.shared.live.lock().insert(self.range);
         self.shared.metrics.live_replicas.inc();

@@ -498,9 +498,9 @@ where
         matched >= data.local_committed && matched.is_some()
     }
 
-    fn cut_log(&self, keep: u64) -> BoxFuture<()> {
+    fn cut_log(&self, upto: u64) -> BoxFuture<()> {
         let applied = self.replica.applied_index();
-        Box::pin(purge(self.raft.clone(), applied, applied.checked_sub(keep)))
+        Box::pin(purge(self.raft.clone(), applied, Some(upto)))
     }
 
     fn cut_first(&self) -> BoxFuture<()> {

@@ -106,9 +106,8 @@ pub(crate) trait Instance: Send + Sync + 'static {
     /// True if `target` holds every entry of this leader's log, as far as this leader knows.
     fn caught_up(&self, target: ReplicaId) -> bool;
 
-    /// Takes a snapshot position at what is applied, and cuts the log behind it, keeping `keep`
-    /// entries.
-    fn cut_log(&self, keep: u64) -> BoxFuture<()>;
+    /// Takes a snapshot position at what is applied, and cuts the log up to index `upto`, which is applied.
+    fn cut_log(&self, upto: u64) -> BoxFuture<()>;
 
     /// As [`Self::cut_log`], but only the very first entry, so that who has none gets a snapshot.
     fn cut_first(&self) -> BoxFuture<()>;

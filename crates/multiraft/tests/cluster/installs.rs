@@ -157,6 +157,26 @@ async fn a_large_snapshot_that_fits_only_once_is_refused_before_anything_is_repl
     assert_eq!(held(&engine), [true, false]);
 }
 
+#[tokio::test]
+async fn what_all_have_is_dropped_early_and_what_one_misses_is_kept() {
+    // Each log is looked at every 50 periods.
+    let quick = |options: &mut MultiRaftOptions| options.liveness_period /= 10;
+    let mut cluster = Cluster::start_tuned(quick).await;
+    let [home, other, away] = stores();
+    let engine = cluster.kill(away);
+    for _ in 0..12 {
+        cluster.put(RANGE, "large", &"x".repeat(60_000)).await;
+    }
+    let heard = cluster.wire.delivered(home, other);
+    wait_for("three looks", || cluster.wire.delivered(home, other) > heard + 160).await;
+    assert_eq!(cluster.counted("cribwork_raft_log_cuts_total"), 0);
+    cluster.boot(away, engine);
+    for store in stores() {
+        cluster.wait_for_cut_log(store, RANGE).await;
+    }
+    assert_eq!(cluster.counted("cribwork_raft_snapshots_installed_total"), 0);
+}
+
 /// Else the log would begin behind the snapshot's end when that is installed, and another one would have to
 /// follow it.
 #[tokio::test]
