@@ -25,7 +25,7 @@ before=$(said p99_ms)
 ask config set gc_life_time 1s >/dev/null
 begun=$SECONDS during=0
 while
-  run_load 60 "${reads[@]}"
+  run_load 30 "${reads[@]}"
   during=$(jq -n "[$during, $(said p99_ms)] | max")
   (($(metric cribwork_gc_compactions_total) < 3))
 do

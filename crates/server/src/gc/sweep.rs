@@ -1,6 +1,7 @@
 //! Walks over a range that delete what nobody can read any more: a step, a pause, a step.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cribwork_multiraft::{ReadHandle, Replica, StaleRow};
@@ -24,6 +25,14 @@ const PAUSE_FACTOR: u32 = 4;
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Longest: a step that stood still for a second was no work.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Pause after a step that has deleted all that it looked at, while nobody writes.
+const LEISURE: Duration = Duration::from_millis(300);
+/// Versions that are deleted for each row that clients write, if that is quicker.
+const DELETED_PER_WRITTEN: u64 = 4;
+/// Time between two looks at how much they have written.
+const LEISURE_LOOK: Duration = Duration::from_millis(10);
+/// Rows of the raw API that one step looks at. They come with their values, unlike versions.
+const STEP_RAW_ROWS: usize = 256;
 /// Families of the raw API.
 const RAW: [Cf; 3] = [Cf::Raw, Cf::RawLock, Cf::RawWrite];
 
@@ -83,6 +92,12 @@ impl Pass {
     }
 }
 
+/// Whether the next step is due, so long `after` one that has `deleted` versions, with rows `written` since.
+fn has_rested(deleted: usize, after: Duration, written: u64) -> bool {
+    after >= LEISURE * deleted as u32 / STEP_ROWS as u32
+        || written * DELETED_PER_WRITTEN >= deleted as u64
+}
+
 impl Collector {
     /// A view of the range, if it is still the one that the walk began with.
     async fn view(&self, replica: &Arc<Replica>, pass: &Pass) -> Result<ReadHandle, Failure> {
@@ -98,6 +113,18 @@ impl Collector {
         let runtime = &self.parts.runtime;
         let took = runtime.now().saturating_sub(begun);
         runtime.sleep((took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+    }
+
+    /// The same after a step that has deleted so many `versions`. Every replica applies that, and its readers wait
+    /// meanwhile: so there are few such steps a second, unless garbage is being made faster.
+    async fn pause_after_deleting(&self, versions: usize, begun: Duration) {
+        let runtime = &self.parts.runtime;
+        let written = || self.parts.kv.core.written_rows.load(Ordering::Relaxed);
+        let before = written();
+        self.pause(begun).await;
+        while !has_rested(versions, runtime.now().saturating_sub(begun), written() - before) {
+            runtime.sleep(LEISURE_LOOK).await;
+        }
     }
 
     /// Deletes the versions that reads at `to` and later do without.
@@ -135,7 +162,7 @@ impl Collector {
             if resume.is_none() {
                 break;
             }
-            self.pause(begun).await;
+            self.pause_after_deleting(found.records, begun).await;
         }
         self.parts.metrics.sweeps.inc();
         Ok(swept)
@@ -155,7 +182,8 @@ impl Collector {
             while let Some(span) = rest {
                 let begun = self.parts.runtime.now();
                 let handle = self.view(replica, &pass).await?;
-                let found = expired_rows(&View(&*handle.snapshot), cf, &span, now_ms, STEP_ROWS)?;
+                let found =
+                    expired_rows(&View(&*handle.snapshot), cf, &span, now_ms, STEP_RAW_ROWS)?;
                 let ends = [swept.next_end_ms, found.next_end_ms];
                 swept.next_end_ms = ends.into_iter().flatten().min();
                 let stale = found.rows.into_iter();
@@ -179,6 +207,14 @@ impl Collector {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn deleting_is_slow_unless_garbage_is_being_made() {
+        let ms = Duration::from_millis;
+        assert!(!has_rested(1024, ms(290), 255));
+        assert!(has_rested(1024, ms(300), 0) && has_rested(1024, ms(1), 256));
+        assert!(has_rested(10, ms(3), 0) && has_rested(0, ms(0), 0), "there was little to apply");
+    }
 
     #[test]
     fn what_had_to_wait_is_collected_as_soon_as_it_may() {

@@ -67,6 +67,8 @@ pub(crate) struct Core {
     in_flight: InFlight,
     /// Raw values with an end that clients have written here.
     mortal_values: AtomicU64,
+    /// Puts and deletions that were proposed here.
+    pub(crate) written_rows: AtomicU64,
     pub(crate) max_ts: Arc<MaxTs>,
     pub(crate) questions: Arc<Questions>,
     /// Transactions whose clients have died and that are being finished.
@@ -203,6 +205,7 @@ impl Core {
             spans: DashMap::new(),
             in_flight: InFlight::default(),
             mortal_values: AtomicU64::new(0),
+            written_rows: AtomicU64::new(0),
             max_ts: Arc::default(),
             finishing: Mutex::default(),
         })
@@ -626,6 +629,7 @@ impl Core {
         when: When,
     ) -> Result<(), Failure> {
         self.metrics.proposals.inc();
+        self.written_rows.fetch_add(batch.mutations.len() as u64, Ordering::Relaxed);
         target.replica.load().count(batch.size_bytes(), || load::written(&batch));
         hold._release = self.lock_waits.released(target.replica.range_id(), &batch);
         hold_up(Quirk::HeldWrite, &*self.runtime).await;
