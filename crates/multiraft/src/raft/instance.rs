@@ -280,7 +280,7 @@ async fn install<A: AsyncRuntime>(
         let news = AppendEntriesRequest { vote, prev_log_id: last, entries, leader_commit: last };
         raft.append_entries(news).await.ok()?;
     }
-    let snapshot = RaftSnapshot { meta, snapshot: complete.data };
+    let snapshot = RaftSnapshot { meta, snapshot: Box::new(complete.data) };
     let response = raft.install_full_snapshot(vote, snapshot).await.ok()?;
     Some(codec::encode_vote(&response.vote))
 }

@@ -156,7 +156,7 @@ impl<A: AsyncRuntime> Network<A> {
 }
 
 impl<A: AsyncRuntime> RaftNetworkV2<Types<A>> for Network<A> {
-    type SnapshotData = RangeSnapshot;
+    type SnapshotData = Box<RangeSnapshot>;
 
     async fn append_entries(
         &mut self,
@@ -238,7 +238,7 @@ impl<A: AsyncRuntime> RaftNetworkV2<Types<A>> for Network<A> {
             self.store,
             header,
             &applied,
-            snapshot.snapshot,
+            *snapshot.snapshot,
         );
         tokio::select! {
             closed = &mut cancel => Err(StreamingError::Closed(closed)),

@@ -19,7 +19,8 @@ use crate::records::AppliedRecord;
 use crate::replica::Replica;
 use crate::snapshot::RangeSnapshot;
 
-pub(super) type RaftSnapshot = Snapshot<CommittedLeaderId, u64, OnStore, RangeSnapshot>;
+/// In a box: each instance goes round and round a queue of 4,096 commands, all as large as the one that holds this.
+pub(super) type RaftSnapshot = Snapshot<CommittedLeaderId, u64, OnStore, Box<RangeSnapshot>>;
 
 pub(super) struct StateMachine<A> {
     replica: Arc<Replica>,
@@ -38,7 +39,7 @@ impl<A> StateMachine<A> {
         let Some((applied, data)) = self.replica.take_snapshot().map_err(io::Error::other)? else {
             return Ok(None);
         };
-        Ok(Some(Snapshot { meta: meta(&applied), snapshot: data }))
+        Ok(Some(Snapshot { meta: meta(&applied), snapshot: Box::new(data) }))
     }
 }
 
@@ -70,7 +71,7 @@ pub(super) fn applied_record(meta: &RaftSnapshotMeta) -> AppliedRecord {
 }
 
 impl<A: AsyncRuntime> RaftSnapshotBuilder<Types<A>> for StateMachine<A> {
-    type SnapshotData = RangeSnapshot;
+    type SnapshotData = Box<RangeSnapshot>;
 
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
         self.snapshot()?.ok_or_else(|| io::Error::other("nothing is applied yet"))
@@ -78,7 +79,7 @@ impl<A: AsyncRuntime> RaftSnapshotBuilder<Types<A>> for StateMachine<A> {
 }
 
 impl<A: AsyncRuntime> RaftStateMachine<Types<A>> for StateMachine<A> {
-    type SnapshotData = RangeSnapshot;
+    type SnapshotData = Box<RangeSnapshot>;
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, RaftStoredMembership)> {
@@ -118,13 +119,13 @@ impl<A: AsyncRuntime> RaftStateMachine<Types<A>> for StateMachine<A> {
     async fn install_snapshot(
         &mut self,
         meta: &RaftSnapshotMeta,
-        snapshot: RangeSnapshot,
+        snapshot: Box<RangeSnapshot>,
     ) -> io::Result<()> {
         if self.log.is_closed() {
             // openraft does not wait for its state machine when it stops, and the next instance may be there.
             return Err(io::Error::other("this instance of the replica is closed"));
         }
-        let installed = self.replica.install(self.log.clone(), applied_record(meta), snapshot);
+        let installed = self.replica.install(self.log.clone(), applied_record(meta), *snapshot);
         installed.await.map_err(io::Error::other)
     }
 
