@@ -10,7 +10,7 @@
 //! before it was checked. One task works a stream; it goes on after the client has left until every
 //! command it started has ended, because some hold latches.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -105,9 +105,9 @@ pub(crate) struct Starter<'c> {
     room: usize,
     /// Whoever runs the commands may drop them half-way.
     detached: bool,
-    /// One of the snapshot reads has to wait, for a commit or for a look at the time: none of them is answered on
-    /// the spot.
-    blocked: bool,
+    /// Snapshots of which a read has to wait, for a commit or for a look at the time. Known before any view is taken: a
+    /// commit that ends later may be missing in it.
+    blocked: BTreeSet<Timestamp>,
     /// The message has commits in it, which may be what the locks that its reads meet wait for.
     commits: bool,
 }
@@ -121,13 +121,15 @@ impl<'c> Starter<'c> {
     ) -> Self {
         let commits = cmds.clone().any(|cmd| matches!(cmd, Cmd::Commit(_)));
         // Before any snapshot is taken: what commits from now on is above all these reads.
-        let mut reads = cmds.filter_map(snapshot_read);
+        let reads = cmds.filter_map(snapshot_read);
         let past = |ts: &Timestamp| *ts != Timestamp::MAX && core.is_current(*ts);
         let newest = reads.clone().map(|(ts, _)| ts).filter(past).max();
         core.max_ts.raise(newest.unwrap_or_default());
-        let blocked = reads.any(|(ts, keys)| {
-            !core.is_current(ts) || core.max_ts.is_blocked(Reading::Keys(keys), ts)
+        let is_unnoted = |ts| ts != Timestamp::MAX && Some(ts) > newest;
+        let blocked = reads.filter(|(ts, keys)| {
+            is_unnoted(*ts) || core.max_ts.is_blocked(Reading::Keys(keys), *ts)
         });
+        let blocked = blocked.map(|(ts, _)| ts).collect();
         Self { core, views: Views::default(), room, detached: false, blocked, commits }
     }
 
@@ -138,7 +140,7 @@ impl<'c> Starter<'c> {
 
     /// None if it has to wait for something.
     fn read_now<R: PointRead>(&mut self, request: &R) -> Option<Result<R::Answer, Failure>> {
-        if !request.is_small() || (self.blocked && !request.keys().is_empty()) {
+        if !request.is_small() || self.blocked.contains(&request.ts()) {
             return None;
         }
         let started = self.core.runtime.now();
