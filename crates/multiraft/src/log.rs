@@ -364,6 +364,12 @@ impl RangeLog {
         Ok(entries)
     }
 
+    /// True if that very entry can be read here.
+    pub(crate) fn holds(&self, position: Position) -> bool {
+        let read = self.read(position.index, position.index.saturating_add(1));
+        read.is_ok_and(|entries| entries.first().is_some_and(|(at, _)| *at == position))
+    }
+
     fn read_engine(&self, start: u64, end: u64) -> io::Result<Vec<(Position, Bytes)>> {
         let snapshot = self.engine.snapshot();
         let mut cursor = snapshot.cursor(Cf::Raft, &keys::entries(self.range, start, end));

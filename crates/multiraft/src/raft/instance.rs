@@ -228,9 +228,9 @@ where
             }
         };
         // No message comes before the answer, and an instance that goes cold takes no snapshot.
-        let held = replica.live();
+        let (held, log) = (replica.live(), self.log.clone());
         self.respond(from, message, move |raft, _| async move {
-            let installed = install(&replica, raft, complete).await;
+            let installed = install(&log, raft, complete).await;
             drop(held);
             Some(installed.unwrap_or_default())
         });
@@ -263,7 +263,7 @@ async fn give_vote<A: AsyncRuntime>(
 /// Who holds the snapshot's last entry only needs to hear that it is committed (Ongaro's thesis, figure 5.3), and
 /// openraft then drops the snapshot. If it installed it, it would take the entries behind it for not written yet.
 async fn install<A: AsyncRuntime>(
-    replica: &Replica,
+    log: &RangeLog,
     raft: RaftOf<A>,
     complete: Complete,
 ) -> Option<Bytes> {
@@ -274,11 +274,12 @@ async fn install<A: AsyncRuntime>(
     };
     // Not in the state machine: what waits there may outlive the instance.
     complete.data.kept().await.ok()?;
-    if replica.is_initialised() {
-        // Not by a look at the log: appends may still wait in openraft's queue, and a snapshot would pass them.
-        let (last, entries) = (meta.last_log_id, Vec::new());
-        let news = AppendEntriesRequest { vote, prev_log_id: last, entries, leader_commit: last };
-        raft.append_entries(news).await.ok()?;
+    let news =
+        |at| AppendEntriesRequest { vote, prev_log_id: at, entries: vec![], leader_commit: at };
+    // Appends that wait in openraft's queue are in the log after this. A snapshot would pass them.
+    raft.append_entries(news(None)).await.ok()?;
+    if complete.applied.position.is_some_and(|last| log.holds(last)) {
+        raft.append_entries(news(meta.last_log_id)).await.ok()?;
     }
     let snapshot = RaftSnapshot { meta, snapshot: Box::new(complete.data) };
     let response = raft.install_full_snapshot(vote, snapshot).await.ok()?;

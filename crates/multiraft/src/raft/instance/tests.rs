@@ -28,7 +28,7 @@ async fn a_snapshot_that_ends_within_the_log_only_tells_what_is_committed() {
     let applied = AppliedRecord { position: Some(at(2)), ..AppliedRecord::default() };
     let header = codec::encode_vote(&vote);
     let complete = Complete { header: header.clone(), applied, data };
-    assert_eq!(install(&replica, raft.clone(), complete).await, Some(header));
+    assert_eq!(install(&log, raft.clone(), complete).await, Some(header));
     raft.wait(Some(Duration::from_secs(10))).applied_index(Some(2), "its own").await.unwrap();
     assert_eq!(log.bounds(), (None, Some(at(3))));
     assert_eq!(multi.shared.metrics.snapshots_installed.get(), 0);
