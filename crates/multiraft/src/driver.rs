@@ -205,8 +205,9 @@ fn sweep(shared: &Arc<NodeShared>, number: u64) {
     let turn = number / SLOW_SWEEPS % IDLE_LOOKS;
     for replica in shared.live_replicas() {
         let has_turn = replica.range_id().get() % IDLE_LOOKS == turn || at_work(Quirk::EagerCold);
-        if has_turn && let Some(live) = replica.live() {
-            replica.trim_log(&live);
+        if has_turn && replica.trim_log() {
+            // openraft would not hear of a second cut during the first.
+            continue;
         }
         if has_turn || replica.has_news() {
             maintain(&replica);

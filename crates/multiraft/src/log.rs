@@ -60,7 +60,7 @@ struct Inner {
     /// The newest entries, contiguous, ending at `last`.
     tail: VecDeque<(Position, Bytes)>,
     tail_bytes: usize,
-    /// Bytes appended since the last purge.
+    /// See [`RangeLog::unpurged_bytes`].
     unpurged_bytes: u64,
 }
 
@@ -183,7 +183,8 @@ impl RangeLog {
         (inner.purged, inner.last.max(inner.purged))
     }
 
-    /// Bytes appended since the log was last cut.
+    /// About how many of the bytes that were appended since the log was opened are still in it: a cut takes all entries
+    /// for equally long.
     pub(crate) fn unpurged_bytes(&self) -> u64 {
         self.inner.lock().unpurged_bytes
     }
@@ -313,12 +314,14 @@ impl RangeLog {
                 return Err(closed());
             }
             let first = inner.purged.map_or(0, |purged| purged.index + 1);
+            let [held, kept] =
+                [first, upto.index + 1].map(|from| inner.next_index().saturating_sub(from));
+            inner.unpurged_bytes = inner.unpurged_bytes / held.max(1) * kept.min(held);
             let more = if has(Bug::PurgeTooFar) { 8 } else { 0 };
             batch.delete_range(Cf::Raft, keys::entries(self.range, first, upto.index + 1 + more));
             inner.purged = inner.purged.max(Some(upto));
             inner.last = inner.last.max(Some(upto));
             inner.durable = inner.durable.max(Some(upto.index));
-            inner.unpurged_bytes = 0;
             while inner.tail.front().is_some_and(|(position, _)| position.index <= upto.index) {
                 let dropped = inner.tail.pop_front().map_or(0, |(_, bytes)| bytes.len());
                 inner.tail_bytes -= dropped;

@@ -33,7 +33,7 @@ pub struct MultiRaftOptions {
     pub transfer_timeout: Duration,
     /// Entries after which the log is cut, and how many of them stay for slow followers.
     pub log_entries_max: u64,
-    /// Entries kept behind the newest snapshot position.
+    /// Entries that stay when a log is cut for its length.
     pub log_entries_kept: u64,
     /// Bytes of entries after which the log is cut.
     pub log_bytes_max: u64,

@@ -53,8 +53,7 @@ fn config(options: &MultiRaftOptions, restore: bool) -> Result<Config, String> {
         max_payload_entries: 256,
         // Snapshots and purges are the driver's decision: it knows bytes, openraft knows entries.
         snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: options.log_entries_kept,
-        purge_batch_size: 512,
+        max_in_snapshot_log_to_keep: u64::MAX,
         api_channel_size: Some(1024),
         notification_channel_size: Some(1024),
         state_machine_channel_size: Some(64),
