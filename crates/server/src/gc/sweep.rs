@@ -162,7 +162,11 @@ impl Collector {
             if resume.is_none() {
                 break;
             }
-            self.pause_after_deleting(found.records, begun).await;
+            match self.parts.multi.check_room(replica.range_id(), false) {
+                Ok(()) => self.pause_after_deleting(found.records, begun).await,
+                // Nobody writes, because all wait for this.
+                Err(_) => self.pause(begun).await,
+            }
         }
         self.parts.metrics.sweeps.inc();
         Ok(swept)
