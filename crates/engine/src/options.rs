@@ -8,8 +8,8 @@ pub struct EngineOptions {
     /// Memtable of the `raft` family, bytes. Larger than the others: most log entries are purged
     /// before they would be flushed, and what is never flushed costs no compaction.
     pub raft_memtable_bytes: usize,
-    /// Memtable of every other family, bytes. Small: the search in a memtable's skip list is the
-    /// largest CPU cost of a write, and grows with the memtable.
+    /// Memtable of every other family, bytes; twice that where raw and long values lie. Small: the search in
+    /// a memtable's skip list is the largest CPU cost of a write, and grows with the memtable.
     pub data_memtable_bytes: usize,
     /// Bytes of all memtables together; over it RocksDB flushes the largest.
     pub memtables_bytes_max: usize,

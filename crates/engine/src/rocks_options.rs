@@ -22,9 +22,16 @@ const MEMTABLE_FILTER_PART: f64 = 1.0 / 64.0;
 const MEMTABLES_MAX: i32 = 4;
 const BLOCK_BYTES: usize = 16 << 10;
 /// How often background writes are let go on, and a hundredth of how often their rate is adjusted, microseconds.
-const BACKGROUND_TURN_US: i64 = 10_000;
+const BACKGROUND_TURN_US: i64 = 2_500;
 /// One request in so many of compactions goes before those of flushes, so that they are not held up for ever.
 const BACKGROUND_FAIRNESS: i32 = 10;
+/// Bytes in which flushes and compactions hand their files to the disk. An fsync of the log waits for what is on its way.
+const BACKGROUND_PIECE_BYTES: u64 = 256 << 10;
+/// Flushed files that gather before they are compacted, in families of values. Each such compaction writes the next level
+/// anew, so twice as many as usual halve that.
+const VALUE_FLUSHES: i32 = 8;
+/// The same in the others, of which most reads look into every flushed file: RocksDB's default.
+const FLUSHES: i32 = 4;
 const INFO_LOG_FILES: usize = 4;
 const INFO_LOG_BYTES: usize = 8 << 20;
 
@@ -62,7 +69,8 @@ pub(crate) fn database(options: &EngineOptions, is_new: bool) -> Result<Options,
     db.set_db_write_buffer_size(options.memtables_bytes_max);
     db.set_max_background_jobs(options.background_jobs);
     db.set_max_open_files(options.open_files_max);
-    db.set_bytes_per_sync(1 << 20);
+    db.set_bytes_per_sync(BACKGROUND_PIECE_BYTES);
+    db.set_writable_file_max_buffer_size(BACKGROUND_PIECE_BYTES);
     let rate = i64::try_from(options.background_bytes_per_s_max).unwrap_or(i64::MAX);
     db.set_auto_tuned_ratelimiter(rate, BACKGROUND_TURN_US, BACKGROUND_FAIRNESS);
     // Obsolete files are deleted in the background, not by the reader that held them last.
@@ -101,21 +109,25 @@ fn family(cf: Cf, mut family: Options, options: &EngineOptions, cache: &Cache) -
     table.set_block_size(BLOCK_BYTES);
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    let memtable_bytes = match cf {
-        // Read in order and never for a key that may be absent, so a filter would only cost.
-        Cf::Raft => options.raft_memtable_bytes,
-        _ => {
-            table.set_bloom_filter(BLOOM_BITS, false);
-            options.data_memtable_bytes
-        }
+    // The log is read in order and never for a key that may be absent, so a filter would only cost.
+    if cf != Cf::Raft {
+        table.set_bloom_filter(BLOOM_BITS, false);
+    }
+    let (memtable_bytes, flushes) = match cf {
+        Cf::Raft => (options.raft_memtable_bytes, FLUSHES),
+        Cf::Raw | Cf::Default => (2 * options.data_memtable_bytes, VALUE_FLUSHES),
+        _ => (options.data_memtable_bytes, FLUSHES),
     };
     family.set_block_based_table_factory(&table);
     family.set_compression_type(DBCompressionType::Lz4);
     family.set_level_compaction_dynamic_level_bytes(true);
     family.set_write_buffer_size(memtable_bytes);
     family.set_max_write_buffer_number(MEMTABLES_MAX);
-    family.set_target_file_size_base(2 * memtable_bytes as u64);
-    family.set_max_bytes_for_level_base(8 * memtable_bytes as u64);
+    family.set_level_zero_file_num_compaction_trigger(flushes);
+    family.set_max_bytes_for_level_base(2 * flushes as u64 * memtable_bytes as u64);
+    // Small where files are short-lived: a disk that is told of freed blocks does nothing else while one is deleted.
+    family.set_target_file_size_base(options.data_memtable_bytes as u64 / 2);
+    family.set_target_file_size_multiplier(2);
     if matches!(cf, Cf::Lock | Cf::Write) {
         // Single keys that RocksDB is asked for here are mostly absent: locks that nobody wrote lately, and the place
         // that a commit is about to take.
