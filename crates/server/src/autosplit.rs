@@ -35,8 +35,10 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// How long a range is left alone after a split of it that failed.
 const AFTER_FAILURE: Duration = Duration::from_secs(10);
 /// Rows, and bytes, after which a walk lets others go on.
-const WALK_ROWS: usize = 512;
+const WALK_ROWS: usize = 2048;
 const WALK_BYTES: usize = 256 << 10;
+/// For how long. A mere turn would put a piece of the walk between any two steps of a write.
+const WALK_PAUSE: Duration = Duration::from_millis(1);
 
 /// Counters of automatic splits.
 #[derive(Clone, Debug, Default)]
@@ -243,7 +245,7 @@ impl Splitter {
                 (rows, bytes) = (rows + 1, bytes + key.len() + value);
                 if rows >= WALK_ROWS || bytes >= WALK_BYTES {
                     (rows, bytes) = (0, 0);
-                    tokio::task::yield_now().await;
+                    self.runtime.sleep(WALK_PAUSE).await;
                 }
                 found = cursor.next()?;
             }
