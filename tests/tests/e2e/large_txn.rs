@@ -14,6 +14,8 @@ use tokio::runtime::Handle;
 const VALUE_BYTES: usize = 1024;
 /// For the commit, and for the locks to go.
 const LIMIT: Duration = Duration::from_secs(120);
+/// By how much a node may grow: its memtables, the tails of its logs, and the requests under way.
+const NODE_MIB_MAX: u64 = 256;
 /// Rows that one scan asks for.
 const PAGE: u32 = 4096;
 
@@ -86,6 +88,8 @@ fn a_large_transaction_commits_as_a_whole() {
     let nodes: Vec<u64> =
         nodes.map(|(node, before)| (node.memory().peak - before.resident) >> 20).collect();
     eprintln!("{} keys in {took:?}; MiB of memory: client {own}, nodes {nodes:?}", keys());
+    // Not the client: it shares its process with other tests.
+    assert!(nodes.iter().all(|mib| *mib < NODE_MIB_MAX), "{nodes:?}");
     load.wait_for(2, LIMIT);
     load.block_on(check_all(&client, commit_ts));
     load.finish();

@@ -100,6 +100,20 @@ async fn a_primary_that_is_locked_is_prewritten_before_the_rest() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_heartbeat_that_is_held_up_does_not_put_off_the_next() {
+    let (cluster, client) = setup().await;
+    for request in ["Prewrite", "Prewrite", "TxnHeartBeat"] {
+        cluster.fail_next(request, Fault::Silent);
+    }
+    let transaction = client.begin().await.unwrap();
+    transaction.put("a", "1").unwrap();
+    // They are due after 1.5 and 3 s.
+    let commit = tokio::time::timeout(Duration::from_millis(3500), transaction.commit()).await;
+    assert!(commit.is_err(), "{commit:?}");
+    assert_eq!(cluster.sent("TxnHeartBeat"), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn too_much_is_refused_for_good() {
     let (cluster, client) = setup().await;
     for mode in [Mode::Optimistic, Mode::Pessimistic] {

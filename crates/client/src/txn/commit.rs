@@ -318,8 +318,12 @@ impl Committer {
 
     /// Keeps the primary's lock alive for as long as it is polled.
     async fn heartbeat(&self) -> Infallible {
+        let (runtime, period) = (&self.core.runtime, self.core.heartbeat_period());
+        let mut due = runtime.now() + period;
         loop {
-            self.core.runtime.sleep(self.core.heartbeat_period()).await;
+            runtime.sleep(due.saturating_sub(runtime.now())).await;
+            // From its departure, like the life that it asks for: it may wait behind megabytes of prewrites.
+            due = runtime.now() + period;
             Box::pin(self.core.heartbeat(self.start_ts, self.begun, &self.primary)).await;
         }
     }
