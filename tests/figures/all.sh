@@ -15,5 +15,6 @@ trap 'exit 130' INT TERM
 status=0
 for name in "${names[@]}"; do
   "$here/$name.sh" || status=1
+  [[ $name != driver || -n ${KILL:-} ]] || KILL=1 "$here/$name.sh" || status=1
 done
 exit "$status"
