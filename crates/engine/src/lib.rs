@@ -30,6 +30,7 @@ mod memory_state;
 mod metrics;
 mod options;
 mod recent_locks;
+mod reclaim;
 mod rocks;
 mod rocks_cursor;
 mod rocks_options;

@@ -14,6 +14,7 @@ use crate::api::check_keys;
 use crate::format::DataDir;
 use crate::log_check::check_logs;
 use crate::recent_locks::RecentLocks;
+use crate::reclaim::Reclaimer;
 use crate::rocks_cursor::{RocksSnapshot, bound};
 use crate::{
     DiskSpace, Engine, EngineError, EngineOptions, EngineSnapshot, KEY_STORED_BYTES_MAX,
@@ -59,6 +60,7 @@ pub struct RocksEngine {
     write_options: [WriteOptions; 2],
     /// The first failed write or sync. Set once; from then on only reads are served.
     failure: OnceLock<EngineError>,
+    _reclaimer: Reclaimer,
 }
 
 impl RocksEngine {
@@ -90,6 +92,7 @@ impl RocksEngine {
         hinted.set_memtable_insert_hint_per_batch(true);
         let write_options = [hinted, WriteOptions::default()];
         Ok(Arc::new(RocksEngine {
+            _reclaimer: Reclaimer::start(dir.database()),
             database: Arc::new(Database::new(db, dir)),
             write_options,
             failure: OnceLock::new(),

@@ -1,0 +1,188 @@
+//! The room of files that RocksDB has deleted goes back to the file system piece by piece.
+//!
+//! A disk that is told of freed blocks (`discard`) does nothing else meanwhile: each file of 32 MiB held up the log's fsync
+//! for some 25 ms. Blocks stay with a file for as long as somebody has it open. So the newest files are held open here,
+//! and shortened step by step once they have no name any more. RocksDB's `SstFileManager` does the like, but its C
+//! interface allows no pieces below 64 MiB.
+//!
+//! Invariant: a file is shortened only when it has no name anywhere, and no power cut can bring one back. Whatever fails,
+//! it is merely closed, and goes at once.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
+use std::time::Duration;
+
+/// Bytes that are freed at once, and the pause behind them: 200 MiB/s at most.
+const PIECE_BYTES: u64 = 2 << 20;
+const PIECE_PAUSE: Duration = Duration::from_millis(10);
+/// Time between two looks at the directory, while there is nothing to free.
+const LOOK_PAUSE: Duration = Duration::from_millis(500);
+/// Pieces between two looks otherwise.
+const PIECES_A_LOOK: usize = 50;
+/// Files that are held open. The newest are the next to go.
+const HELD_MAX: usize = 256;
+/// Bytes that may wait to be freed; what is more goes at once.
+const WAITING_BYTES_MAX: u64 = 1 << 30;
+/// With less room than this on the file system, nothing is held.
+const AVAILABLE_BYTES_MIN: u64 = 4 << 30;
+
+/// Keeps the work going until it is dropped.
+pub(crate) struct Reclaimer {
+    _alive: SyncSender<()>,
+}
+
+impl Reclaimer {
+    /// Looks after the database in `dir`, on a thread beside RocksDB's own.
+    pub(crate) fn start(dir: PathBuf) -> Self {
+        let (alive, ended) = mpsc::sync_channel(0);
+        let goes_on = move |pause| ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);
+        let thread = std::thread::Builder::new().name("reclaim".to_owned());
+        if let Err(error) = thread.spawn(move || Files::new(dir).run(goes_on)) {
+            tracing::warn!(%error, "deleted files are freed at once");
+        }
+        Self { _alive: alive }
+    }
+}
+
+struct Files {
+    dir: PathBuf,
+    /// By their number, which RocksDB gives to no other table or log.
+    held: BTreeMap<u64, File>,
+    /// Those without a name, and how many bytes are left of each.
+    waiting: VecDeque<(File, u64)>,
+}
+
+impl Files {
+    fn new(dir: PathBuf) -> Self {
+        Self { dir, held: BTreeMap::new(), waiting: VecDeque::new() }
+    }
+
+    /// `goes_on` pauses, and says whether the store is still open.
+    fn run(mut self, goes_on: impl Fn(Duration) -> bool) {
+        while goes_on(if self.waiting.is_empty() { LOOK_PAUSE } else { Duration::ZERO }) {
+            if !self.has_room() || self.look().is_err() {
+                self = Self::new(self.dir);
+            }
+            for _ in 0..PIECES_A_LOOK {
+                if !self.free_piece() || !goes_on(PIECE_PAUSE) {
+                    break;
+                }
+            }
+        }
+    }
+
+    fn has_room(&self) -> bool {
+        let system = rustix::fs::statvfs(&self.dir);
+        system.is_ok_and(|it| it.f_bavail.saturating_mul(it.f_frsize) >= AVAILABLE_BYTES_MIN)
+    }
+
+    /// The tables and logs in the directory, by number.
+    fn list(&self) -> io::Result<BTreeMap<u64, PathBuf>> {
+        let mut files = BTreeMap::new();
+        for entry in fs::read_dir(&self.dir)? {
+            let entry = entry?;
+            if let Some((number, "sst" | "log")) =
+                entry.file_name().to_string_lossy().split_once('.')
+                && let Ok(number) = number.parse()
+            {
+                files.insert(number, entry.path());
+            }
+        }
+        Ok(files)
+    }
+
+    /// Finds out which files have gone, and which are new.
+    fn look(&mut self) -> io::Result<()> {
+        let named = self.list()?;
+        let mut nameless = Vec::new();
+        for (_, file) in self.held.extract_if(.., |number, _| !named.contains_key(number)) {
+            let state = file.metadata()?;
+            if state.nlink() == 0 && state.len() > PIECE_BYTES {
+                nameless.push((file, state.len()));
+            }
+        }
+        if !nameless.is_empty() {
+            File::open(&self.dir)?.sync_all()?;
+            self.waiting.extend(nameless);
+        }
+        while self.waiting.iter().map(|(_, bytes)| bytes).sum::<u64>() > WAITING_BYTES_MAX {
+            self.waiting.pop_back();
+        }
+        for (number, path) in named.into_iter().rev().take(HELD_MAX) {
+            // Not on a file system that counts no names.
+            if !self.held.contains_key(&number)
+                && let Ok(file) = File::options().write(true).open(path)
+                && file.metadata()?.nlink() > 0
+            {
+                self.held.insert(number, file);
+            }
+        }
+        while self.held.len() > HELD_MAX {
+            self.held.pop_first();
+        }
+        Ok(())
+    }
+
+    /// False if there was nothing to free.
+    fn free_piece(&mut self) -> bool {
+        let Some((file, bytes)) = self.waiting.front_mut() else { return false };
+        *bytes = bytes.saturating_sub(PIECE_BYTES);
+        if *bytes == 0 || file.set_len(*bytes).is_err() {
+            self.waiting.pop_front();
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    fn make(dir: &Path, name: &str, bytes: u64) -> File {
+        let file = File::create(dir.join(name)).unwrap();
+        file.set_len(bytes).unwrap();
+        file
+    }
+
+    #[test]
+    fn only_what_has_no_name_anywhere_is_shortened() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name| dir.path().join(name);
+        let names = ["01.sst", "02.log", "03.sst", "04.sst", "05.log", "MANIFEST-06"];
+        let made = names.map(|name| make(dir.path(), name, 3 * PIECE_BYTES));
+        let pieces = || made.each_ref().map(|file| file.metadata().unwrap().len() / PIECE_BYTES);
+        let mut files = Files::new(dir.path().to_owned());
+        files.look().unwrap();
+        fs::hard_link(at("03.sst"), at("backup")).unwrap();
+        fs::rename(at("04.sst"), at("elsewhere")).unwrap();
+        for name in ["01.sst", "02.log", "03.sst", "MANIFEST-06"] {
+            fs::remove_file(at(name)).unwrap();
+        }
+        files.look().unwrap();
+        assert!(files.free_piece());
+        assert_eq!(pieces(), [2, 3, 3, 3, 3, 3]);
+        while files.free_piece() {}
+        assert_eq!(pieces(), [1, 1, 3, 3, 3, 3], "the last piece goes when the file is closed");
+        assert!(files.held.keys().eq(&[5]));
+    }
+
+    #[test]
+    fn what_is_held_and_what_waits_are_bounded() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut files = Files::new(dir.path().to_owned());
+        for number in 0..=HELD_MAX {
+            make(dir.path(), &format!("{number}.sst"), WAITING_BYTES_MAX / 4);
+            files.look().unwrap();
+        }
+        assert_eq!((files.held.len(), files.held.contains_key(&0)), (HELD_MAX, false));
+        files.list().unwrap().values().for_each(|path| fs::remove_file(path).unwrap());
+        files.look().unwrap();
+        assert_eq!((files.held.len(), files.waiting.len()), (0, 4));
+    }
+}
