@@ -83,7 +83,7 @@ await() {
   until "$@"; do
     check_nodes
     ((SECONDS < deadline)) || fail "still waiting for $what"
-    sleep 0.05
+    sleep "${pause:-0.05}"
   done
 }
 
@@ -247,7 +247,8 @@ load_ran() {
 
 # end_load: waits for its end; what it says is in `report`.
 end_load() {
-  await "the load to end" $((load_until - SECONDS)) gone "$load"
+  # Twenty looks a second would take a tenth of a core from what is measured.
+  pause=0.5 await "the load to end" $((load_until - SECONDS)) gone "$load"
   load=""
   report=$(tail -n 1 "$work/load.json")
   [[ -n $report ]] || fail "the load failed: $(tail -n 5 "$work/load.log")"
