@@ -236,8 +236,7 @@ impl Core {
         mut request: R,
     ) -> Result<Attempt<R::Response>, ClientError> {
         hold_up(Quirk::HeldRequest, &*self.runtime).await;
-        let range = &route.descriptor;
-        let limit = self.attempt_limit(call);
+        let (range, limit) = (&route.descriptor, self.attempt_limit(call));
         let context = request.context().get_or_insert_default();
         let anywhere = context.replica_read || context.stale_read;
         let Some(replica) = self.pick(call, route, anywhere) else {

@@ -1,3 +1,5 @@
+//! What an instance makes of a snapshot.
+
 use cribwork_types::{Timestamp, WriteBatch};
 use openraft_rt_tokio::TokioRuntime;
 
