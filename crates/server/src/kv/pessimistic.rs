@@ -1,8 +1,9 @@
 //! Pessimistic locks: taking them, waiting for those of others, letting them go.
 //!
-//! The locks are replicated like everything else, so that they outlive their leader. But who finds a key free does not
-//! wait for that: a prewrite finds out whether its locks are there, so one that got lost costs its transaction
-//! another run.
+//! The locks are replicated like everything else, so that they outlive their leader. Who forces a lock does not wait for
+//! that: its prewrite says which lock it means, so one that got lost costs its transaction another run. Others may lock
+//! a key once to read it and again to write it, as TiKV's Rust client does, and the second lock would hide the loss of
+//! the first.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -158,7 +159,10 @@ async fn look(
             Err(error) => Err(error.into()),
         }
     };
-    core.write_behind(context, locking, evaluate).await
+    match params.with_conflict {
+        true => core.write_behind(context, locking, evaluate).await,
+        false => core.write(context, locking, evaluate).await,
+    }
 }
 
 /// Lets older transactions look first, until `until` at the latest. A look waits for nobody, so no circle can close.

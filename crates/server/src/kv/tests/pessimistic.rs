@@ -277,13 +277,26 @@ async fn who_does_not_wait_is_told_at_once_who_is_next() {
     assert_eq!(node.call(now).await.errors, []);
 }
 
+/// Its client would lock the key again, and overwrite what was committed since it has read it.
+#[tokio::test]
+async fn a_lock_that_is_not_forced_is_never_granted_by_the_leader_alone() {
+    let (nodes, wire) = Node::three(Duration::from_millis(250)).await;
+    let node = &nodes[0];
+    take(node, 9, "b").await;
+    wire.lagging.store(EVERYBODY, Ordering::SeqCst);
+    let answer = node.call(lock(node, 10, 10, &["a"])).await;
+    assert!(answer.region_error.is_some() || !answer.errors.is_empty(), "{answer:?}");
+}
+
 #[tokio::test]
 async fn a_free_key_is_locked_before_others_know_and_a_lost_lock_is_found_out() {
     let (nodes, wire) = Node::three(Duration::from_secs(5)).await;
     let node = &nodes[0];
     take(node, 9, "b").await;
     wire.lagging.store(EVERYBODY, Ordering::SeqCst);
-    take(node, 10, "a").await;
+    let wake_up_mode = PessimisticLockWakeUpMode::WakeUpModeForceLock.into();
+    let forced = PessimisticLockRequest { wake_up_mode, ..lock(node, 10, 10, &["a"]) };
+    assert_eq!(node.call(forced).await.errors, []);
     // The lock is in the log of its leader alone. So it goes with it.
     wire.apart.store(1, Ordering::SeqCst);
     wire.lagging.store(0, Ordering::SeqCst);
