@@ -112,10 +112,12 @@ pub(crate) enum When {
 /// What a write holds until its fate is known.
 #[derive(Default)]
 pub(crate) struct Hold {
+    /// Before the latches: behind them another thread may begin the next decision on these keys, which this one would
+    /// take away with it.
+    _decision: Option<Decision>,
     _keys: Option<Held>,
     _shared: Option<OwnedRwLockReadGuard<()>>,
     _exclusive: Option<OwnedRwLockWriteGuard<()>>,
-    _decision: Option<Decision>,
     /// After the latches: whoever waits for a lock that is gone has to find them open.
     _release: Option<Release>,
 }
