@@ -56,6 +56,11 @@ impl StatusCache {
         })
     }
 
+    /// True if nobody has to be asked about this transaction.
+    pub(super) fn knows(&self, start_ts: u64) -> bool {
+        self.get(start_ts).is_some()
+    }
+
     /// 0 for rolled back.
     pub(super) fn insert(&self, start_ts: u64, commit_ts: u64) {
         if at_work(Quirk::LeaveLocks) {

@@ -85,7 +85,8 @@ impl Snapshot {
             self.ts.physical_ms().saturating_sub(Timestamp(lock.lock_version).physical_ms())
         };
         let is_young = |lock: &kvrpcpb::LockInfo| age_ms(lock) < YOUNG_MS.min(lock.lock_ttl);
-        if call.turn < QUIET_LOOKS && locks.iter().all(is_young) {
+        let is_known = |lock: &kvrpcpb::LockInfo| self.core.statuses.knows(lock.lock_version);
+        if call.turn < QUIET_LOOKS && locks.iter().all(|lock| is_young(lock) && !is_known(lock)) {
             let setback = Setback::new(Pause::Lock, "locked by a transaction that has just begun");
             // Where no time is left for that, the lock is named below.
             if call.pause(&*self.core.runtime, vec![setback]).await.is_ok() {
