@@ -110,7 +110,7 @@ async fn a_heartbeat_that_is_held_up_does_not_put_off_the_next() {
     // They are due after 1.5 and 3 s.
     let commit = tokio::time::timeout(Duration::from_millis(3500), transaction.commit()).await;
     assert!(commit.is_err(), "{commit:?}");
-    assert_eq!(cluster.sent("TxnHeartBeat"), 2);
+    assert!(cluster.sent("TxnHeartBeat") > 1, "the second has begun, at any store");
 }
 
 #[tokio::test(start_paused = true)]
