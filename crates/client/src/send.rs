@@ -351,9 +351,8 @@ impl Core {
             let leader = not_leader.leader.and_then(|peer| ReplicaDescriptor::try_from(peer).ok());
             let epoch = route.descriptor.epoch;
             self.cache.write().on_not_leader(id, epoch, leader);
-            // Followers go on naming a dead leader for a while.
             let now = self.runtime.now();
-            let alive = leader.is_some_and(|leader| !self.stores.is_suspect(leader.store, now));
+            let alive = leader.is_some_and(|leader| self.stores.vouch_for(leader.store, now));
             let pause = if alive { Pause::None } else { Pause::Grow };
             return Ok(Err(Setback::new(pause, why)));
         }

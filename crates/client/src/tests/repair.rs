@@ -105,6 +105,20 @@ async fn a_dead_leader_is_left_for_the_next_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_store_that_is_back_and_leads_is_asked_at_once() {
+    let (cluster, client) = warm(&[]).await;
+    cluster.dead.lock().push(1);
+    cluster.lead(1, 2);
+    client.raw().put("a", "1").await.unwrap();
+    cluster.runtime.sleep(Duration::from_millis(200)).await;
+    cluster.dead.lock().clear();
+    cluster.lead(1, 1);
+    let back = cluster.runtime.now();
+    client.raw().put("a", "2").await.unwrap();
+    assert_eq!(cluster.runtime.now(), back);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_falls_silent_is_left_for_the_next_one() {
     let (cluster, client) = warm(&[]).await;
     cluster.data.lock().raw.insert(bytes("a"), bytes("1"));
