@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use crate::channel::{ChannelError, Command, StoreChannel};
 use crate::core::Core;
 use crate::request::{Effect, RangeRequest, WireAnswer};
 use crate::silence::unless_silent;
+use crate::stores::Slot;
 
 /// Most requests of one call that are under way at once.
 const PARALLEL_MAX: usize = 32;
@@ -277,25 +279,41 @@ impl Core {
                 match (R::take_region_error(&mut response), R::doubt(&response)) {
                     (Some(error), _) => self.repair(call, R::EFFECT, route, replica, *error),
                     (None, Some(why)) => lost(call, R::EFFECT, why),
-                    (None, None) => Ok(Ok(response)),
+                    (None, None) => {
+                        if !anywhere && route.leader != Some(replica) {
+                            // A good guess. The next one might be the store whose death made it necessary.
+                            self.cache.write().on_not_leader(range.id, range.epoch, Some(replica));
+                        }
+                        Ok(Ok(response))
+                    }
                 }
             }
-            Err(ChannelError::Full(count)) => {
-                Ok(Err(Setback::new(Pause::Grow, ChannelError::Full(count).to_string())))
-            }
-            Err(ChannelError::Refused { message, retryable: true, .. }) => {
+            Err(error) => self.unanswered(call, R::EFFECT, replica.store, &slot, error),
+        }
+    }
+
+    /// Learns from the failure of a channel what to do next.
+    fn unanswered<T>(
+        &self,
+        call: &Call,
+        effect: Effect,
+        store: StoreId,
+        slot: &Arc<Slot>,
+        error: ChannelError,
+    ) -> Result<Attempt<T>, ClientError> {
+        match error {
+            ChannelError::Full(_) => Ok(Err(Setback::new(Pause::Grow, error.to_string()))),
+            ChannelError::Refused { message, retryable: true, .. } => {
                 Ok(Err(Setback::new(Pause::Grow, message)))
             }
-            Err(error @ ChannelError::Refused { .. }) => {
-                Err(ClientError::from_channel(call.what, error))
-            }
-            Err(ChannelError::Unsent(why)) => {
-                self.store_failed(replica.store, &slot);
+            ChannelError::Refused { .. } => Err(ClientError::from_channel(call.what, error)),
+            ChannelError::Unsent(why) => {
+                self.store_failed(store, slot);
                 Ok(Err(Setback::new(Pause::Grow, why)))
             }
-            Err(ChannelError::Unknown(why)) => {
-                self.store_failed(replica.store, &slot);
-                lost(call, R::EFFECT, why)
+            ChannelError::Unknown(why) => {
+                self.store_failed(store, slot);
+                lost(call, effect, why)
             }
         }
     }

@@ -119,6 +119,22 @@ async fn a_store_that_is_back_and_leads_is_asked_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_leader_that_was_guessed_is_remembered() {
+    // One of the two is the first guess.
+    for heir in [2, 3] {
+        let (cluster, client) = warm(&[]).await;
+        cluster.dead.lock().push(1);
+        cluster.lead(1, heir);
+        client.raw().put("a", "1").await.unwrap();
+        cluster.runtime.sleep(Duration::from_secs(5)).await;
+        cluster.dead.lock().clear();
+        cluster.log.lock().clear();
+        client.raw().put("a", "2").await.unwrap();
+        assert_eq!(*cluster.log.lock(), [(heir, "RawPut")]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_falls_silent_is_left_for_the_next_one() {
     let (cluster, client) = warm(&[]).await;
     cluster.data.lock().raw.insert(bytes("a"), bytes("1"));
