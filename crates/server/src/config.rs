@@ -87,7 +87,7 @@ pub struct EngineConfig {
     /// Memtable of the Raft log.
     #[serde(deserialize_with = "units::size")]
     pub raft_memtable: u64,
-    /// Memtable of every other column family.
+    /// Memtable of every other column family; those of raw and of long values have twice as much.
     #[serde(deserialize_with = "units::size")]
     pub data_memtable: u64,
     /// All memtables together.
