@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cribwork_tests::{Cluster, Load, Pulse};
 use tikv_client::{CheckLevel, Key, Transaction, TransactionClient, TransactionOptions};
@@ -17,6 +17,8 @@ const CAS_TASKS: u64 = 2;
 const ROUNDS: usize = 16;
 const ACCOUNTS: u64 = 12;
 const OPENING: u64 = 100;
+/// What this client gives the locks of a small optimistic transaction to live.
+const LOCK_TTL: Duration = Duration::from_secs(3);
 
 /// Choices that look random and are the same in every run.
 struct Choices(u64);
@@ -135,6 +137,12 @@ fn is_contention(error: &tikv_client::Error) -> bool {
     known.iter().chain(&["deadlock: Some"]).any(|word| words.contains(word))
 }
 
+/// Whether it has waited for one key until its lock on the other had expired, and was rolled back. A lock that is
+/// missing any earlier was lost.
+fn has_expired(error: &tikv_client::Error, begun: Instant) -> bool {
+    format!("{error:?}").contains("TxnLockNotFound") && begun.elapsed() >= LOCK_TTL
+}
+
 async fn transfer(txn: &mut Transaction, choices: &mut Choices) -> tikv_client::Result<()> {
     let from = choices.below(ACCOUNTS);
     let to = (from + 1 + choices.below(ACCOUNTS - 1)) % ACCOUNTS;
@@ -151,6 +159,7 @@ async fn txn_task(endpoints: Vec<String>, task: u64, pulse: Pulse) {
     let client = txn_client(endpoints).await;
     let mut choices = Choices(task);
     while pulse.goes_on() {
+        let begun = Instant::now();
         let mut txn = match task {
             0 => begin(&client).await,
             _ => {
@@ -161,7 +170,7 @@ async fn txn_task(endpoints: Vec<String>, task: u64, pulse: Pulse) {
         match transfer(&mut txn, &mut choices).await {
             Ok(()) => pulse.beat(),
             Err(error) => {
-                assert!(is_contention(&error), "{error:?}");
+                assert!(is_contention(&error) || has_expired(&error, begun), "{error:?}");
                 // It may have ended; then there is nothing to roll back.
                 let _ = txn.rollback().await;
             }
