@@ -23,7 +23,9 @@ pub async fn cold_range() -> Cluster {
     for node in cluster.nodes.values() {
         node.multi.set_cold_after(Duration::from_millis(1));
     }
-    wait_for("all replicas to go cold", || all_are(&cluster, ReplicaState::Cold)).await;
+    // A replica is called cold a moment earlier, before what it has applied is synced.
+    wait_for("all instances to close", || cluster.counted("cribwork_raft_live_replicas") == 0)
+        .await;
     cluster
 }
 
@@ -31,7 +33,7 @@ pub fn home(replica: &Replica) -> StoreId {
     replica.descriptor().replica(replica.replica_id()).unwrap().store
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_new_range_begins_cold_and_led() {
     let cluster = Cluster::start().await;
     assert!(all_are(&cluster, ReplicaState::Cold));
@@ -42,15 +44,15 @@ async fn a_new_range_begins_cold_and_led() {
     assert_eq!(cluster.counted("cribwork_raft_campaigns_total"), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_idle_range_goes_cold_and_leads_on_when_it_is_needed() {
     let cluster = cold_range().await;
     let leader = cluster.leader(RANGE).await;
     let before = (leader.leader(), leader.applied_index());
     assert_eq!(leader.state(), ReplicaState::Cold, "asking who leads wakes nobody");
     assert_eq!(cluster.get(RANGE, "k").await.unwrap(), "v");
-    assert_eq!(leader.state(), ReplicaState::Live);
     cluster.put(RANGE, "k", "w").await;
+    assert_eq!(leader.state(), ReplicaState::Live);
     cluster.settle(RANGE).await;
     assert_eq!(leader.leader(), before.0, "the same leader in the same term");
     assert_eq!(leader.applied_index(), before.1 + 1, "and no entry but the write");
@@ -58,7 +60,7 @@ async fn an_idle_range_goes_cold_and_leads_on_when_it_is_needed() {
     wait_for("all to go cold again", || all_are(&cluster, ReplicaState::Cold)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_woke_for_a_read_goes_cold_again_soon() {
     let cluster = Cluster::start().await;
     assert_eq!(cluster.get(RANGE, "k").await, None);
@@ -67,7 +69,7 @@ async fn who_woke_for_a_read_goes_cold_again_soon() {
     wait_for("all replicas to go cold", || all_are(&cluster, ReplicaState::Cold)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reads_that_need_no_instance_keep_none() {
     let cluster = cold_range().await;
     cluster.put(RANGE, "k", "w").await;
@@ -79,7 +81,7 @@ async fn reads_that_need_no_instance_keep_none() {
 }
 
 /// Here every instance is one too many.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn above_their_bound_idle_instances_close_whatever_is_set() {
     let cluster = Cluster::start_tuned(|options| options.live_idle_max = 0).await;
     for (after, closed) in [(COLD_AFTER, 3), (Duration::ZERO, 6)] {
@@ -94,7 +96,7 @@ async fn above_their_bound_idle_instances_close_whatever_is_set() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_death_of_a_cold_leader_reaches_cold_followers() {
     let mut cluster = cold_range().await;
     let dead = home(cluster.leader(RANGE).await.as_ref());
@@ -103,7 +105,7 @@ async fn the_death_of_a_cold_leader_reaches_cold_followers() {
     assert_eq!(cluster.get(RANGE, "k").await.unwrap(), "w");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_range_that_is_written_to_all_the_time_never_goes_cold() {
     let cluster = cold_range().await;
     let leader = cluster.leader(RANGE).await;
@@ -113,7 +115,7 @@ async fn a_range_that_is_written_to_all_the_time_never_goes_cold() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_restarted_node_is_told_who_leads() {
     let mut cluster = cold_range().await;
     let leader = home(cluster.leader(RANGE).await.as_ref());
@@ -128,7 +130,7 @@ async fn a_restarted_node_is_told_who_leads() {
     assert_eq!(cluster.counted("cribwork_raft_campaigns_total"), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_restarted_leader_is_not_trusted_to_lead_on() {
     let mut cluster = cold_range().await;
     let leader = cluster.leader(RANGE).await;

@@ -24,7 +24,7 @@ async fn all_follow(cluster: &Cluster, leader: &Replica) {
     wait_for("all to know the leader", || replicas(cluster).iter().all(follows)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dead_leader_is_succeeded_and_nobody_wakes() {
     let mut cluster = cold_range().await;
     cluster.kill(StoreId(1));
@@ -38,7 +38,7 @@ async fn a_dead_leader_is_succeeded_and_nobody_wakes() {
     assert_eq!(leader.leader(), elected, "its instance leads on in the term");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn votes_given_cold_survive_a_power_cut_of_all() {
     let mut cluster = cold_range().await;
     cluster.kill(StoreId(1));
@@ -52,7 +52,7 @@ async fn votes_given_cold_survive_a_power_cut_of_all() {
 }
 
 /// The vote is in the store then, where an instance that took over would find it, and repeat it.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_vote_whose_sync_has_failed_elects_nobody() {
     let mut cluster = cold_range().await;
     let [_, voter, candidate] = stores().map(|store| cluster.kill(store));
@@ -70,7 +70,7 @@ async fn a_vote_whose_sync_has_failed_elects_nobody() {
 }
 
 /// Either of the two may stand first.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_has_missed_a_write_is_not_elected_and_gets_it() {
     for (behind, ahead) in [(StoreId(2), StoreId(3)), (StoreId(3), StoreId(2))] {
         let mut cluster = cold_range().await;
@@ -88,7 +88,7 @@ async fn who_has_missed_a_write_is_not_elected_and_gets_it() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_slept_through_its_end_is_told_when_it_is_back() {
     let cluster = cold_range().await;
     cluster.wire.isolate(StoreId(1));
@@ -100,7 +100,7 @@ async fn a_leader_that_slept_through_its_end_is_told_when_it_is_back() {
 }
 
 /// A sole voter holds its lease at all times, so nothing else keeps it from reading.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_was_elected_cold_reads_only_after_an_entry_of_its_term() {
     let store = StoreId(1);
     let mut cluster = Cluster::start_on(store, descriptor_on(&[store])).await;

@@ -50,7 +50,7 @@ fn engine(stopped: &Stopped, store: StoreId) -> &MemoryEngine {
     &stopped.iter().find(|(other, _)| *other == store).unwrap().1
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_store_that_slept_through_a_split_is_brought_up_and_equal() {
     let (stopped, late) = stopped_with_one_behind().await;
     let comparison = compared(&stopped);
@@ -72,7 +72,7 @@ async fn a_store_that_slept_through_a_split_is_brought_up_and_equal() {
     assert_eq!(of(&comparison, RIGHT).replicas[0].fingerprint.rows(), 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn any_row_that_differs_is_found_and_named() {
     let (stopped, late) = stopped_with_one_behind().await;
     let mut delete = WriteBatch::new();
@@ -99,7 +99,7 @@ async fn any_row_that_differs_is_found_and_named() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_a_log_that_goes_on_nothing_is_claimed() {
     let (stopped, late) = stopped_with_one_behind().await;
     let mut cut = WriteBatch::new();

@@ -21,7 +21,7 @@ async fn follower(cluster: &Cluster) -> (StoreId, Arc<Replica>) {
     found.unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_waits_for_what_its_leader_names() {
     let cluster = Cluster::start().await;
     let (_, follower) = follower(&cluster).await;
@@ -34,7 +34,7 @@ async fn a_follower_waits_for_what_its_leader_names() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_that_hears_nothing_says_that_it_is_behind() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "old").await;
@@ -50,7 +50,7 @@ async fn a_follower_that_hears_nothing_says_that_it_is_behind() {
     assert_eq!(handle.snapshot.get(Cf::Raw, b"k").unwrap().unwrap(), "new");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_cold_follower_that_has_applied_enough_stays_cold() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
@@ -67,7 +67,7 @@ async fn a_cold_follower_that_has_applied_enough_stays_cold() {
     assert_eq!(handle.snapshot.get(Cf::Raw, b"k").unwrap().unwrap(), "w");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_view_has_the_bounds_that_its_data_has() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_engine::{Engine, LogWriter, LogWriterMetrics, LogWriterOptions, MemoryEngine};
@@ -16,10 +16,11 @@ use cribwork_types::{
 };
 use prometheus_client::registry::Registry;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 pub const RANGE: RangeId = RangeId(1);
 
-/// Real time over tokio; a node's tasks end when it is killed.
+/// tokio's clock, which tests pause: no stall of the machine ends a lease. A node's tasks end when it is killed.
 pub struct TestRuntime {
     start: Instant,
     alive: tokio::sync::watch::Sender<bool>,

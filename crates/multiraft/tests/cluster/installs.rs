@@ -76,22 +76,22 @@ async fn the_power_goes(
     assert_eq!(held(&cluster.nodes[&behind].engine), [false, true]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_installation_that_was_not_synced_leaves_what_was_there() {
     the_power_goes(short_logs, 0, [true, false], [true, false]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_installation_that_reached_the_disk_is_whole() {
     the_power_goes(short_logs, usize::MAX, [false, true], [false, true]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_large_snapshot_whose_installation_was_not_synced_leaves_what_was_there() {
     the_power_goes(staged, 0, [true, false], [true, false]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_installation_of_a_large_snapshot_is_ended_by_the_next_start() {
     the_power_goes(staged, usize::MAX, [false, false], [false, true]).await;
 }
@@ -121,7 +121,7 @@ async fn one_behind(tune: fn(&mut MultiRaftOptions)) -> (Cluster, StoreId, Arc<M
     (cluster, behind, engine)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_that_is_too_large_for_memory_comes_by_way_of_the_store() {
     let (mut cluster, behind, engine) = one_behind(staged).await;
     cluster.boot(behind, engine);
@@ -142,7 +142,7 @@ async fn a_snapshot_that_is_too_large_for_memory_comes_by_way_of_the_store() {
 
 /// Rows that were staged are written again before the room that they took is free. The disk would be full half-way, and
 /// again whenever the node starts.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_large_snapshot_that_fits_only_once_is_refused_before_anything_is_replaced() {
     let (mut cluster, behind, engine) = one_behind(staged).await;
     // Of 600 kB that come.
@@ -157,7 +157,7 @@ async fn a_large_snapshot_that_fits_only_once_is_refused_before_anything_is_repl
     assert_eq!(held(&engine), [true, false]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_all_have_is_dropped_early_and_what_one_misses_is_kept() {
     // Each log is looked at every 50 periods.
     let quick = |options: &mut MultiRaftOptions| options.liveness_period /= 10;
@@ -179,7 +179,7 @@ async fn what_all_have_is_dropped_early_and_what_one_misses_is_kept() {
 
 /// Else the log would begin behind the snapshot's end when that is installed, and another one would have to
 /// follow it.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_log_behind_a_snapshot_is_kept_while_it_is_sent() {
     let (mut cluster, behind, engine) = one_behind(slow).await;
     cluster.boot(behind, engine);
@@ -194,7 +194,7 @@ async fn the_log_behind_a_snapshot_is_kept_while_it_is_sent() {
     assert_eq!(cluster.counted("cribwork_raft_snapshots_installed_total"), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_that_is_sent_is_progress_of_its_receiver_alone() {
     let (mut cluster, behind, engine) = one_behind(slow).await;
     cluster.boot(behind, engine);

@@ -1,14 +1,16 @@
 //! What nobody waits for.
 
 use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::harness::{Cluster, RANGE, one_put, put, stores, wait_for};
 
 /// Nothing leaves by itself within a test.
 const NEVER: Duration = Duration::from_secs(24 * 3600);
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lazy_write_goes_with_the_next_one() {
     let cluster = Cluster::start_tuned(|options| options.lazy_write = NEVER).await;
     cluster.put(RANGE, "first", "1").await;
@@ -21,7 +23,7 @@ async fn a_lazy_write_goes_with_the_next_one() {
     assert_eq!(cluster.get(RANGE, "lazy").await.as_deref(), Some(&b"1"[..]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lazy_writes_leave_together_when_their_time_is_up() {
     const LIMIT: Duration = Duration::from_millis(50);
     let cluster = Cluster::start_tuned(|options| options.lazy_write = LIMIT).await;
@@ -40,7 +42,7 @@ async fn lazy_writes_leave_together_when_their_time_is_up() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lazy_write_leaves_when_somebody_waits_for_it() {
     let cluster = Cluster::start_tuned(|options| options.lazy_write = NEVER).await;
     cluster.put(RANGE, "first", "1").await;
@@ -53,7 +55,7 @@ async fn a_lazy_write_leaves_when_somebody_waits_for_it() {
     leader.propose_lazily(&token, one_put("b", "1"), || true).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn followers_apply_nothing_until_somebody_waits_for_them() {
     let cluster = Cluster::start_tuned(|options| {
         options.lazy_apply = NEVER;
@@ -84,7 +86,7 @@ async fn followers_apply_nothing_until_somebody_waits_for_them() {
 
 /// One follower gets entries at once, and the other one at the next beat. Whichever falls silent, the first commit
 /// behind that waits for a beat at most, and those that follow for none.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_silent_follower_delays_one_commit_and_no_more() {
     const BEAT: Duration = Duration::from_millis(500);
     const WRITES: u32 = 20;

@@ -1,8 +1,9 @@
 //! Failover, transfer, shutdown.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cribwork_types::StoreId;
+use tokio::time::Instant;
 
 use crate::harness::{Cluster, RANGE, descriptor_on, put, stores, wait_for};
 
@@ -14,7 +15,7 @@ fn home(cluster: &Cluster) -> StoreId {
         .unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dead_leader_is_replaced_within_two_seconds() {
     let mut cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
@@ -28,7 +29,7 @@ async fn a_dead_leader_is_replaced_within_two_seconds() {
     assert_eq!(cluster.get(RANGE, "k").await.as_deref(), Some(&b"w"[..]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_no_majority_hears_gives_up() {
     let five = [1, 2, 3, 4, 5].map(StoreId);
     let [old, witness, dead, near, far] = five;
@@ -46,7 +47,7 @@ async fn a_leader_that_no_majority_hears_gives_up() {
     put(heir().unwrap(), "k", "w").await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_live_leader_is_not_deposed_while_idle() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
@@ -71,7 +72,7 @@ async fn pass_periods(cluster: &Cluster, periods: u64) {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_quiet_leader_reads_by_the_support_of_its_members() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
@@ -91,7 +92,7 @@ async fn a_quiet_leader_reads_by_the_support_of_its_members() {
     panic!("no read without a message to the members");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leadership_is_handed_over() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
@@ -104,7 +105,7 @@ async fn leadership_is_handed_over() {
     assert_eq!(cluster.get(RANGE, "k").await.as_deref(), Some(&b"w"[..]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_transfer_to_a_dead_store_is_refused_and_harmless() {
     let mut cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
@@ -116,7 +117,7 @@ async fn a_transfer_to_a_dead_store_is_refused_and_harmless() {
     cluster.put(RANGE, "k", "w").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_shutdown_hands_leaders_over_first() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
@@ -134,7 +135,7 @@ async fn a_shutdown_hands_leaders_over_first() {
 }
 
 /// So the ranges of one node spread.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_shutdown_hands_over_by_range_not_by_the_order_of_members() {
     let [first, second, third] = stores();
     // Whatever the order in which members came, the third store is the first in line.
@@ -154,7 +155,7 @@ async fn a_shutdown_hands_over_by_range_not_by_the_order_of_members() {
 }
 
 /// Streams of appends are numbered, and the numbers start over with the process.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_restarted_node_can_lead_again() {
     let mut cluster = Cluster::start().await;
     let [first, second, _] = stores();

@@ -42,7 +42,7 @@ async fn grow(cluster: &Cluster, range: RangeId, store: StoreId) {
     change_range(cluster, range, promote).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_last_of_three_goes_on_with_everything_and_grows_again() {
     let mut cluster = Cluster::start().await;
     cluster.put(RANGE, "a", "1").await;

@@ -68,7 +68,7 @@ pub fn is_forgotten(engine: &dyn Engine) -> bool {
     empty(Cf::Raw) && empty(Cf::Raft)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_replica_moves_to_another_store() {
     let cluster = four_nodes().await;
     cluster.put(RANGE, "a", "1").await;
@@ -95,7 +95,7 @@ async fn a_replica_moves_to_another_store() {
     assert_eq!(cluster.get(RANGE, "b").await.as_deref(), Some(&b"2"[..]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_member_that_was_removed_while_it_was_away_forgets_the_range_when_it_returns() {
     let mut cluster = four_nodes().await;
     cluster.put(RANGE, "a", "1").await;
@@ -115,7 +115,7 @@ async fn a_member_that_was_removed_while_it_was_away_forgets_the_range_when_it_r
     cluster.put(RANGE, "c", "3").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_store_that_was_rid_of_a_replica_takes_a_new_one_but_never_the_old() {
     let cluster = four_nodes().await;
     cluster.put(RANGE, "a", "1").await;
@@ -135,7 +135,7 @@ async fn a_store_that_was_rid_of_a_replica_takes_a_new_one_but_never_the_old() {
     assert_eq!(cluster.replica(FOURTH, RANGE).unwrap().replica_id(), next);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_range_grows_from_one_replica_to_three() {
     let mut alone = descriptor();
     alone.replicas.truncate(1);
@@ -153,7 +153,7 @@ async fn a_range_grows_from_one_replica_to_three() {
     cluster.put(RANGE, "b", "2").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_never_fits_is_refused() {
     let cluster = four_nodes().await;
     let leader = cluster.leader(RANGE).await;
@@ -173,7 +173,7 @@ async fn what_never_fits_is_refused() {
     put(&leader, "k", "v").await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_learner_takes_part_in_a_split() {
     let cluster = four_nodes().await;
     cluster.put(RANGE, "a", "1").await;
@@ -191,7 +191,7 @@ async fn a_learner_takes_part_in_a_split() {
     assert_eq!(roles.replica_on(FOURTH).unwrap().role, ReplicaRole::Learner);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_change_survives_a_power_cut_of_all() {
     let mut cluster = four_nodes().await;
     cluster.put(RANGE, "a", "1").await;
@@ -210,7 +210,7 @@ async fn a_change_survives_a_power_cut_of_all() {
     wait_for("the removed replica to go", || cluster.replica(leaving, RANGE).is_none()).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nobody_is_removed_while_those_that_stay_have_not_caught_up() {
     let mut cluster = Cluster::start().await;
     let (away, _) = follower(&cluster).await;

@@ -108,7 +108,7 @@ fn home(replica: &Arc<Replica>) -> StoreId {
     replica.descriptor().replica(replica.replica_id()).unwrap().store
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_range_absorbs_its_neighbour() {
     let cluster = merged().await;
     let now = cluster.leader(RANGE).await.descriptor();
@@ -128,7 +128,7 @@ async fn a_range_absorbs_its_neighbour() {
     assert_eq!(absorb(&cluster, &now).await.epoch.version, 4);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_merge_survives_a_power_cut_of_all() {
     let mut cluster = merged().await;
     for (store, engine) in stores().map(|store| (store, cluster.kill(store))) {
@@ -137,7 +137,7 @@ async fn a_merge_survives_a_power_cut_of_all() {
     check_one_range(&cluster).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn promises_survive_a_power_cut_of_all() {
     let mut cluster = neighbours().await;
     let frozen = promise(&cluster).await;
@@ -152,7 +152,7 @@ async fn promises_survive_a_power_cut_of_all() {
     check_one_range(&cluster).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nothing_is_read_or_written_behind_the_freeze() {
     let cluster = neighbours().await;
     let leader = cluster.leader(RIGHT).await;
@@ -173,7 +173,7 @@ async fn nothing_is_read_or_written_behind_the_freeze() {
 }
 
 /// Who waits for a frozen range is sent to the one that absorbs it.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_waits_is_told_where_the_keys_are() {
     let cluster = neighbours().await;
     let frozen = promise(&cluster).await;
@@ -187,7 +187,7 @@ async fn who_waits_is_told_where_the_keys_are() {
     check_one_range(&cluster).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_abandoned_merge_leaves_both_as_they_were() {
     let cluster = neighbours().await;
     let (target, source) = plan(&cluster).await;
@@ -208,7 +208,7 @@ async fn an_abandoned_merge_leaves_both_as_they_were() {
 }
 
 /// The order to begin may still be under way when the merge is abandoned.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_merge_that_was_abandoned_first_never_begins() {
     let cluster = neighbours().await;
     let (target, source) = plan(&cluster).await;
@@ -223,7 +223,7 @@ async fn a_merge_that_was_abandoned_first_never_begins() {
     cluster.put(RIGHT, "z", "on").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_was_promised_keeps_its_bounds_and_members() {
     let cluster = neighbours().await;
     promise(&cluster).await;
@@ -247,7 +247,7 @@ async fn what_was_promised_keeps_its_bounds_and_members() {
 }
 
 /// Leaders of both move in the middle; the next ones know.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn promises_outlive_their_leaders() {
     let cluster = neighbours().await;
     let frozen = promise(&cluster).await;
@@ -267,7 +267,7 @@ async fn promises_outlive_their_leaders() {
 }
 
 /// A store that promised and was away when it was decided absorbs when it returns.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_member_that_slept_through_a_merge_catches_up() {
     let mut cluster = neighbours().await;
     let frozen = promise(&cluster).await;
@@ -281,7 +281,7 @@ async fn a_member_that_slept_through_a_merge_catches_up() {
 }
 
 /// The same with a log that is cut: the snapshot of the target takes the place of both.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_past_a_merge_buries_what_it_covers() {
     let mut cluster = neighbours_tuned(short_logs).await;
     let frozen = promise(&cluster).await;
@@ -301,7 +301,7 @@ async fn a_snapshot_past_a_merge_buries_what_it_covers() {
 
 /// Simulator, seed 45 of that build: a store that had a promise by snapshot did not know of it, and went
 /// its own way when the merge was abandoned.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn promises_come_with_snapshots() {
     let mut cluster = neighbours_tuned(short_logs).await;
     let leads = [home(&cluster.leader(RANGE).await), home(&cluster.leader(RIGHT).await)];
@@ -324,7 +324,7 @@ async fn promises_come_with_snapshots() {
 }
 
 /// The target was split inside of what it had absorbed before the late store came to it.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_was_absorbed_may_be_split_before_everybody_knows() {
     let mut cluster = neighbours_tuned(short_logs).await;
     let frozen = promise(&cluster).await;
@@ -356,7 +356,7 @@ async fn what_was_absorbed_may_be_split_before_everybody_knows() {
 
 /// A store that is cut off misses that its range is split, that both parts move away from it, and that they are
 /// merged. The range has the same id and the same bounds again, and is none of its business.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_store_that_missed_a_split_moves_and_a_merge_forgets_what_it_held() {
     let (mut cluster, fourth) = (Cluster::start().await, StoreId(4));
     cluster.boot(fourth, MemoryEngine::new());
@@ -400,7 +400,7 @@ async fn a_store_that_missed_a_split_moves_and_a_merge_forgets_what_it_held() {
     assert_eq!(cluster.get(RANGE, "z").await.as_deref(), Some(&b"right"[..]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_higher_safe_point_holds_for_both() {
     for points in [(30, 60), (60, 30)] {
         let cluster = neighbours().await;

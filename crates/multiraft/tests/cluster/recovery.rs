@@ -5,7 +5,7 @@ use cribwork_types::{Cf, KeyRange, RangeId, WriteBatch, key};
 
 use crate::harness::{Cluster, RANGE, bound, descriptor, put, stores, wait_for};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acknowledged_writes_survive_a_power_cut_of_all() {
     let mut cluster = Cluster::start().await;
     let leader = cluster.leader(RANGE).await;
@@ -30,7 +30,7 @@ async fn acknowledged_writes_survive_a_power_cut_of_all() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn more_ranges_than_there_is_room_for_elections_are_all_led_after_a_power_cut_of_all() {
     let range = |number: u64| {
         let mut range = descriptor();
@@ -54,7 +54,7 @@ async fn more_ranges_than_there_is_room_for_elections_are_all_led_after_a_power_
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn start_up_builds_no_instance_until_it_is_needed() {
     let mut cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
@@ -73,7 +73,7 @@ async fn start_up_builds_no_instance_until_it_is_needed() {
     cluster.settle(RANGE).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_closed_instance_comes_back_where_it_was() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
@@ -91,7 +91,7 @@ async fn a_closed_instance_comes_back_where_it_was() {
     cluster.settle(RANGE).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_replica_behind_a_cut_log_gets_a_snapshot() {
     let mut cluster = Cluster::start_tuned(|options| {
         options.log_entries_max = 40;
@@ -122,7 +122,7 @@ async fn a_replica_behind_a_cut_log_gets_a_snapshot() {
 }
 
 /// The placement group's tables lie outside the key space, and its snapshot carries them all the same.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_placement_replica_behind_a_cut_log_gets_its_tables() {
     let mut cluster = Cluster::start_tuned(|options| {
         options.log_entries_max = 40;

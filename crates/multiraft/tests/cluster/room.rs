@@ -18,7 +18,7 @@ async fn fill(cluster: &Cluster, full: &[StoreId], room: Room) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_store_without_room_is_left_out_until_it_has_some() {
     let mut cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
@@ -52,7 +52,7 @@ async fn a_store_without_room_is_left_out_until_it_has_some() {
     cluster.settle(RANGE).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn with_most_disks_full_there_is_the_reserve() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;

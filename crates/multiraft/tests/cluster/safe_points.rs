@@ -22,7 +22,7 @@ pub async fn check(cluster: &Cluster, range: RangeId, expected: u64) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_safe_point_rises_splits_and_survives_a_power_cut() {
     let mut cluster = Cluster::start().await;
     raise(&cluster, RANGE, 50).await;
@@ -42,7 +42,7 @@ async fn a_safe_point_rises_splits_and_survives_a_power_cut() {
     assert_eq!(cluster.leader(RIGHT).await.read().await.unwrap().safe_point, Timestamp(50));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_brings_the_safe_point() {
     let mut cluster = Cluster::start_tuned(|options| {
         options.log_entries_max = 40;
@@ -63,7 +63,7 @@ async fn a_snapshot_brings_the_safe_point() {
     check(&cluster, RANGE, 70).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_was_written_since_is_not_deleted() {
     let cluster = Cluster::start().await;
     for name in ["a", "b"] {

@@ -20,7 +20,7 @@ async fn split(cluster: &Cluster, at: &str) {
     assert_eq!((left.epoch.version, right.epoch.version), (2, 2));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn both_sides_of_a_split_serve() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "a", "1").await;
@@ -37,7 +37,7 @@ async fn both_sides_of_a_split_serve() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_command_from_before_the_split_has_no_effect() {
     let cluster = Cluster::start().await;
     let leader = cluster.leader(RANGE).await;
@@ -52,7 +52,7 @@ async fn a_command_from_before_the_split_has_no_effect() {
     assert_eq!(cluster.get(RIGHT, "z").await, None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_split_that_does_not_fit_is_refused() {
     let cluster = Cluster::start().await;
     let leader = cluster.leader(RANGE).await;
@@ -65,7 +65,7 @@ async fn a_split_that_does_not_fit_is_refused() {
     put(&leader, "k", "v").await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_split_at_a_key_that_another_split_took_away_is_an_old_route() {
     let cluster = Cluster::start().await;
     split(&cluster, "m").await;
@@ -77,7 +77,7 @@ async fn a_split_at_a_key_that_another_split_took_away_is_an_old_route() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_split_survives_a_power_cut_of_all() {
     let mut cluster = Cluster::start().await;
     cluster.put(RANGE, "z", "1").await;
@@ -91,7 +91,7 @@ async fn a_split_survives_a_power_cut_of_all() {
     assert_eq!(cluster.leader(RANGE).await.descriptor().span.end, bound("m"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_member_that_slept_through_a_split_catches_up() {
     let mut cluster = Cluster::start().await;
     cluster.put(RANGE, "z", "1").await;
@@ -114,7 +114,7 @@ async fn a_member_that_slept_through_a_split_catches_up() {
 /// In a cluster of more nodes than a range has replicas, every node's part of the key space has gaps.
 /// A message for the right side of a split that comes before the split itself must not make a second
 /// replica beside the one that the split makes.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn messages_that_overtake_their_split_make_no_replica() {
     let mut low = descriptor();
     low.span.end = bound("m");
@@ -144,7 +144,7 @@ async fn messages_that_overtake_their_split_make_no_replica() {
 }
 
 /// Same log, same bytes: everything that a replica holds at one applied index, splits included.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn replicas_hold_the_same_bytes() {
     let cluster = Cluster::start().await;
     for number in 0..60 {
@@ -180,6 +180,7 @@ async fn replicas_hold_the_same_bytes() {
 }
 
 /// A caller that goes away in the middle of a split leaves the fence up until the split is decided.
+/// On the real clock: a paused one stands still while the test looks at every turn.
 #[tokio::test]
 async fn reads_wait_for_a_split_whose_caller_has_left() {
     let cluster = Cluster::start().await;
@@ -205,7 +206,7 @@ async fn reads_wait_for_a_split_whose_caller_has_left() {
     assert_eq!(cluster.get(RIGHT, "z").await.as_deref(), Some(&b"1"[..]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_member_that_got_the_split_by_snapshot_has_both_sides() {
     let mut cluster = Cluster::start_tuned(|options| {
         options.log_entries_max = 20;
@@ -236,7 +237,7 @@ async fn a_member_that_got_the_split_by_snapshot_has_both_sides() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_member_without_data_votes_when_the_leader_is_gone() {
     let mut cluster = Cluster::start_tuned(|options| {
         options.log_entries_max = 20;

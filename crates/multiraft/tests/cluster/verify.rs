@@ -24,7 +24,7 @@ fn rows(sums: &FamilySums, family: Cf) -> u32 {
     (sum >> 32) as u32
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn replicas_agree_at_one_entry_while_others_are_written() {
     let cluster = Cluster::start().await;
     let leader = cluster.leader(RANGE).await;
@@ -51,7 +51,7 @@ async fn replicas_agree_at_one_entry_while_others_are_written() {
     assert_eq!(rows(&fingerprints(&cluster).await[0], Cf::Raw), 400);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_differs_is_told_apart() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "a", "1").await;
@@ -66,7 +66,7 @@ async fn a_replica_that_differs_is_told_apart() {
     assert_eq!(differing, [Cf::Raw]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_was_not_there_at_the_entry_says_so() {
     let mut cluster = Cluster::start().await;
     let leader = cluster.leader(RANGE).await;

@@ -7,7 +7,7 @@ use cribwork_types::{Cf, WriteBatch, limits};
 
 use crate::harness::{Cluster, RANGE, one_put, put, stores, wait_for};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_reaches_every_replica() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
@@ -20,7 +20,7 @@ async fn a_write_reaches_every_replica() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn concurrent_writes_share_entries() {
     let cluster = Cluster::start().await;
     let leader = cluster.leader(RANGE).await;
@@ -42,7 +42,7 @@ async fn concurrent_writes_share_entries() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_refuses_and_names_the_leader() {
     let cluster = Cluster::start().await;
     let leader = cluster.leader(RANGE).await;
@@ -64,7 +64,7 @@ async fn a_follower_refuses_and_names_the_leader() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_was_evaluated_under_another_leader_has_no_effect() {
     let cluster = Cluster::start().await;
     let first = cluster.leader(RANGE).await;
@@ -86,7 +86,7 @@ async fn what_was_evaluated_under_another_leader_has_no_effect() {
     assert_eq!(cluster.get(RANGE, "stale").await, None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_oversized_command_is_refused_before_the_log() {
     let cluster = Cluster::start().await;
     let leader = cluster.leader(RANGE).await;
@@ -98,7 +98,7 @@ async fn an_oversized_command_is_refused_before_the_log() {
     put(&leader, "small", "v").await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_isolated_leader_neither_reads_nor_writes() {
     let cluster = Cluster::start().await;
     let old = cluster.leader(RANGE).await;
