@@ -282,7 +282,11 @@ async fn who_does_not_wait_is_told_at_once_who_is_next() {
 async fn a_lock_that_is_not_forced_is_never_granted_by_the_leader_alone() {
     let (nodes, wire) = Node::three(Duration::from_millis(250)).await;
     let node = &nodes[0];
-    take(node, 9, "b").await;
+    eventually("a first lock", async || {
+        let answer = node.call(lock(node, 9, 9, &["b"])).await;
+        (answer.region_error.is_none() && answer.errors.is_empty()).then_some(())
+    })
+    .await;
     wire.lagging.store(EVERYBODY, Ordering::SeqCst);
     let answer = node.call(lock(node, 10, 10, &["a"])).await;
     assert!(answer.region_error.is_some() || !answer.errors.is_empty(), "{answer:?}");

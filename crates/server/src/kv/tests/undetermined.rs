@@ -7,7 +7,7 @@ use cribwork_proto::kvrpcpb::*;
 use cribwork_types::RuntimeExt;
 
 use crate::kv::UNDETERMINED;
-use crate::kv::testing::{LOW, Node};
+use crate::kv::testing::{LOW, Node, eventually};
 
 /// A write whose outcome was given up may still sit in the log. Until that is decided, nobody may
 /// evaluate a command on its keys: here a swap would find the old value, succeed, and then
@@ -29,7 +29,8 @@ async fn latches_of_a_lost_write_stay_until_its_fate_is_known() {
     };
     // The leader is established, and has the lease that lets it propose.
     let warm = RawPutRequest { context: node.context(LOW), key: "a".into(), ..Default::default() };
-    assert_eq!(node.call(warm).await, RawPutResponse::default());
+    let is_written = async || node.call(warm.clone()).await == RawPutResponse::default();
+    eventually("a first write", async || is_written().await.then_some(())).await;
 
     wire.cut(true);
     let lost = node.call(first).await;
