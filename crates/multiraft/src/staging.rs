@@ -32,6 +32,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_engine::Engine;
 use cribwork_types::codec::{Reader, put_bytes};
+use cribwork_types::quirk::{Quirk, hold_up};
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{Cf, CodecError, KeyRange, RangeDescriptor, RangeId, WriteBatch};
 use tokio::sync::{mpsc, oneshot};
@@ -228,6 +229,7 @@ pub(crate) fn bring_in(replica: &Arc<Replica>, installation: Installation, done:
 }
 
 async fn move_all(shared: &NodeShared, installation: &Installation) -> Result<(), RaftError> {
+    hold_up(Quirk::StagedSnapshots, &*shared.runtime).await;
     let mut left = Some(keys::staged_rows(installation.staged));
     while let Some(span) = left {
         wait_for_room(shared, installation, || shared.rooms.own() < Room::Spent).await;

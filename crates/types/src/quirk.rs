@@ -88,7 +88,7 @@ quirks! {
     ReadAnywhere = "read-anywhere", 1 in 1,
     /// Versions that were overwritten are collected as garbage a moment later.
     BriefVersions = "brief-versions", 1 in 1,
-    /// Snapshots are taken for too large for memory, however small they are.
+    /// Snapshots are taken for too large for memory, however small they are, and take as long to install.
     StagedSnapshots = "staged-snapshots", 1 in 1,
     /// A request stands still in its client, and those that were made after it pass it.
     HeldRequest = "held-request", 1 in 20,
@@ -96,6 +96,8 @@ quirks! {
     BriefLocks = "brief-locks", 1 in 2,
     /// A client that has committed leaves its last lock, and remembers nothing, as if it had died.
     LeaveLocks = "leave-locks", 1 in 2,
+    /// Committed entries stand still on their way to the apply task, where they may outlive their instance.
+    HeldApply = "held-apply", 1 in 100,
 }
 
 /// Longest time that something stands still, milliseconds: two leases.

@@ -5,6 +5,7 @@ use std::io;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
+use cribwork_types::quirk::{Quirk, hold_up};
 use cribwork_types::seeded::{Bug, has};
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
@@ -100,6 +101,7 @@ impl<A: AsyncRuntime> RaftStateMachine<Types<A>> for StateMachine<A> {
             });
             responders.extend(responder);
         }
+        hold_up(Quirk::HeldApply, &*self.replica.shared().runtime).await;
         match self.replica.apply(self.log.clone(), committed).await {
             // openraft's core has stopped, and only its queue is emptied. The next instance applies them, which
             // tells whoever has proposed them.
