@@ -320,7 +320,11 @@ impl RangeLog {
             let more = if has(Bug::PurgeTooFar) { 8 } else { 0 };
             batch.delete_range(Cf::Raft, keys::entries(self.range, first, upto.index + 1 + more));
             inner.purged = inner.purged.max(Some(upto));
-            inner.last = inner.last.max(Some(upto));
+            // By index: what a snapshot replaces may be of a later term.
+            if inner.last.is_none_or(|last| last.index <= upto.index) {
+                inner.last = Some(upto);
+                inner.acked = inner.acked.min(inner.last);
+            }
             inner.durable = inner.durable.max(Some(upto.index));
             while inner.tail.front().is_some_and(|(position, _)| position.index <= upto.index) {
                 let dropped = inner.tail.pop_front().map_or(0, |(_, bytes)| bytes.len());
@@ -329,6 +333,17 @@ impl RangeLog {
         }
         batch.put(Cf::Raft, keys::purged(self.range), records::encode_position(upto));
         self.submit(batch, false, Box::new(|_| {})).await
+    }
+
+    /// Makes up for the purge behind a snapshot up to `applied`, which a crash may have undone. openraft does so itself,
+    /// unless the log ends in a later term.
+    pub(crate) async fn catch_up_with(&self, applied: Option<Position>) -> io::Result<()> {
+        match (self.bounds().1, applied) {
+            (Some(last), Some(at)) if last.index < at.index && last.term > at.term => {
+                self.purge(at).await
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Entries from `start` up to, not including, `end`: at least one if there is any, cut short at

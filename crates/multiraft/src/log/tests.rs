@@ -137,3 +137,23 @@ async fn an_opened_log_holds_its_end_and_reads_the_rest() {
     log.truncate_after(Some(at(26))).await.unwrap();
     assert_eq!(held(&log, 20), (all(25..27), all(20..27)));
 }
+
+#[tokio::test]
+async fn a_snapshot_replaces_a_shorter_log_of_a_later_term() {
+    let engine = MemoryEngine::new();
+    let log = grown(&engine, 3).await;
+    let append = async |term, index| {
+        let entry = (Position { term, index }, records::encode_entry(term, &Payload::Blank));
+        log.append(vec![entry], Box::new(|_| {})).await.unwrap();
+        log.writer.barrier().await.unwrap();
+    };
+    append(3, 3).await;
+    log.catch_up_with(Some(Position { term: 1, index: 2 })).await.unwrap();
+    assert_eq!(log.bounds().0, None, "a log that reaches what is applied stays");
+    let snapshot = Some(Position { term: 2, index: 5 });
+    log.catch_up_with(snapshot).await.unwrap();
+    assert_eq!(log.bounds(), (snapshot, snapshot));
+    append(4, 6).await;
+    let last = RangeLog::load(RANGE, engine.as_ref()).unwrap().last;
+    assert_eq!(last, Some(Position { term: 4, index: 6 }));
+}

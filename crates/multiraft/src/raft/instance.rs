@@ -79,6 +79,8 @@ async fn open<A: AsyncRuntime>(
 ) -> Result<RaftOf<A>, RaftError> {
     let fatal = |why: String| RaftError::Fatal { range: replica.range_id(), why };
     let config = config(&replica.shared().options, restore).map_err(fatal)?;
+    let applied = replica.applied_record().position;
+    log.catch_up_with(applied).await.map_err(|error| fatal(error.to_string()))?;
     RaftOf::<A>::new(
         replica.replica_id().get(),
         Arc::new(config),
