@@ -243,7 +243,10 @@ impl Locks {
             };
             let mut taken = self.taken.lock();
             taken.latest = taken.latest.max(latest);
-            taken.keys.insert(key.clone(), Some(as_of));
+            // Another handle may have read the key meanwhile, under a lock that was lost since.
+            if *taken.keys.entry(key.clone()).or_default().get_or_insert(as_of) != as_of {
+                return Err(ClientError::Aborted { why: "one of its locks was lost".to_owned() });
+            }
             return Ok(row.existence.then_some(row.value));
         }
     }
@@ -459,3 +462,6 @@ fn lock_on(key: &Bytes, assertion: Assertion) -> Mutation {
         ..Default::default()
     }
 }
+
+#[cfg(test)]
+mod tests;

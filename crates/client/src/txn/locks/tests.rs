@@ -1,0 +1,22 @@
+//! Locks that are asked for twice, as by two handles of one transaction.
+
+use super::*;
+use crate::testing::{Cluster, bytes};
+
+#[tokio::test(start_paused = true)]
+async fn a_second_request_does_not_hide_that_a_lock_was_lost() {
+    let cluster = Cluster::new(&[]);
+    let client = cluster.client().await;
+    let start_ts = client.begin().await.unwrap().start_ts();
+    let options = TransactionOptions::default();
+    let locks = Locks::new(client.core().clone(), start_ts, Duration::ZERO, options);
+    let key = bytes("a");
+    assert_eq!(locks.take(&key).await, Ok(None));
+    assert_eq!(locks.take(&key).await, Ok(None), "it is still there");
+    cluster.data.lock().locks.clear();
+    let other = client.begin().await.unwrap();
+    other.put("a", "1").unwrap();
+    other.commit().await.unwrap();
+    let again = locks.take(&key).await;
+    assert!(matches!(again, Err(ClientError::Aborted { .. })), "{again:?}");
+}
