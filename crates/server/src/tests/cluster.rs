@@ -65,6 +65,12 @@ impl Cluster {
         (there == 3).then_some((leader, found.differing_stores))
     }
 
+    fn has_counted_a_difference(&self, at: usize) -> bool {
+        let (_, metrics) = self.nodes[at].http("/metrics");
+        let name = "cribwork_verify_differing_total ";
+        metrics.lines().find_map(|line| line.strip_prefix(name)).expect("a counter") != "0"
+    }
+
     /// Writes a row of range 1 to one store only.
     fn damage(&self, at: usize) {
         let mut batch = WriteBatch::new();
@@ -372,10 +378,7 @@ fn replicas_are_compared_those_of_placement_too_and_a_difference_is_counted() {
     eventually("the difference is found", || {
         let Some((leader, stores)) = cluster.compare(RangeId(1)) else { return false };
         assert_eq!(stores, [cluster.store(1).get()]);
-        let (_, metrics) = cluster.nodes[leader].http("/metrics");
-        let name = "cribwork_verify_differing_total ";
-        let count = metrics.lines().find_map(|line| line.strip_prefix(name)).expect("a counter");
-        assert_ne!(count, "0");
+        assert!(cluster.has_counted_a_difference(leader));
         true
     });
     eventually("the replica that differs does not lead", || {
@@ -390,6 +393,20 @@ fn replicas_are_compared_those_of_placement_too_and_a_difference_is_counted() {
     eventually("it is taken for one like the others again", || {
         let equal = cluster.compare(RangeId(1)).is_some_and(|(_, stores)| stores.is_empty());
         equal && !serves_no_reads()
+    });
+    cluster.shutdown();
+}
+
+#[test]
+fn a_difference_is_found_although_nobody_asks() {
+    let cluster = Cluster::ready(3, 1);
+    eventually("all replicas are there, and equal", || {
+        cluster.compare(RangeId(1)).is_some_and(|(_, stores)| stores.is_empty())
+    });
+    cluster.damage(1);
+    eventually("the check in the background counts it", || {
+        cluster.nodes.iter().for_each(TestNode::end_long_pauses);
+        (0..3).any(|at| cluster.has_counted_a_difference(at))
     });
     cluster.shutdown();
 }

@@ -9,13 +9,18 @@ use std::time::{Duration, Instant};
 
 use cribwork_engine::{Engine, EngineOptions};
 use cribwork_types::{BoxFuture, Runtime};
+use tokio::sync::Notify;
 
 use crate::{Config, Node, NodeOptions, RunningNode, ServerError, TokioRuntime, tokio_runtime};
 
-/// The machine's threads and clocks, but for a wall clock that can be set wrong.
+/// Sleeps of this length and more are the pauses of work in the background, not time-outs.
+const LONG_PAUSE: Duration = Duration::from_secs(45);
+
+/// The machine's threads and clocks, but for a wall clock that can be set wrong, and long pauses that can be ended.
 struct OwnClock {
     machine: TokioRuntime,
-    ahead_ms: Arc<AtomicU64>,
+    ahead_ms: AtomicU64,
+    pauses_end: Arc<Notify>,
 }
 
 impl Runtime for OwnClock {
@@ -40,7 +45,13 @@ impl Runtime for OwnClock {
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<()> {
-        self.machine.sleep(duration)
+        let (slept, ended) = (self.machine.sleep(duration), self.pauses_end.clone());
+        Box::pin(async move {
+            tokio::select! {
+                () = slept => {}
+                () = ended.notified(), if duration >= LONG_PAUSE => {}
+            }
+        })
     }
 }
 
@@ -48,7 +59,7 @@ impl Runtime for OwnClock {
 pub(crate) struct TestNode {
     runtime: tokio::runtime::Runtime,
     workers: TokioRuntime,
-    ahead_ms: Arc<AtomicU64>,
+    clock: Arc<OwnClock>,
     node: Option<RunningNode>,
 }
 
@@ -107,16 +118,25 @@ impl TestNode {
         let runtime = tokio_runtime(2).unwrap();
         let _entered = runtime.enter();
         let workers = TokioRuntime::new(runtime.handle().clone());
-        let ahead_ms = Arc::new(AtomicU64::new(0));
-        let own = Arc::new(OwnClock { machine: workers.clone(), ahead_ms: ahead_ms.clone() });
-        let options = NodeOptions { engine, runtime: own, ..NodeOptions::new(config.clone()) };
+        let clock = Arc::new(OwnClock {
+            machine: workers.clone(),
+            ahead_ms: AtomicU64::new(0),
+            pauses_end: Arc::default(),
+        });
+        let options =
+            NodeOptions { engine, runtime: clock.clone(), ..NodeOptions::new(config.clone()) };
         let node = Some(runtime.block_on(Node::start(options))?);
-        Ok(Self { runtime, workers, ahead_ms, node })
+        Ok(Self { runtime, workers, clock, node })
     }
 
     /// Sets the node's wall clock ahead of the machine's.
     pub(crate) fn set_clock_ahead(&self, by: Duration) {
-        self.ahead_ms.store(by.as_millis() as u64, Ordering::Relaxed);
+        self.clock.ahead_ms.store(by.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// Whatever work in the background waits for its next turn has it now.
+    pub(crate) fn end_long_pauses(&self) {
+        self.clock.pauses_end.notify_waiters();
     }
 
     pub(crate) fn node(&self) -> &RunningNode {
