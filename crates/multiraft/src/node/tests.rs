@@ -48,10 +48,14 @@ pub(crate) fn member(id: u64, store: u64) -> ReplicaDescriptor {
 /// Store 2 of a range on two stores, which has stored the vote that made replica 71 on store 1 leader of
 /// term 5.
 pub(crate) fn follower(initialised: bool) -> MultiRaft {
+    follower_with(initialised, WriteBatch::new())
+}
+
+/// The same, which finds `batch` on its disk too.
+pub(crate) fn follower_with(initialised: bool, mut batch: WriteBatch) -> MultiRaft {
     let replicas = vec![member(71, 1), member(72, 2)];
     let descriptor = RangeDescriptor { id: RANGE, replicas, ..RangeDescriptor::default() };
     let engine = MemoryEngine::new();
-    let mut batch = WriteBatch::new();
     put_record(&mut batch, &ReplicaRecord { id: ReplicaId(72), initialised, descriptor });
     let vote = VoteRecord { term: 5, candidate: ReplicaId(71), committed: true };
     batch.put(Cf::Raft, keys::vote(RANGE), encode_vote(vote));

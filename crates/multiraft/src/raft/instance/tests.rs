@@ -1,12 +1,13 @@
 //! What an instance makes of a snapshot.
 
-use cribwork_types::{Timestamp, WriteBatch};
+use cribwork_types::{Cf, Timestamp, WriteBatch};
 use openraft_rt_tokio::TokioRuntime;
 
 use super::*;
-use crate::node::tests::{RANGE, follower};
+use crate::keys;
+use crate::node::tests::{RANGE, follower, follower_with};
 use crate::position::Position;
-use crate::records::{AppliedRecord, Payload};
+use crate::records::{AppliedRecord, Payload, encode_entry};
 use crate::snapshot::{RangeSnapshot, SnapshotData};
 
 /// The acknowledgements of these entries were lost, and the leader has cut its log since.
@@ -34,4 +35,37 @@ async fn a_snapshot_that_ends_within_the_log_only_tells_what_is_committed() {
     raft.wait(Some(Duration::from_secs(10))).applied_index(Some(2), "its own").await.unwrap();
     assert_eq!(log.bounds(), (None, Some(at(3))));
     assert_eq!(multi.shared.metrics.snapshots_installed.get(), 0);
+}
+
+/// The disk holds a snapshot up to entry 6 of term 3, and still the four entries that it has replaced. These may be of
+/// a later term, whose leader committed nothing.
+#[tokio::test]
+async fn a_crash_between_an_installation_and_its_purge_is_made_up_for() {
+    let (installed, next) = (Position { term: 3, index: 6 }, Position { term: 5, index: 7 });
+    for replaced_term in 2..=4 {
+        let mut left = WriteBatch::new();
+        for index in 0..4 {
+            left.put(
+                Cf::Raft,
+                keys::entry(RANGE, index),
+                encode_entry(replaced_term, &Payload::Blank),
+            );
+        }
+        let applied = AppliedRecord { position: Some(installed), ..AppliedRecord::default() };
+        left.put(Cf::State, keys::applied(RANGE), applied.encode());
+        let multi = follower_with(true, left);
+        let replica = multi.replica(RANGE).unwrap();
+        let log = replica.open_log().unwrap();
+        let raft = open::<TokioRuntime>(&replica, &log, false).await.unwrap();
+
+        let append = AppendEntriesRequest {
+            vote: types::vote(log.vote().unwrap()),
+            prev_log_id: Some(types::log_id(installed)),
+            entries: vec![types::entry(next, Payload::Blank)],
+            leader_commit: None,
+        };
+        assert!(raft.append_entries(append).await.unwrap().is_success(), "term {replaced_term}");
+        let on_disk = replica.open_log().unwrap().bounds();
+        assert_eq!(on_disk, (Some(installed), Some(next)), "term {replaced_term}");
+    }
 }
