@@ -15,11 +15,14 @@ use cribwork_types::{Runtime, RuntimeExt};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// How long the next wave waits for the end of the last one. Within a data centre, rounds take less.
-const WAIT_MAX: Duration = Duration::from_millis(8);
-/// After a wave of several ranges, their callers get a moment to come back with more: until the next tick of the timers,
-/// about a millisecond. Else they would just miss the next wave, and each would be half as large.
-const BREATH: Duration = Duration::from_micros(1);
+/// How long the next wave waits for the end of the last one. Within a data centre, rounds take less, even on a busy machine.
+const WAIT_MAX: Duration = Duration::from_millis(16);
+/// After a wave of several ranges, their callers get a moment to come back with more. Else they would just miss the next
+/// wave, and each would be half as large. Where waves are slow so are callers: the moment is this part of the wave's
+/// time, rounded up to a tick of the timers (a millisecond).
+const BREATH_PART: u32 = 3;
+const BREATH_MIN: Duration = Duration::from_micros(1);
+const BREATH_MAX: Duration = Duration::from_millis(2);
 
 /// A round's part in a wave, which is over when all are dropped.
 pub(crate) type Part = Arc<oneshot::Sender<()>>;
@@ -55,13 +58,14 @@ impl Waves {
     /// One wave after the other, until nobody waits.
     async fn run(self: Arc<Self>) {
         while let Some(waiters) = self.take_waiters() {
-            let is_crowd = waiters.len() > 1;
+            let (is_crowd, begun) = (waiters.len() > 1, self.runtime.now());
             let (part, over) = oneshot::channel();
             let part = Arc::new(part);
             // Who has gone away has no part.
             waiters.into_iter().for_each(move |waiter| drop(waiter.send(part.clone())));
             if self.runtime.timeout(WAIT_MAX, over).await.is_ok() && is_crowd {
-                self.runtime.sleep(BREATH).await;
+                let breath = self.runtime.now().saturating_sub(begun) / BREATH_PART;
+                self.runtime.sleep(breath.clamp(BREATH_MIN, BREATH_MAX)).await;
             }
         }
     }
@@ -131,6 +135,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_range_without_a_majority_holds_up_one_wave_for_a_moment() {
-        assert_eq!(beginnings(&[(1, 3000), (2, 1), (11, 1)]).await, [1, 9, 11]);
+        assert_eq!(beginnings(&[(1, 3000), (2, 1), (19, 1)]).await, [1, 17, 19]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn after_a_slow_wave_callers_get_more_time_but_not_much() {
+        for (takes, next) in [(3, 5), (6, 9), (15, 18)] {
+            assert_eq!(beginnings(&[(1, takes), (1, takes), (2, 1)]).await, [1, 1, next]);
+        }
     }
 }
