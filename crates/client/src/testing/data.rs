@@ -202,8 +202,22 @@ impl Data {
         let blocks = matches!(lock.lock_type(), Op::Put | Op::Del)
             && lock.lock_version <= version
             && lock.min_commit_ts <= version
-            && !context.resolved_locks.contains(&lock.lock_version);
+            && !context.resolved_locks.contains(&lock.lock_version)
+            && !context.committed_locks.contains(&lock.lock_version);
         blocks.then(|| locked(lock))
+    }
+
+    /// What a reader sees whom no lock blocks.
+    fn read_past(&self, key: &Bytes, version: u64, context: &kv::Context) -> Option<Bytes> {
+        let lock = self
+            .locks
+            .get(key)
+            .filter(|(it, _)| context.committed_locks.contains(&it.lock_version));
+        match lock.map(|(lock, value)| (lock.lock_type(), value)) {
+            Some((Op::Put, value)) => Some(value.clone()),
+            Some((Op::Del, _)) => None,
+            _ => self.read(key, version),
+        }
     }
 
     fn read(&self, key: &Bytes, version: u64) -> Option<Bytes> {
@@ -221,7 +235,7 @@ impl Data {
         if let Some(error) = self.blocking(&request.key, request.version, context) {
             return kv::GetResponse { error: Some(Box::new(error)), ..Default::default() };
         }
-        let value = self.read(&request.key, request.version);
+        let value = self.read_past(&request.key, request.version, context);
         kv::GetResponse {
             not_found: value.is_none(),
             value: value.unwrap_or_default(),
@@ -241,7 +255,7 @@ impl Data {
                 key: key.clone(),
                 ..Default::default()
             }),
-            None => self.read(key, version).map(|value| pair(key, &value)),
+            None => self.read_past(key, version, context).map(|value| pair(key, &value)),
         })
         .collect()
     }

@@ -571,3 +571,23 @@ async fn a_reader_asks_nobody_about_a_lock_that_goes_at_once() {
     assert_eq!(rows.unwrap(), [(bytes("a"), bytes("free")), (bytes("b"), bytes("abandoned"))]);
     assert_eq!(["BatchGet", "CheckTxnStatus"].map(|name| cluster.sent(name)), [2, 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn young_locks_of_a_known_commit_are_read_past_and_old_ones_finished() {
+    let (cluster, client) = setup().await;
+    let start_ts = abandon(&cluster, &client, &["a", "b", "z"]).await;
+    let before = client.timestamp().await.unwrap();
+    let commit_ts = client.timestamp().await.unwrap();
+    commit_key(&cluster, "a", start_ts, commit_ts);
+    let written = Some(bytes("abandoned"));
+    assert_eq!(get(&client, "b").await, written);
+    assert_eq!(cluster.sent("ResolveLock"), 1, "that is how the client knows");
+
+    assert_eq!(client.snapshot(before).get("z").await.unwrap(), None);
+    assert_eq!(client.snapshot(commit_ts).get("z").await.unwrap(), written);
+    assert_eq!(cluster.sent("ResolveLock"), 1);
+
+    tokio::time::advance(Duration::from_secs(1)).await;
+    assert_eq!(get(&client, "z").await, written);
+    assert!(cluster.data.lock().locks.is_empty(), "nobody else is going to");
+}

@@ -56,9 +56,9 @@ impl StatusCache {
         })
     }
 
-    /// True if nobody has to be asked about this transaction.
-    pub(super) fn knows(&self, start_ts: u64) -> bool {
-        self.get(start_ts).is_some()
+    /// Where this transaction is committed, 0 for rolled back; none if somebody has to be asked.
+    pub(super) fn commit_ts(&self, start_ts: u64) -> Option<u64> {
+        self.inner.lock().0.get(&start_ts).copied()
     }
 
     /// 0 for rolled back.

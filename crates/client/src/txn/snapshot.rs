@@ -26,6 +26,8 @@ const PATIENT_LOOKS: usize = 3;
 const QUIET_LOOKS: usize = 2;
 /// A transaction is young if it began no longer before the snapshot, milliseconds.
 const YOUNG_MS: u64 = 100;
+/// Transactions of either fate that a snapshot names in its requests instead of finishing their locks.
+const NAMED_MAX: usize = 256;
 
 /// Which replicas answer the reads of a snapshot. The answers are the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,11 +51,19 @@ pub struct Snapshot {
     from: ReadFrom,
     /// Transactions that cannot commit below `ts` any more: their locks do not concern this reader.
     bypassed: Arc<Mutex<Vec<u64>>>,
+    /// Transactions that are committed at or below `ts`: their locks hold what this reader wants.
+    committed: Arc<Mutex<Vec<u64>>>,
 }
 
 impl Snapshot {
     pub(crate) fn new(core: Arc<Core>, ts: Timestamp) -> Self {
-        Self { core, ts, from: ReadFrom::Leader, bypassed: Arc::default() }
+        Self {
+            core,
+            ts,
+            from: ReadFrom::Leader,
+            bypassed: Arc::default(),
+            committed: Arc::default(),
+        }
     }
 
     /// The same snapshot, read from other replicas.
@@ -70,10 +80,27 @@ impl Snapshot {
         let resolved_locks = self.bypassed.lock().clone();
         Some(kvrpcpb::Context {
             resolved_locks,
+            committed_locks: self.committed.lock().clone(),
             replica_read: self.from == ReadFrom::Any,
             stale_read: self.from == ReadFrom::Settled,
             ..Default::default()
         })
+    }
+
+    /// If the client knows where `holder` is committed, mostly because it has just committed it, requests say from now
+    /// on what its locks mean, as those of TiKV's Go client do. Finishing them would repeat a write that is on its way.
+    /// False if they say nothing new.
+    fn reads_past(&self, holder: u64) -> bool {
+        let mut named = match self.core.statuses.commit_ts(holder) {
+            None | Some(0) => return false,
+            Some(commit_ts) if commit_ts <= self.ts.get() => self.committed.lock(),
+            Some(_) => self.bypassed.lock(),
+        };
+        let is_news = named.len() < NAMED_MAX && !named.contains(&holder);
+        if is_news {
+            named.push(holder);
+        }
+        is_news
     }
 
     async fn wait(
@@ -85,7 +112,15 @@ impl Snapshot {
             self.ts.physical_ms().saturating_sub(Timestamp(lock.lock_version).physical_ms())
         };
         let is_young = |lock: &kvrpcpb::LockInfo| age_ms(lock) < YOUNG_MS.min(lock.lock_ttl);
-        let is_known = |lock: &kvrpcpb::LockInfo| self.core.statuses.knows(lock.lock_version);
+        let mut is_news = false;
+        for lock in locks.iter().filter(|lock| is_young(lock)) {
+            is_news |= self.reads_past(lock.lock_version);
+        }
+        if is_news {
+            return Ok(());
+        }
+        let is_known =
+            |lock: &kvrpcpb::LockInfo| self.core.statuses.commit_ts(lock.lock_version).is_some();
         if call.turn < QUIET_LOOKS && locks.iter().all(|lock| is_young(lock) && !is_known(lock)) {
             let setback = Setback::new(Pause::Lock, "locked by a transaction that has just begun");
             // Where no time is left for that, the lock is named below.
