@@ -37,7 +37,7 @@ const HOPELESS_RETRY_MS: u64 = 1000;
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 /// Least time between two looks whether there is room for campaigns that wait for nothing else.
 const ROOM_PAUSE: Duration = Duration::from_millis(5);
-/// By how much later than this replica the other voters heard the dead leader, as a rule.
+/// By how much later than a message came openraft sees it, and begins a promise of its own, as a rule.
 const PROMISE_SLACK_MS: u64 = 10;
 /// Sweeps between two looks at every replica while nothing has changed and replicas are few ([`unhurried`]).
 const QUIET_SWEEPS: u32 = 10;
@@ -323,7 +323,7 @@ fn wants_to_campaign(shared: &Arc<NodeShared>, replica: &Arc<Replica>) -> Option
         return None;
     }
     let now = replica.now_ms();
-    let first = || now.max(all_free_ms(replica)) + first_delay_ms(replica);
+    let first = || now.max(free_ms(replica)) + first_delay_ms(replica);
     let due = *campaigning.next_ms.get_or_insert_with(first);
     let due = if campaigning.canvasses { due.max(now + RETRY_MS) } else { due };
     if now < due {
@@ -341,14 +341,24 @@ fn wants_to_campaign(shared: &Arc<NodeShared>, replica: &Arc<Replica>) -> Option
     Some(Wish::Now(urgency, due))
 }
 
-/// When the other voters' promises to the last leader have ended, as a rule. Asking earlier would only cost a round and
-/// a pause.
-fn all_free_ms(replica: &Replica) -> u64 {
-    let options = &replica.shared().options;
-    // A spare member hears of the same entry up to a beat later.
-    let spare =
-        replica.seen.lock().heard_ms + (options.lease + options.lazy_append).as_millis() as u64;
-    spare.max(replica.promised_until_ms() + PROMISE_SLACK_MS)
+/// When this replica may stand for election, as far as promises to the last leader go; runtime clock, milliseconds. For
+/// all busy ranges of a process that has ended this is one moment: the clients of one that went ahead would be back with
+/// their load while the others elect.
+fn free_ms(replica: &Replica) -> u64 {
+    let (shared, seen) = (replica.shared(), *replica.seen.lock());
+    let (lease, heard) = (shared.options.lease, Duration::from_millis(seen.heard_ms));
+    let end = seen.store.and_then(|store| shared.liveness.last_word(store));
+    let together = end.filter(|end| *end < heard + lease).map_or(Duration::ZERO, |end| end + lease);
+    replica.promised_until_ms().max(together.as_millis() as u64) + PROMISE_SLACK_MS
+}
+
+/// What is left of this voter's promise to a dead leader, if that is no more than a candidate may be ahead: a spare
+/// member hears of the same entry up to a beat later, and a busy one later still.
+pub(crate) fn rest_of_promise(replica: &Replica) -> Option<Duration> {
+    let rest_ms = (replica.promised_until_ms() + PROMISE_SLACK_MS).saturating_sub(replica.now_ms());
+    let most_ms = 2 * replica.shared().options.lazy_append.as_millis() as u64 + PROMISE_SLACK_MS;
+    let is_soon = (1..=most_ms).contains(&rest_ms) && !replica.has_live_leader();
+    is_soon.then(|| Duration::from_millis(rest_ms))
 }
 
 /// Somebody waits for a leader, as everybody does for placement's, and there are enough voters to elect one. Those that
@@ -628,6 +638,36 @@ mod tests {
         let begun = campaigns(&multi.shared, &multi.replicas()[..1]);
         assert!(begun.waiting.is_empty() && begun.next.is_none() && !begun.all_led);
         assert!(campaigns(&multi.shared, &[]).all_led);
+    }
+
+    /// A replica that heard its leader, on store 1, so long ago.
+    fn led(multi: &MultiRaft, ago_ms: u64) -> Arc<Replica> {
+        let replica = multi.replicas()[0].clone();
+        replica.seen.lock().leader = Some(ReplicaId(1));
+        replica.heard_leader(StoreId(1), ReplicaId(1));
+        replica.seen.lock().heard_ms -= ago_ms;
+        replica
+    }
+
+    #[tokio::test]
+    async fn the_busy_ranges_of_a_process_that_has_ended_elect_together() {
+        let multi = leaderless(true);
+        let now = multi.shared.runtime.now();
+        let waits_ms =
+            |ago_ms| free_ms(&led(&multi, ago_ms)).saturating_sub(now.as_millis() as u64);
+        multi.shared.liveness.reset(StoreId(1), now - Duration::from_millis(30));
+        assert_eq!([30, 90, 5000].map(waits_ms), [280, 280, 0]);
+        say_alive_from_store_1(&multi);
+        assert_eq!([30, 90, 5000].map(waits_ms), [280, 220, 0], "it was only the connection");
+    }
+
+    #[tokio::test]
+    async fn only_the_very_end_of_a_promise_to_the_dead_is_waited_for() {
+        let multi = leaderless(true);
+        let rest_ms = |ago_ms| rest_of_promise(&led(&multi, ago_ms)).map(|rest| rest.as_millis());
+        assert_eq!(rest_ms(270), None, "its leader lives");
+        multi.shared.liveness.reset(StoreId(1), Duration::ZERO);
+        assert_eq!([100, 270, 310].map(rest_ms), [None, Some(40), None]);
     }
 
     #[tokio::test]

@@ -1,11 +1,13 @@
 //! Messages from other nodes find their replica, or their caller.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cribwork_transport::{Class, Message, MessageHandler};
 use cribwork_types::{RangeDescriptor, ReplicaRole, StoreId};
 
 use crate::apply::Job;
+use crate::driver;
 use crate::members::ReplicaChange;
 use crate::node::NodeShared;
 use crate::raft::kind;
@@ -32,6 +34,7 @@ impl MessageHandler for Inbound {
             kind::WHO_LEADS => self.shared.say_what_leads(from, message, false),
             kind::STILL_LEADS => self.shared.say_what_leads(from, message, true),
             kind::LEADS => self.shared.told_of_leaders(from, message),
+            kind::PRE_VOTE => self.pre_vote(from, message),
             _ => self.request(from, message),
         }
     }
@@ -58,7 +61,9 @@ impl MessageHandler for Inbound {
 
     fn on_disconnected(&self, peer: StoreId) {
         self.shared.calls.fail_all(peer);
-        self.shared.liveness.reset(peer);
+        let seen = self.shared.live_replicas().into_iter().map(|replica| *replica.seen.lock());
+        let led_ms = seen.filter(|seen| seen.store == Some(peer)).map(|seen| seen.heard_ms).max();
+        self.shared.liveness.reset(peer, Duration::from_millis(led_ms.unwrap_or(0)));
     }
 }
 
@@ -79,6 +84,22 @@ impl Inbound {
             Ok(_) => self.shared.note_peer(from),
             Err(_) => drop(self.shared.metrics.malformed_messages.inc()),
         }
+    }
+
+    /// One that comes just before a promise ends waits for that: refused, its candidate would pause for much longer. It is
+    /// judged then like any message that is late.
+    fn pre_vote(&self, from: StoreId, message: Message) {
+        let replica = self.shared.replica(message.range);
+        let Some(rest) = replica.and_then(|replica| driver::rest_of_promise(&replica)) else {
+            return self.request(from, message);
+        };
+        let later = Self { shared: self.shared.clone() };
+        self.shared.runtime.spawn(Box::pin(async move {
+            later.shared.runtime.sleep(rest).await;
+            if !later.shared.is_stopping() {
+                later.request(from, message);
+            }
+        }));
     }
 
     fn request(&self, from: StoreId, message: Message) {

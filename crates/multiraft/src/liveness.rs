@@ -16,6 +16,8 @@ const VERSION: u8 = 2;
 #[derive(Clone, Copy, Debug)]
 struct Peer {
     heard: Duration,
+    /// See [`Liveness::last_word`].
+    last_word: Option<Duration>,
     incarnation: u64,
 }
 
@@ -62,16 +64,23 @@ impl Liveness {
         reader.finish()?;
         support.heard(from, incarnation, word);
         let was = self.incarnation(from);
-        self.peers.insert(from, Peer { heard: self.clock.now(), incarnation });
+        self.peers.insert(from, Peer { heard: self.clock.now(), last_word: None, incarnation });
         Ok(was != Some(incarnation))
     }
 
     /// The peer's connection was reset: most likely its process died. It counts as dead unless it is
-    /// heard from again.
-    pub(crate) fn reset(&self, peer: StoreId) {
+    /// heard from again. `led`: when it was last heard as the leader of a range.
+    pub(crate) fn reset(&self, peer: StoreId, led: Duration) {
         if let Some(mut entry) = self.peers.get_mut(&peer) {
+            entry.last_word = entry.last_word.or(Some(entry.heard.max(led)));
             entry.heard = self.clock.now().saturating_sub(self.timeout);
         }
+    }
+
+    /// When anything last came from a peer whose connection was reset since; runtime clock. The reset itself comes later:
+    /// the kernel first frees the memory of a process.
+    pub(crate) fn last_word(&self, peer: StoreId) -> Option<Duration> {
+        self.peers.get(&peer)?.last_word
     }
 
     /// This node itself slept for `gap` between two sweeps (a stopped process, a starved machine): it

@@ -136,6 +136,8 @@ pub(crate) const APPLY_QUEUE_MAX: usize = 4096;
 pub(crate) const APPLY_ROUND_BYTES_MAX: usize = 8 << 20;
 /// Append messages that one inbound stream may hold before its peer has to send again.
 pub(crate) const INBOUND_STREAM_MAX: usize = 256;
+/// Entries in one append request. openraft reads so many for each probe, be it to a member that is dead.
+pub(crate) const APPEND_ENTRIES_MAX: usize = 64;
 /// Append requests of one outbound stream that may wait for their answers.
 pub(crate) const PIPELINE_MAX: usize = 32;
 /// Bytes after which a snapshot chunk is full. The transport's lowest class wants small messages, so

@@ -28,7 +28,7 @@ use super::types::{self, Commands, CommittedLeaderId, OnStore, Types};
 use super::{ChangeError, Instance, InstanceFactory, MembersChange, WriteError, codec, kind};
 use crate::error::RaftError;
 use crate::log::RangeLog;
-use crate::options::MultiRaftOptions;
+use crate::options::{APPEND_ENTRIES_MAX, MultiRaftOptions};
 use crate::position::VoteRecord;
 use crate::replica::Replica;
 use crate::snapshot::{Complete, Taken};
@@ -50,7 +50,7 @@ fn config(options: &MultiRaftOptions, restore: bool) -> Result<Config, String> {
         election_timeout_min: options.vote_timeout().as_millis() as u64,
         election_timeout_max: options.lease.as_millis() as u64,
         heartbeat_interval: options.heartbeat_timeout().as_millis() as u64,
-        max_payload_entries: 256,
+        max_payload_entries: APPEND_ENTRIES_MAX as u64,
         // Snapshots and purges are the driver's decision: it knows bytes, openraft knows entries.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,

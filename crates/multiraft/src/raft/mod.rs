@@ -8,6 +8,7 @@ mod instance;
 mod log_store;
 mod network;
 mod outbound;
+mod shortcut;
 mod state_machine;
 mod streams;
 mod types;

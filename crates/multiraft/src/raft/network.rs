@@ -21,8 +21,10 @@ use openraft::raft::{
     TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use openraft::{AsyncRuntime, OptionalSend};
+use parking_lot::Mutex;
 
 use super::codec::Appended;
+use super::shortcut::Shortcut;
 use super::state_machine::{RaftSnapshot, applied_record};
 use super::types::{OnStore, Types, Vote};
 use super::{codec, kind, outbound};
@@ -55,6 +57,7 @@ impl<A> NetworkFactory<A> {
             replica: self.replica.clone(),
             target: ReplicaId(target),
             store: node.0,
+            shortcut: Mutex::new(Shortcut::Untried),
             heartbeat,
             runtime: PhantomData,
         }
@@ -78,6 +81,7 @@ pub(super) struct Network<A> {
     pub(super) replica: Arc<Replica>,
     pub(super) target: ReplicaId,
     pub(super) store: StoreId,
+    pub(super) shortcut: Mutex<Shortcut>,
     /// Serves openraft's heartbeat worker: single appends that must not wait behind data.
     heartbeat: bool,
     runtime: PhantomData<fn() -> A>,
@@ -110,7 +114,7 @@ impl<A: AsyncRuntime> Network<A> {
         }));
     }
 
-    async fn single_append(
+    pub(super) async fn single_append(
         &self,
         request: AppendEntriesRequest<Types<A>>,
         limit: Duration,

@@ -34,7 +34,7 @@ use super::streams::StreamId;
 use super::types::{LogId, RaftPayload, Types};
 use super::{codec, kind};
 use crate::acks::Asked;
-use crate::options::{LOG_READ_BYTES_MAX, PIPELINE_MAX};
+use crate::options::{APPEND_ENTRIES_MAX, LOG_READ_BYTES_MAX, PIPELINE_MAX};
 use crate::spare::next_beat;
 
 type Answer<A> = Result<StreamAppendResult<Types<A>>, RPCError<Types<A>>>;
@@ -60,8 +60,8 @@ const UNSENT: &str = "the peer cannot be sent to, or is too far behind for the l
 
 /// Entries whose member commits do not need leave at once if they are so many bytes: they would not gain by company.
 const PARKED_BYTES_MAX: usize = LOG_READ_BYTES_MAX / 4;
-/// The same, in entries.
-const PARKED_ENTRIES_MAX: usize = 64;
+/// The same, in entries: behind a full request more are waiting.
+const PARKED_ENTRIES_MAX: usize = APPEND_ENTRIES_MAX - 1;
 /// A member that got so many bytes of entries since it heard news hears some with the next ones: a larger step would
 /// cost it no less, and hold up whatever else its node does.
 const UNTOLD_BYTES_MAX: usize = LOG_READ_BYTES_MAX / 4;
@@ -196,6 +196,10 @@ where
                     }
                 }
                 Step::Request(Some(request)) => {
+                    if !self.sent_any && Box::pin(self.network.skips(&request)).await {
+                        self.input_ended = true;
+                        return Some(Ok(Ok(request.prev_log_id)));
+                    }
                     if !self.take(request) {
                         return Some(self.fail(UNSENT));
                     }

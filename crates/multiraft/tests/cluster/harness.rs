@@ -75,6 +75,8 @@ pub struct Wire {
     parted: Mutex<HashSet<(StoreId, StoreId)>>,
     /// Messages handed over so far, by sender and receiver.
     delivered: Mutex<HashMap<(StoreId, StoreId), u64>>,
+    /// Bytes of payload in all of them.
+    delivered_bytes: Mutex<usize>,
 }
 
 impl Wire {
@@ -92,6 +94,7 @@ impl Wire {
                     let handler = wire.handlers.lock().unwrap().get(&to).cloned();
                     if let (false, Some(handler)) = (cut, handler) {
                         *wire.delivered.lock().unwrap().entry((from, to)).or_default() += 1;
+                        *wire.delivered_bytes.lock().unwrap() += message.payload.len();
                         handler.on_message(from, message);
                     }
                 }
@@ -104,6 +107,10 @@ impl Wire {
     /// How many messages `from` has brought to `to`.
     pub fn delivered(&self, from: StoreId, to: StoreId) -> u64 {
         self.delivered.lock().unwrap().get(&(from, to)).copied().unwrap_or_default()
+    }
+
+    pub fn delivered_bytes(&self) -> usize {
+        *self.delivered_bytes.lock().unwrap()
     }
 
     /// Nothing reaches or leaves `store` any more.

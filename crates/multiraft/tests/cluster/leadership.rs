@@ -29,6 +29,66 @@ async fn a_dead_leader_is_replaced_within_two_seconds() {
     assert_eq!(cluster.get(RANGE, "k").await.as_deref(), Some(&b"w"[..]));
 }
 
+/// The spare member may have heard the leader later than the heir did, at any moment of a beat.
+#[tokio::test(start_paused = true)]
+async fn a_process_that_ends_is_replaced_at_the_first_attempt_when_its_lease_is_over() {
+    for dies_after_ms in (0..60).step_by(5) {
+        let mut cluster = Cluster::start().await;
+        cluster.put(RANGE, "k", "v").await;
+        pass_periods(&cluster, 15).await;
+        write_entries(&cluster, 3).await;
+        tokio::time::sleep(Duration::from_millis(dies_after_ms)).await;
+        let dead = home(&cluster);
+        let asked = cluster.counted("cribwork_raft_campaigns_total");
+        cluster.kill(dead);
+        let killed = Instant::now();
+        cluster.nodes.values().for_each(|node| node.multi.handler().on_disconnected(dead));
+        cluster.put(RANGE, "k", "w").await;
+        assert_eq!(cluster.counted("cribwork_raft_campaigns_total"), asked + 1, "{dies_after_ms}");
+        assert!(killed.elapsed() < Duration::from_millis(360), "{:?}", killed.elapsed());
+    }
+}
+
+/// Bytes of the values that [`write_entries`] writes: a thousand of them are not yet trimmed.
+const VALUE_BYTES: usize = 300;
+
+async fn write_entries(cluster: &Cluster, count: usize) {
+    for number in 0..count {
+        cluster.put(RANGE, "k", &format!("{number:VALUE_BYTES$}")).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_sends_little_of_a_long_log_to_who_has_it() {
+    let mut cluster = Cluster::start().await;
+    write_entries(&cluster, 1000).await;
+    cluster.settle(RANGE).await;
+    cluster.kill(home(&cluster));
+    let before = cluster.wire.delivered_bytes();
+    cluster.put(RANGE, "k", "w").await;
+    assert_eq!(cluster.counted("cribwork_raft_log_cuts_total"), 0);
+    let entries = (cluster.wire.delivered_bytes() - before) / VALUE_BYTES;
+    assert!(entries < 64, "as much as {entries} entries");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_finds_the_end_of_a_shorter_log_wherever_it_is() {
+    for missed in [1, 20, 31, 32, 33, 34, 100, 390] {
+        let mut cluster = Cluster::start().await;
+        write_entries(&cluster, 400 - missed).await;
+        cluster.settle(RANGE).await;
+        let [leader, _, behind] = stores();
+        let engine = cluster.kill(behind);
+        write_entries(&cluster, missed).await;
+        cluster.settle(RANGE).await;
+        cluster.kill(leader);
+        cluster.boot(behind, engine);
+        cluster.put(RANGE, "k", "w").await;
+        cluster.settle(RANGE).await;
+        assert_eq!(cluster.counted("cribwork_raft_snapshots_installed_total"), 0, "{missed}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_no_majority_hears_gives_up() {
     let five = [1, 2, 3, 4, 5].map(StoreId);
