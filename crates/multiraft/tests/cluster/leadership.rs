@@ -29,22 +29,23 @@ async fn a_dead_leader_is_replaced_within_two_seconds() {
     assert_eq!(cluster.get(RANGE, "k").await.as_deref(), Some(&b"w"[..]));
 }
 
-/// The spare member may have heard the leader later than the heir did, at any moment of a beat.
+/// The spare member may have heard the leader later than the heir did: it dies after so many more `messages` to that one.
 #[tokio::test(start_paused = true)]
 async fn a_process_that_ends_is_replaced_at_the_first_attempt_when_its_lease_is_over() {
-    for dies_after_ms in (0..60).step_by(5) {
+    for messages in 0..4 {
         let mut cluster = Cluster::start().await;
         cluster.put(RANGE, "k", "v").await;
         pass_periods(&cluster, 15).await;
         write_entries(&cluster, 3).await;
-        tokio::time::sleep(Duration::from_millis(dies_after_ms)).await;
-        let dead = home(&cluster);
+        let [dead, _, spare] = stores();
+        let last = cluster.wire.delivered(dead, spare) + messages;
+        wait_for("its last word", || cluster.wire.delivered(dead, spare) >= last).await;
         let asked = cluster.counted("cribwork_raft_campaigns_total");
         cluster.kill(dead);
         let killed = Instant::now();
         cluster.nodes.values().for_each(|node| node.multi.handler().on_disconnected(dead));
         cluster.put(RANGE, "k", "w").await;
-        assert_eq!(cluster.counted("cribwork_raft_campaigns_total"), asked + 1, "{dies_after_ms}");
+        assert_eq!(cluster.counted("cribwork_raft_campaigns_total"), asked + 1, "{messages}");
         assert!(killed.elapsed() < Duration::from_millis(360), "{:?}", killed.elapsed());
     }
 }
