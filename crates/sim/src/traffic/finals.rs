@@ -25,6 +25,8 @@ pub(super) async fn read_everything(mut worker: Worker) {
         result
     })
     .await;
+    // Its host stands still from here on, and nobody would repeat a commit of its locks that was refused.
+    worker.client.settled().await;
 }
 
 /// Meets every lock that a client could not let go: readers pass pessimistic ones.
