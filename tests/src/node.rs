@@ -159,6 +159,16 @@ impl Node {
         }
     }
 
+    /// Starts it again, and waits for nothing: for a node that may end at any moment.
+    ///
+    /// # Panics
+    /// If it is running.
+    #[track_caller]
+    pub fn restart_damaged(&mut self) {
+        assert!(self.process.is_none(), "the node runs");
+        self.process = Some(self.flags.start());
+    }
+
     /// Whether it says that it serves.
     ///
     /// # Errors

@@ -157,7 +157,7 @@ fn a_flipped_bit_in_a_table_file_ends_its_node_and_is_never_served() {
             let flip = Flip::in_the_middle_of(&path);
             let shown = run(&["store", "show", data.to_str().unwrap()], LIMIT);
             shown.fails(1, &[path.to_str().unwrap(), "hint", CORRUPTION]);
-            cluster.node(0).restart();
+            cluster.node(0).restart_damaged();
             flip
         };
         read_until_it_ends(&mut cluster, &load, 1);

@@ -67,7 +67,7 @@ fn a_damaged_store_is_set_aside_and_made_anew_from_the_others() {
     // A bit of a table file, which is met when somebody reads it.
     assert_eq!(cluster.node(0).stop("TERM").code, Some(0));
     Flip::in_the_middle_of(&table_file(&data));
-    cluster.node(0).restart();
+    cluster.node(0).restart_damaged();
     read_until_it_ends(&mut cluster, &load, 1);
     assert_eq!(cluster.node(0).reap().code, Some(70));
     cluster.node(0).restart();
