@@ -9,6 +9,7 @@
 
 mod admin;
 mod args;
+mod check;
 mod data;
 mod demo;
 mod explain;

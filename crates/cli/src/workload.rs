@@ -5,7 +5,7 @@ use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use cribwork_checker::History;
+use cribwork_checker::{History, Options as CheckOptions};
 use cribwork_client::{Client, ClientOptions};
 use cribwork_types::Runtime;
 use cribwork_workload::{
@@ -15,15 +15,19 @@ use cribwork_workload::{
 };
 
 use crate::args::{Format, Workload};
+use crate::check::check;
 use crate::failure::{Failure, exit};
 use crate::output::print_fields;
 use crate::run::Context;
 
 pub(crate) async fn workload(context: &Context, workload: Workload) -> Result<(), Failure> {
+    let format = context.global.output;
+    if let Workload::Check(flags) = &workload {
+        return check(&flags.file, &CheckOptions::from(flags), format);
+    }
     let without_refresh = workload.without_refresh();
     let options = ClientOptions { without_refresh, ..context.options() };
     let client = Client::connect(options, context.runtime.clone()).await?;
-    let format = context.global.output;
     match workload {
         Workload::Bank(options) => {
             bank(&client, &context.runtime, &BankOptions::from(options), format).await
@@ -55,6 +59,7 @@ pub(crate) async fn workload(context: &Context, workload: Workload) -> Result<()
             print_fields(format, &report)?;
             judge_kv(&report.summary)
         }
+        Workload::Check(_) => unreachable!("it is handled above, without a connection"),
     }
 }
 

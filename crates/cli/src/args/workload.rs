@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use cribwork_checker::Options as CheckOptions;
 use cribwork_client::{Isolation, Mode, TransactionOptions};
 use cribwork_workload::{
     Api, AppendOptions, BankOptions, CommonOptions, CoreWorkload, Distribution, KvOptions,
@@ -81,6 +82,16 @@ Examples:
   cribwork workload ycsb --workload a --workers 64 --duration 30s
   cribwork workload ycsb --workload f --api txn --keys 10000")]
     Ycsb(Ycsb),
+    /// Judge a recorded history; needs no cluster
+    #[command(after_help = "\
+FILE holds JSON lines, one an operation, as `--history` writes them. Every checker that applies is run.
+
+Exit status 2, with the evidence, if a check fails; 1 if nothing is proved.
+
+Examples:
+  cribwork workload check append.jsonl --require append,acknowledged
+  cribwork workload check bank.jsonl --bank-total 1000 --output json")]
+    Check(Check),
 }
 
 impl Workload {
@@ -90,7 +101,9 @@ impl Workload {
             Workload::Bank(Bank { terms, .. })
             | Workload::Append(Append { terms, .. })
             | Workload::Skew(Skew { terms, .. }) => terms.without_refresh,
-            Workload::Register(_) | Workload::Kv(_) | Workload::Ycsb(_) => false,
+            Workload::Register(_) | Workload::Kv(_) | Workload::Ycsb(_) | Workload::Check(_) => {
+                false
+            }
         }
     }
 }
@@ -355,4 +368,30 @@ enum CoreName {
     D,
     E,
     F,
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Check {
+    /// The history
+    pub(crate) file: PathBuf,
+    /// Checkers that must have judged something
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    require: Vec<String>,
+    /// What all balances add up to [default: the sum in the first read]
+    #[arg(long, value_name = "N")]
+    bank_total: Option<i64>,
+    /// Search steps after which a checker gives up
+    #[arg(long, value_name = "N", default_value_t = CheckOptions::default().steps_max)]
+    steps: u64,
+}
+
+impl From<&Check> for CheckOptions {
+    fn from(flags: &Check) -> Self {
+        Self {
+            required: flags.require.iter().cloned().collect(),
+            bank_total: flags.bank_total,
+            steps_max: flags.steps,
+            ..Self::default()
+        }
+    }
 }
