@@ -67,7 +67,14 @@ pub(crate) fn commit_lock(
     lock: Lock,
     commit_ts: Timestamp,
 ) -> Result<(), MvccError> {
-    if lock.kind != LockKind::Pessimistic {
+    // Stores of format 1 may hold a lock on a key that client-go's async commit only checked. The primary does not
+    // list that key, so the commit can lie below the lock's minimum. Such a lock has no value to commit.
+    let unlisted = lock.kind == LockKind::Lock
+        && lock.use_async_commit
+        && lock.primary != key
+        && commit_ts < lock.min_commit_ts
+        && !has(Bug::CheckedKeyLocked);
+    if lock.kind != LockKind::Pessimistic && !unlisted {
         put_commit(view, batch, key, &encoded, lock, commit_ts)?;
     }
     batch.delete(Cf::Lock, encoded);

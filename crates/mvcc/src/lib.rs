@@ -54,11 +54,11 @@ pub use key_span::{KeySpan, destroy_range};
 pub use lock::{Lock, LockInfo, LockKind, LockVerdict};
 pub use pessimistic::{
     Find, LockedKey, PessimisticLockOutcome, PessimisticLockParams, pessimistic_lock,
-    pessimistic_rollback,
+    pessimistic_rollback, release_pessimistic_locks,
 };
 pub use prewrite::{
     Assertion, AssertionLevel, CommitMode, KeyCheck, PrewriteMutation, PrewriteOp, PrewriteOutcome,
-    PrewriteParams, prewrite,
+    PrewriteParams, prewrite, prewrite_bounded,
 };
 pub use read::{ReadItem, ReadOptions, Reader};
 pub use refresh::{ReadSpan, RefreshOutcome, RefreshParams, RefreshPlace, refresh};

@@ -249,3 +249,29 @@ pub fn pessimistic_rollback(
     }
     Ok(batch)
 }
+
+/// As [`pessimistic_rollback`], but never touches a prewritten key. For a lock resolver, which knows that the
+/// pessimistic locks are dead but not that their transaction is.
+///
+/// # Errors
+/// [`MvccError`] if the store failed.
+pub fn release_pessimistic_locks(
+    view: &dyn ReadView,
+    keys: &[Bytes],
+    start_ts: Timestamp,
+    for_update_ts: Timestamp,
+) -> Result<WriteBatch, MvccError> {
+    let mut batch = WriteBatch::new();
+    for key in keys {
+        let encoded = key::encode(key);
+        let is_dead = |lock: Lock| {
+            lock.kind == LockKind::Pessimistic
+                && lock.start_ts == start_ts
+                && lock.for_update_ts <= for_update_ts
+        };
+        if load_lock(view, &encoded)?.is_some_and(is_dead) {
+            batch.delete(Cf::Lock, encoded);
+        }
+    }
+    Ok(batch)
+}

@@ -20,7 +20,8 @@ pub enum PrewriteOp {
     Lock,
     /// Set a value; the key must not exist.
     Insert,
-    /// The key must not exist. Leaves no lock, unless the commit hangs on all keys.
+    /// The key must not exist. Leaves no lock, except in an async commit without a `max_commit_ts`
+    /// ([`prewrite_bounded`]).
     CheckNotExists,
 }
 
@@ -127,7 +128,8 @@ pub enum PrewriteOutcome {
     Done {
         /// Empty if a repeat found everything done.
         batch: WriteBatch,
-        /// Largest minimum commit timestamp among the transaction's locks on these keys.
+        /// Largest minimum commit timestamp among the transaction's locks on these keys. Zero if the prewrite
+        /// fell back to two phases.
         min_commit_ts: Timestamp,
         /// Set if the transaction is committed: by the batch, or long ago.
         committed: Option<Timestamp>,
@@ -150,19 +152,46 @@ pub fn prewrite(
     view: &dyn ReadView,
     params: &PrewriteParams,
 ) -> Result<PrewriteOutcome, MvccError> {
+    prewrite_bounded(view, params, Timestamp::ZERO)
+}
+
+/// As [`prewrite`], for a client that limits the commit timestamp of an async or one-phase commit. Zero means no limit.
+///
+/// A limit selects the rules of TiKV, which client-go relies on:
+///
+/// * The prewrite falls back to two phases if a new lock could only commit above the limit, or if an earlier attempt
+///   fell back. A repeat that finds its async locks never falls back: lock resolvers commit by those locks, so the
+///   owner has to use the same timestamp.
+/// * [`PrewriteOp::CheckNotExists`] takes no lock. client-go does not list such keys among the secondaries, so
+///   resolvers compute the commit timestamp without them.
+///
+/// # Errors
+/// As [`prewrite`].
+pub fn prewrite_bounded(
+    view: &dyn ReadView,
+    params: &PrewriteParams,
+    max_commit_ts: Timestamp,
+) -> Result<PrewriteOutcome, MvccError> {
     let keys = params.mutations.iter().map(|mutation| &mutation.key[..]);
     let mut versions = Versions::of(view, keys);
     let (mut locked, mut refused) = (Vec::new(), None);
     let mut locks = Vec::with_capacity(params.mutations.len());
+    let bounded = max_commit_ts != Timestamp::ZERO;
+    // The Rust client sets no limit, and lists checked keys among the secondaries.
+    let locks_checked_keys =
+        matches!(params.mode, CommitMode::Async { .. }) && (!bounded || has(Bug::CheckedKeyLocked));
     for mutation in &params.mutations {
         let encoded = key::encode(&mutation.key);
         match prewrite_key(view, &mut versions, params, mutation, &encoded)? {
+            KeyOutcome::Checked if !locks_checked_keys => {}
+            KeyOutcome::Checked => {
+                locks.push((mutation, encoded, new_lock(params, mutation, None), Found::Nothing));
+            }
             KeyOutcome::Write(held) => {
                 let found = if held.is_some() { Found::Held } else { Found::Nothing };
                 locks.push((mutation, encoded, new_lock(params, mutation, held), found));
             }
             KeyOutcome::OwnLock(own) => locks.push((mutation, encoded, *own, Found::Own)),
-            KeyOutcome::Nothing => {}
             // One key decides for all of them, whatever has become of the others since.
             KeyOutcome::Committed(commit_ts) => {
                 let (batch, min_commit_ts) = (WriteBatch::new(), Timestamp::ZERO);
@@ -181,7 +210,51 @@ pub fn prewrite(
     if refused.is_some() || !locked.is_empty() {
         return Ok(PrewriteOutcome::Refused(refused.map_or(locked, |error| vec![error])));
     }
-    write(view, params, locks)
+    if bounded && must_fall_back(params, &locks, max_commit_ts) {
+        for (_, _, lock, _) in &mut locks {
+            (lock.use_async_commit, lock.secondaries) = (false, Vec::new());
+        }
+        let batch = write(view, params, locks, None)?;
+        return Ok(PrewriteOutcome::Done {
+            batch,
+            min_commit_ts: Timestamp::ZERO,
+            committed: None,
+        });
+    }
+    let (min_commit_ts, committed) = commit_point(params, &locks);
+    let batch = write(view, params, locks, committed)?;
+    Ok(PrewriteOutcome::Done { batch, min_commit_ts, committed })
+}
+
+/// A mutation, its encoded key, the lock that it needs, and what was on the key before.
+type Planned<'p> = (&'p PrewriteMutation, Vec<u8>, Lock, Found);
+
+/// True if an async or one-phase commit has to become a two-phase commit.
+fn must_fall_back(params: &PrewriteParams, locks: &[Planned], max_commit_ts: Timestamp) -> bool {
+    let rules_out = |(_, _, lock, found): &Planned| match found {
+        Found::Own if has(Bug::AsyncRepeatFallsBack) => params.min_commit_ts > max_commit_ts,
+        Found::Own => !lock.use_async_commit,
+        Found::Nothing | Found::Held => lock.min_commit_ts > max_commit_ts,
+    };
+    params.mode != CommitMode::TwoPhase && locks.iter().any(rules_out)
+}
+
+/// The lowest timestamp at which the keys may commit, and the commit timestamp if this prewrite commits them.
+fn commit_point(params: &PrewriteParams, locks: &[Planned]) -> (Timestamp, Option<Timestamp>) {
+    let of_locks = locks.iter().map(|(_, _, lock, _)| lock.min_commit_ts).max();
+    let is_async_repeat =
+        |(_, _, lock, found): &Planned| *found == Found::Own && lock.use_async_commit;
+    match (&params.mode, of_locks) {
+        (CommitMode::TwoPhase, _) => (of_locks.unwrap_or_default(), None),
+        // Zero would mean a fallback, so a prewrite that only checks keys repeats the client's minimum.
+        (CommitMode::Async { .. }, _) => (of_locks.unwrap_or(params.min_commit_ts), None),
+        // The locks have fixed the commit timestamp already, and a resolver may have used it.
+        (CommitMode::OnePhase, Some(ts)) if locks.iter().all(is_async_repeat) => (ts, Some(ts)),
+        (CommitMode::OnePhase, _) => {
+            let ts = of_locks.unwrap_or_default();
+            (ts, Some(ts.max(params.min_commit_ts)))
+        }
+    }
 }
 
 /// The transaction's lock that was there before.
@@ -198,15 +271,10 @@ enum Found {
 fn write(
     view: &dyn ReadView,
     params: &PrewriteParams,
-    locks: Vec<(&PrewriteMutation, Vec<u8>, Lock, Found)>,
-) -> Result<PrewriteOutcome, MvccError> {
+    locks: Vec<Planned>,
+    committed: Option<Timestamp>,
+) -> Result<WriteBatch, MvccError> {
     let mut batch = WriteBatch::new();
-    let of_locks = locks.iter().map(|(_, _, lock, _)| lock.min_commit_ts).max();
-    let min_commit_ts = of_locks.unwrap_or_default();
-    let committed = match params.mode {
-        CommitMode::OnePhase => Some(min_commit_ts.max(params.min_commit_ts)),
-        CommitMode::TwoPhase | CommitMode::Async { .. } => None,
-    };
     for (mutation, encoded, lock, found) in locks {
         if found != Found::Own && lock.kind == LockKind::Put && lock.short_value.is_none() {
             let at = versioned(&encoded, params.start_ts);
@@ -223,14 +291,14 @@ fn write(
             None => batch.put(Cf::Lock, encoded, lock.encode()),
         }
     }
-    Ok(PrewriteOutcome::Done { batch, min_commit_ts, committed })
+    Ok(batch)
 }
 
 enum KeyOutcome {
     /// The key is free to be locked; what its pessimistic lock says, if there is one, has to last.
     Write(Option<Held>),
-    /// Checked, nothing to write.
-    Nothing,
+    /// The key was only to be checked, and has passed.
+    Checked,
     /// A repeat.
     OwnLock(Box<Lock>),
     /// A repeat after the commit.
@@ -337,11 +405,9 @@ fn check_history(
     if asserted && exists != (mutation.assertion == Assertion::Exist) {
         return Ok(KeyOutcome::Refused(assertion_failed(params, mutation, &history)));
     }
-    // A pessimistic lock has to become one that a commit removes, even one that was lost: its owner relies on it. And
-    // all keys of an async commit are locked.
-    let no_lock = held.is_none() && !by_lock && !matches!(params.mode, CommitMode::Async { .. });
+    // A pessimistic lock has to become one that a commit removes, even one that was lost: its owner relies on it.
     Ok(match mutation.op {
-        PrewriteOp::CheckNotExists if no_lock => KeyOutcome::Nothing,
+        PrewriteOp::CheckNotExists if held.is_none() && !by_lock => KeyOutcome::Checked,
         _ => KeyOutcome::Write(held),
     })
 }

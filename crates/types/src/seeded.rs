@@ -265,6 +265,14 @@ bugs! {
     IntervalCutShort = "interval-cut-short",
     /// A raw value is read although its time is up.
     ExpiredShown = "expired-shown",
+    /// An optimistic prewrite that lists pessimistic actions, as client-go's do, gets no write-conflict check.
+    OptimisticUnchecked = "optimistic-unchecked",
+    /// A batch stream tells client-go of an unknown outcome by a key error, which client-go takes for a failure.
+    UndeterminedAsAbort = "undetermined-as-abort",
+    /// A prewrite that is repeated after `max_commit_ts` falls back to two phases although its async locks stay.
+    AsyncRepeatFallsBack = "async-repeat-falls-back",
+    /// A key that client-go's async commit only checks gets a lock, which the commit cannot resolve.
+    CheckedKeyLocked = "checked-key-locked",
 }
 
 #[cfg(feature = "seeded-bugs")]

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cribwork_mvcc::{
-    CommitMode, LockInfo, LockKind, PrewriteParams, SecondariesStatus, check_secondary_locks,
+    CommitMode, LockInfo, LockKind, PrewriteOp, PrewriteParams, SecondariesStatus,
+    check_secondary_locks,
 };
 use cribwork_proto::kvrpcpb::{
     self, CheckSecondaryLocksRequest, CheckSecondaryLocksResponse, PrewriteRequest,
 };
 use cribwork_types::Timestamp;
+use cribwork_types::seeded::{Bug, has};
 
 use crate::kv::call::Command;
 use crate::kv::checks;
@@ -42,7 +44,7 @@ pub(crate) struct Wanted {
     /// All keys of the transaction are certainly in this prewrite.
     whole: bool,
     /// Not to be committed above this by itself; zero for no limit.
-    max_commit_ts: Timestamp,
+    pub(crate) max_commit_ts: Timestamp,
 }
 
 impl Wanted {
@@ -67,19 +69,15 @@ impl Wanted {
         if params.mode == CommitMode::TwoPhase {
             return;
         }
-        if self.max_commit_ts != Timestamp::ZERO && commit_ts > self.max_commit_ts {
-            params.mode = CommitMode::TwoPhase;
-            return;
-        }
-        params.min_commit_ts = commit_ts;
+        // client-go commits at the largest minimum that it is told, and resolvers at the largest one among the locks.
+        // So a prewrite that takes no lock must not raise it.
+        let only_checks = params.mutations.iter().all(|it| it.op == PrewriteOp::CheckNotExists)
+            && self.max_commit_ts != Timestamp::ZERO
+            && !has(Bug::CheckedKeyLocked);
+        params.min_commit_ts = if only_checks { earliest_commit(params) } else { commit_ts };
         if self.whole {
             params.mode = CommitMode::OnePhase;
         }
-    }
-
-    /// Whether the client has to commit the transaction itself although it wanted otherwise.
-    pub(crate) fn fell_back(&self, params: &PrewriteParams) -> bool {
-        self.max_commit_ts != Timestamp::ZERO && params.mode == CommitMode::TwoPhase
     }
 }
 

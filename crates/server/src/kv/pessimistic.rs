@@ -30,6 +30,7 @@ use crate::kv::core::{Core, Opened};
 use crate::kv::failure::Failure;
 use crate::kv::key_hash::key_hash;
 use crate::kv::lock_waits::{Turn, Waiter};
+use crate::kv::resolve::release_in_range;
 use crate::kv::txn_write::{all_inside, txn_keys};
 use crate::kv::walk::value_room;
 
@@ -273,6 +274,10 @@ impl Command for PessimisticRollbackRequest {
     async fn run(self, core: &Arc<Core>) -> Result<PessimisticRollbackResponse, Failure> {
         checks::keys(&self.keys)?;
         let (start_ts, as_of) = (Timestamp(self.start_version), Timestamp(self.for_update_ts));
+        if self.keys.is_empty() {
+            release_in_range(core, self.context.as_ref(), start_ts, as_of).await?;
+            return Ok(PessimisticRollbackResponse::default());
+        }
         let write = core.write(self.context.as_ref(), txn_keys(self.keys.iter()), |at| {
             all_inside(at.range, &self.keys)?;
             let batch = pessimistic_rollback(&at.view, &self.keys, start_ts, as_of)?;

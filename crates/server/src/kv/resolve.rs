@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cribwork_mvcc::{MvccError, ResolveParams, resolve_locks};
+use cribwork_mvcc::{MvccError, ResolveParams, release_pessimistic_locks, resolve_locks};
 use cribwork_proto::kvrpcpb::{Context, ResolveLockRequest, ResolveLockResponse};
 use cribwork_types::{Cf, KeyRange, Mutation, Timestamp, WriteBatch, key};
 use tokio::task::yield_now;
@@ -51,38 +51,69 @@ impl Command for ResolveLockRequest {
             finish(core, context, &txns, keys).await?;
         }
         if self.keys.is_empty() {
-            let mut resume = None;
-            loop {
-                let (keys, next) = look(core, context, &txns, resume).await?;
-                if !keys.is_empty() {
-                    finish(core, context, &txns, &keys).await?;
-                }
-                if next.is_none() {
-                    break;
-                }
-                resume = next;
-                yield_now().await;
+            let mut locked = LockedKeys::new(core, context, &txns);
+            while let Some(keys) = locked.next().await? {
+                finish(core, context, &txns, &keys).await?;
             }
         }
         Ok(ResolveLockResponse::default())
     }
 }
 
-/// Keys (plain) that locks of `txns` are on, and where to go on looking.
-async fn look(
+/// Removes all pessimistic locks that `start_ts` took in the range as of `for_update_ts` or before. client-go asks for
+/// this, by a `PessimisticRollback` without keys, when it has met one lock of a dead transaction.
+pub(crate) async fn release_in_range(
     core: &Arc<Core>,
     context: Option<&Context>,
-    txns: &Txns,
+    start_ts: Timestamp,
+    for_update_ts: Timestamp,
+) -> Result<(), Failure> {
+    let txns = Txns::from([(start_ts, None)]);
+    let mut locked = LockedKeys::new(core, context, &txns);
+    while let Some(keys) = locked.next().await? {
+        let write = core.write(context, txn_keys(keys.iter()), |at| {
+            all_inside(at.range, &keys)?;
+            Ok((release_pessimistic_locks(&at.view, &keys, start_ts, for_update_ts)?, ()))
+        });
+        write.await?;
+    }
+    Ok(())
+}
+
+/// Pages through the keys of a range that some transactions have locked.
+struct LockedKeys<'r> {
+    core: &'r Core,
+    context: Option<&'r Context>,
+    txns: &'r Txns,
     resume: Option<Bytes>,
-) -> Result<(Vec<Bytes>, Option<Bytes>), Failure> {
-    let target = core.target(context)?;
-    let handle = core.read(&target).await?;
-    let at = core.open(&target, &handle)?;
-    let span = txn_span(at.range, &KeyRange::all());
-    let locks_max = LOCKS_PER_PROPOSAL;
-    let params = ResolveParams { span: &span, txns, keys: None, locks_max, resume };
-    let found = resolve_locks(&at.view, &params)?;
-    Ok((keys_of(&found.batch)?, found.resume))
+    done: bool,
+}
+
+impl<'r> LockedKeys<'r> {
+    fn new(core: &'r Core, context: Option<&'r Context>, txns: &'r Txns) -> Self {
+        Self { core, context, txns, resume: None, done: false }
+    }
+
+    /// The next keys (plain): at least one, and at most as many as one proposal may hold.
+    async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Failure> {
+        while !self.done {
+            if self.resume.is_some() {
+                yield_now().await;
+            }
+            let target = self.core.target(self.context)?;
+            let handle = self.core.read(&target).await?;
+            let at = self.core.open(&target, &handle)?;
+            let span = txn_span(at.range, &KeyRange::all());
+            let (txns, locks_max, resume) = (self.txns, LOCKS_PER_PROPOSAL, self.resume.take());
+            let params = ResolveParams { span: &span, txns, keys: None, locks_max, resume };
+            let found = resolve_locks(&at.view, &params)?;
+            (self.done, self.resume) = (found.resume.is_none(), found.resume);
+            if found.resolved > 0 {
+                return keys_of(&found.batch).map(Some);
+            }
+        }
+        Ok(None)
+    }
 }
 
 /// Each finished lock is deleted, which names its key.

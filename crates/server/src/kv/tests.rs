@@ -1,6 +1,7 @@
 //! The service over real Raft groups in one process.
 
 mod async_commit;
+mod client_go;
 mod contexts;
 mod decided;
 mod followers;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cribwork_mvcc::{
     Assertion, AssertionLevel, CheckTxnStatusParams, CommitMode, KeyCheck, PrewriteMutation,
     PrewriteOp, PrewriteOutcome, PrewriteParams, StatusAction, StatusOutcome, TxnStatus,
-    check_txn_status, cleanup, commit, destroy_range, heartbeat, prewrite, rollback,
+    check_txn_status, cleanup, commit, destroy_range, heartbeat, prewrite_bounded, rollback,
 };
 use cribwork_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use cribwork_proto::kvrpcpb::{
@@ -16,6 +16,7 @@ use cribwork_proto::kvrpcpb::{
     DeleteRangeRequest, DeleteRangeResponse, Mutation, Op, PrewriteRequest, PrewriteResponse,
     TxnHeartBeatRequest, TxnHeartBeatResponse,
 };
+use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{Cf, KeyRange, RangeDescriptor, Timestamp, WriteBatch};
 
 use crate::kv::async_commit::{Wanted, commit_mode, earliest_commit, name_all_keys};
@@ -54,10 +55,12 @@ fn check_prewrite(request: &PrewriteRequest) -> Result<(), Failure> {
     Ok(())
 }
 
-/// How each mutation is checked: optimistic transactions say nothing about that.
+/// How each mutation is checked. `for_update_ts` alone says whether the transaction is pessimistic: client-go lists
+/// `SKIP_PESSIMISTIC_CHECK` for every key of an optimistic one.
 fn key_checks(request: &PrewriteRequest) -> Result<Vec<KeyCheck>, Failure> {
     let count = request.mutations.len();
-    if request.for_update_ts == 0 && request.pessimistic_actions.is_empty() {
+    let goes_by_actions = has(Bug::OptimisticUnchecked) && !request.pessimistic_actions.is_empty();
+    if request.for_update_ts == 0 && !goes_by_actions {
         return Ok(vec![KeyCheck::SinceStart; count]);
     }
     // The Rust client divides its mutations among ranges, but sends the whole list of actions to each.
@@ -124,23 +127,18 @@ fn prewrite_params(request: PrewriteRequest) -> Result<PrewriteParams, Failure> 
         min_commit_ts: Timestamp(request.min_commit_ts),
         mode: commit_mode(request.use_async_commit, request.try_one_pc, request.secondaries),
         assertion_level,
-        skip_constraint_check: request.skip_constraint_check,
+        // As in TiKV, only an optimistic transaction can waive its checks.
+        skip_constraint_check: request.skip_constraint_check && request.for_update_ts == 0,
     })
 }
 
-fn prewrite_answer(
-    outcome: PrewriteOutcome,
-    wanted: &Wanted,
-    params: &PrewriteParams,
-) -> (WriteBatch, PrewriteResponse) {
+fn prewrite_answer(outcome: PrewriteOutcome, wanted: &Wanted) -> (WriteBatch, PrewriteResponse) {
     let mut answer = PrewriteResponse::default();
     match outcome {
         PrewriteOutcome::Done { batch, min_commit_ts, committed } => {
             match committed {
                 Some(commit_ts) if wanted.one_phase => answer.one_pc_commit_ts = commit_ts.get(),
                 Some(commit_ts) => answer.min_commit_ts = commit_ts.get(),
-                // To be committed as usual.
-                None if wanted.fell_back(params) => {}
                 None => answer.min_commit_ts = min_commit_ts.get(),
             }
             (batch, answer)
@@ -186,7 +184,7 @@ impl Command for PrewriteRequest {
                 core.check_room(at.range, context.as_ref())?;
             }
             wanted.settle(&mut params, at.commit_ts);
-            let outcome = prewrite(&at.view, &params)?;
+            let outcome = prewrite_bounded(&at.view, &params, wanted.max_commit_ts)?;
             match &outcome {
                 PrewriteOutcome::Refused(errors) if errors.iter().any(is_conflict) => {
                     core.metrics.clash(at.range.id, Clash::Write);
@@ -196,7 +194,7 @@ impl Command for PrewriteRequest {
                 }
                 _ => {}
             }
-            Ok(prewrite_answer(outcome, &wanted, &params))
+            Ok(prewrite_answer(outcome, &wanted))
         });
         let answer = write.await?;
         if commits {
