@@ -1,0 +1,63 @@
+package api_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/tikv/client-go/v2/rawkv"
+
+	"cribwork/tests/clients/go/internal/client"
+)
+
+// The responses of raw scans and batch gets have no error field that client-go reads. A refusal in a form
+// that it ignores would look like missing data.
+func TestRefusedRawRequestsReturnAnError(t *testing.T) {
+	unknown := rawkv.SetColumnFamily("unknown")
+	for name, request := range map[string]func(space, *rawkv.Client) error{
+		"get": func(s space, raw *rawkv.Client) error {
+			_, err := raw.Get(s.Context(), s.bytes("k"), unknown)
+			return err
+		},
+		"batch get": func(s space, raw *rawkv.Client) error {
+			_, err := raw.BatchGet(s.Context(), [][]byte{s.bytes("k")}, unknown)
+			return err
+		},
+		"scan": func(s space, raw *rawkv.Client) error {
+			_, _, err := raw.Scan(s.Context(), s.bytes("k"), s.bytes("l"), 10, unknown)
+			return err
+		},
+		"put": func(s space, raw *rawkv.Client) error {
+			return raw.Put(s.Context(), s.bytes("k"), []byte("v"), unknown)
+		},
+		"batch put": func(s space, raw *rawkv.Client) error {
+			return raw.BatchPut(s.Context(), [][]byte{s.bytes("k")}, client.Bytes("v"), unknown)
+		},
+		"delete range": func(s space, raw *rawkv.Client) error {
+			return raw.DeleteRange(s.Context(), s.bytes("k"), s.bytes("l"), unknown)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := sharedSpace(t)
+			raw := s.rawClient()
+			require.NoError(t, raw.Put(t.Context(), s.bytes("k"), []byte("stays")))
+			require.Error(t, request(s, raw))
+			require.Equal(t, "stays", string(s.rawGet(raw, "k")))
+		})
+	}
+}
+
+func TestOversizedValueIsRefusedByName(t *testing.T) {
+	s := sharedSpace(t)
+	raw, store := s.rawClient(), s.txnClient(nil)
+	for _, size := range []int{7 * mebibyte, 17 * mebibyte} {
+		value := strings.Repeat("v", size)
+		require.ErrorContains(t, raw.Put(t.Context(), s.bytes("k"), []byte(value)), "value", "%d bytes", size)
+		require.Nil(t, s.rawGet(raw, "k"))
+
+		txn := s.begin(store, client.Optimistic, client.TwoPhase)
+		require.NoError(t, txn.Put(s.key("k"), value))
+		require.ErrorContains(t, txn.Commit(t.Context()), "value", "%d bytes", size)
+		require.Empty(t, s.newest(store))
+	}
+}

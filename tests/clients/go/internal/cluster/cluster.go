@@ -1,0 +1,109 @@
+// Package cluster runs three Cribwork nodes as child processes on loopback.
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+const nodeCount = 3
+
+// Cluster is an initialised cluster.
+type Cluster struct {
+	Nodes []*Node
+	// Dir holds the data and the logs of the nodes. Tests may add their own files.
+	Dir string
+
+	reservations []io.Closer
+}
+
+// Start starts a cluster and waits until every node is ready. The caller must call Stop.
+func Start() (*Cluster, error) {
+	dir, err := os.MkdirTemp("", "cribwork-go-")
+	if err != nil {
+		return nil, err
+	}
+	c := &Cluster{Dir: dir}
+	if err := c.start(); err != nil {
+		return nil, errors.Join(err, c.Stop(false))
+	}
+	return c, nil
+}
+
+// ForTest starts a cluster that stops when the test ends.
+func ForTest(t *testing.T) *Cluster {
+	t.Helper()
+	c, err := Start()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := c.Stop(t.Failed()); err != nil {
+			t.Error(err)
+		}
+		if t.Failed() {
+			t.Logf("the logs are in %s", c.Dir)
+		}
+	})
+	return c
+}
+
+func (c *Cluster) start() error {
+	for i := range nodeCount {
+		node := &Node{dataDir: filepath.Join(c.Dir, fmt.Sprintf("node%d", i+1))}
+		for _, address := range []*string{&node.Address, &node.http} {
+			free, reservation, err := reserveAddress()
+			if err != nil {
+				return err
+			}
+			*address = free
+			c.reservations = append(c.reservations, reservation)
+		}
+		c.Nodes = append(c.Nodes, node)
+	}
+	for _, node := range c.Nodes {
+		node.join = strings.Join(c.Endpoints(), ",")
+		if err := node.Start(); err != nil {
+			return err
+		}
+	}
+	if err := c.Command(nil, "init"); err != nil {
+		return err
+	}
+	for _, node := range c.Nodes {
+		if err := node.WaitReady(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Endpoints returns the addresses that a client takes as PD's.
+func (c *Cluster) Endpoints() []string {
+	var addresses []string
+	for _, node := range c.Nodes {
+		addresses = append(addresses, node.Address)
+	}
+	return addresses
+}
+
+// Stop kills the nodes and removes their data. It removes the rest of Dir too, unless keepLogs is set or
+// a node has crashed; a crash is an error.
+func (c *Cluster) Stop(keepLogs bool) error {
+	var err error
+	for _, node := range c.Nodes {
+		err = errors.Join(err, node.Kill(), os.RemoveAll(node.dataDir))
+	}
+	for _, reservation := range c.reservations {
+		reservation.Close()
+	}
+	if err != nil || keepLogs {
+		return err
+	}
+	return os.RemoveAll(c.Dir)
+}
