@@ -48,7 +48,9 @@ impl NodeFlags {
         ];
         let rebuild = self.rebuild_damaged.then_some("--rebuild-damaged");
         let zone = ["--zone", &self.zone].into_iter().filter(|_| !self.zone.is_empty());
-        let args = args.into_iter().flatten().chain(rebuild).chain(zone);
+        let file = beside("toml");
+        let config = ["--config", file.to_str().unwrap()].into_iter().filter(|_| file.exists());
+        let args = args.into_iter().flatten().chain(rebuild).chain(zone).chain(config);
         let args: Vec<&str> = ["start"].into_iter().chain(args).collect();
         Process::start_into(beside("stdout"), beside("stderr"), &args)
     }
@@ -85,6 +87,17 @@ impl Node {
     /// Has it set its store aside if that is damaged, from the next start on.
     pub fn rebuild_damaged(&mut self) {
         self.flags.rebuild_damaged = true;
+    }
+
+    /// Restarts it with `settings` as its configuration file.
+    ///
+    /// # Panics
+    /// If it does not start.
+    #[track_caller]
+    pub fn reconfigure(&mut self, settings: &str) {
+        std::fs::write(self.flags.data.with_extension("toml"), settings).unwrap();
+        self.stop("TERM");
+        self.restart();
     }
 
     /// Whether it was started and neither killed nor stopped since.

@@ -209,8 +209,8 @@ fn kind(op: Op) -> &'static str {
     match op {
         Op::Put | Op::Insert => "put",
         Op::Del => "delete",
-        Op::Lock | Op::CheckNotExists => "lock",
-        Op::PessimisticLock => "pessimistic",
+        Op::Lock | Op::SharedLock | Op::CheckNotExists => "lock",
+        Op::PessimisticLock | Op::SharedPessimisticLock => "pessimistic",
         Op::Rollback => "rollback",
     }
 }

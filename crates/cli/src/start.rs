@@ -26,6 +26,7 @@ pub(crate) fn start(global: &Global, flags: Start) -> Result<(), Failure> {
         LogFormat::Json => LogForm::Json,
     };
     logging::start(&config.log.level, form)?;
+    raise_open_file_limit();
     let tokio =
         tokio_runtime(config.workers).map_err(|error| Failure::system("runtime", &error))?;
     let runtime = TokioRuntime::new(tokio.handle().clone());
@@ -36,6 +37,15 @@ pub(crate) fn start(global: &Global, flags: Start) -> Result<(), Failure> {
         tracing::warn!("ending although a thread is still at work");
     }
     served
+}
+
+/// Raises the soft limit of open files to the hard one. The usual 1,024 are too few for table files and connections.
+fn raise_open_file_limit() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+        tracing::warn!(%error, "cannot raise the limit of open files");
+    }
 }
 
 /// Flags, which clap has taken from the environment if they were not given, over the file, over the

@@ -15,6 +15,8 @@ use tonic::{Code, Status};
 
 use crate::channel::{AdminChannel, ChannelError, Connector, PdChannel, StoreChannel};
 
+/// Tells a node that this client reads errors inside answers, which TiKV's clients overlook or misread.
+const USER_AGENT: &str = concat!("cribwork-client/", env!("CARGO_PKG_VERSION"));
 /// Largest answer that is decoded, bytes. Above the largest request: an answer on the batch stream
 /// may carry several.
 const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -68,6 +70,8 @@ impl GrpcConnector {
         let plain = address.trim_start_matches("http://");
         let endpoint = Endpoint::from_shared(format!("http://{plain}"))
             .map_err(|error| ChannelError::refused(format!("bad address {address}: {error}")))?
+            .user_agent(USER_AGENT)
+            .map_err(|error| ChannelError::refused(format!("bad user agent: {error}")))?
             .connect_timeout(self.connect_timeout)
             .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEP_ALIVE)

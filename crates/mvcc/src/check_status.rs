@@ -100,6 +100,29 @@ pub fn check_txn_status(
     }
 }
 
+/// As [`check_txn_status`], for a question that a prewritten lock raised.
+///
+/// Such a lock names the transaction's final primary. A pessimistic lock on that key that names another primary is
+/// therefore left over from an earlier attempt. It counts as no lock, and goes once the outcome is known.
+///
+/// # Errors
+/// As [`check_txn_status`].
+pub fn check_final_primary(
+    view: &dyn ReadView,
+    params: &CheckTxnStatusParams,
+) -> Result<StatusOutcome, MvccError> {
+    let encoded = key::encode(&params.primary);
+    match load_lock(view, &encoded)?.filter(|lock| lock.start_ts == params.lock_ts) {
+        Some(lock) if lock.kind == LockKind::Pessimistic && lock.primary != params.primary => {
+            let mut outcome = check_records(view, params, &encoded)?;
+            outcome.batch.delete(Cf::Lock, encoded);
+            Ok(outcome)
+        }
+        Some(lock) => check_lock(view, params, encoded, lock),
+        None => check_records(view, params, &encoded),
+    }
+}
+
 fn check_lock(
     view: &dyn ReadView,
     params: &CheckTxnStatusParams,

@@ -114,7 +114,7 @@ pub enum KeyError {
     /// as TiKV's clients word it.
     #[error(
         "GC life time is shorter than transaction duration: the transaction started at {start_ts}, and versions \
-         before {safe_point} may be gone"
+         before {safe_point} may be gone; the cluster setting gc_life_time says how long they are kept"
     )]
     TooOld {
         /// The transaction, or its snapshot.

@@ -45,7 +45,7 @@ mod write;
 
 pub use check_status::{
     CheckTxnStatusParams, HeartbeatOutcome, StatusAction, StatusOutcome, TxnStatus,
-    check_txn_status, heartbeat,
+    check_final_primary, check_txn_status, heartbeat,
 };
 pub use collect::{CollectOutcome, CollectParams, CollectPlace, collect};
 pub use commit::{CommitOutcome, commit};

@@ -26,6 +26,16 @@ pub enum ReadItem {
     Locked(Box<LockInfo>),
 }
 
+impl ReadItem {
+    /// Bytes of its key and value.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            ReadItem::Pair(key, value) => key.len() + value.len(),
+            ReadItem::Locked(lock) => lock.key.len(),
+        }
+    }
+}
+
 /// Reads at any timestamp over one view. For a read at `ts` the view must have been taken after every
 /// commit at or below `ts` that is not protected by a lock in it.
 #[derive(Clone, Copy)]
@@ -81,16 +91,36 @@ impl<'v> Reader<'v> {
         ts: Timestamp,
         options: &ReadOptions,
     ) -> Result<Vec<ReadItem>, MvccError> {
+        Ok(self.batch_get_within(keys, ts, options, usize::MAX)?.0)
+    }
+
+    /// As [`Reader::batch_get`], but stops after the item that brings the keys and values to `bytes_max` bytes. Also
+    /// returns how many of `keys` were read.
+    ///
+    /// # Errors
+    /// As [`Reader::batch_get`].
+    pub fn batch_get_within(
+        &self,
+        keys: &[Bytes],
+        ts: Timestamp,
+        options: &ReadOptions,
+        bytes_max: usize,
+    ) -> Result<(Vec<ReadItem>, usize), MvccError> {
         let mut versions = Versions::of(self.view, keys.iter().map(|key| &key[..]));
-        let mut items = Vec::with_capacity(keys.len());
-        for key in keys {
-            match self.read_key(&mut versions, key, ts, options)? {
-                Found::Value(Some((value, _))) => items.push(ReadItem::Pair(key.clone(), value)),
-                Found::Value(None) => {}
-                Found::Locked(lock) => items.push(ReadItem::Locked(lock)),
+        let (mut items, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+        for (done, key) in keys.iter().enumerate() {
+            if bytes >= bytes_max {
+                return Ok((items, done));
             }
+            let item = match self.read_key(&mut versions, key, ts, options)? {
+                Found::Value(Some((value, _))) => ReadItem::Pair(key.clone(), value),
+                Found::Value(None) => continue,
+                Found::Locked(lock) => ReadItem::Locked(lock),
+            };
+            bytes += item.bytes();
+            items.push(item);
         }
-        Ok(items)
+        Ok((items, keys.len()))
     }
 
     fn read_key(

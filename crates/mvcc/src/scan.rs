@@ -45,13 +45,29 @@ impl Reader<'_> {
         scan: &ScanOptions,
         options: &ReadOptions,
     ) -> Result<Vec<ReadItem>, MvccError> {
-        let mut items = Vec::new();
+        self.scan_within(span, scan, options, usize::MAX)
+    }
+
+    /// As [`Reader::scan`], but also stops after the item that brings the keys and values to `bytes_max` bytes.
+    ///
+    /// # Errors
+    /// [`MvccError`] if the store failed.
+    pub fn scan_within(
+        &self,
+        span: &KeySpan,
+        scan: &ScanOptions,
+        options: &ReadOptions,
+        bytes_max: usize,
+    ) -> Result<Vec<ReadItem>, MvccError> {
+        let (mut items, mut bytes) = (Vec::new(), 0);
         if span.is_empty() || scan.limit == 0 {
             return Ok(items);
         }
         let mut scanner = Scanner::start(self.view, span, scan, options)?;
-        while items.len() < scan.limit && scanner.next_key()? {
-            items.extend(scanner.read_key()?);
+        while items.len() < scan.limit && bytes < bytes_max && scanner.next_key()? {
+            let item = scanner.read_key()?;
+            bytes += item.as_ref().map_or(0, ReadItem::bytes);
+            items.extend(item);
         }
         Ok(items)
     }

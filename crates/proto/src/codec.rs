@@ -2,7 +2,7 @@
 
 use std::marker::PhantomData;
 
-use prost::bytes::Buf;
+use prost::bytes::{Buf, Bytes};
 use prost::{Message, Name};
 use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
@@ -42,6 +42,15 @@ where
     fn decoder(&mut self) -> BoundedDecoder<U> {
         BoundedDecoder(ProstDecoder::default())
     }
+}
+
+/// Decodes one message under the same limit as the generated services apply.
+///
+/// # Errors
+/// `OUT_OF_RANGE` if the decoded message would take too much memory, `INTERNAL` if the bytes are no such message.
+pub fn decode_bounded<M: Message + Default + Name>(bytes: Bytes) -> Result<M, Status> {
+    weight::check::<M>(&bytes).map_err(|error| Status::out_of_range(error.to_string()))?;
+    M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
 }
 
 /// Refuses what would become too large.

@@ -21,6 +21,7 @@ mod generated;
 mod tests;
 mod weight;
 
+pub use codec::decode_bounded;
 pub use convert::ConvertError;
 pub use generated::{
     FILE_DESCRIPTOR_SET, cribwork, deadlock, errorpb, etcdserverpb, kvrpcpb, metapb, mvccpb, pdpb,

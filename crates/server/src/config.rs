@@ -25,6 +25,12 @@ const SNAPSHOT_RATE_MIN: u64 = 1 << 20;
 /// RocksDB may go down to a twentieth of it, in hundred portions a second. Less would be held up by its own pace.
 const BACKGROUND_WRITES_MIN: u64 = 16 << 20;
 
+/// With fewer connections, clients would push out the peers of the node.
+const CONNECTIONS_MIN: usize = 64;
+
+/// What the largest message may be set to: no less than every node accepts, and no more than protobuf allows.
+const LARGE_MESSAGE_BYTES: std::ops::RangeInclusive<u64> = 16 << 20..=2 << 30;
+
 /// All settings of a node.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
@@ -250,6 +256,17 @@ pub struct LimitsConfig {
     /// What a refused client is told to wait.
     #[serde(deserialize_with = "units::duration")]
     pub busy_backoff: Duration,
+    /// Memory that one answer may take.
+    #[serde(deserialize_with = "units::size")]
+    pub answer_bytes_max: u64,
+    /// Memory that all answers may take until they are sent.
+    #[serde(deserialize_with = "units::size")]
+    pub answer_memory_max: u64,
+    /// Size of one `BatchCommands` message, and of all large ones that are arriving.
+    #[serde(deserialize_with = "units::size")]
+    pub batch_bytes_max: u64,
+    /// Connections of the gRPC port, peers included.
+    pub connections_max: usize,
 }
 
 impl Default for LimitsConfig {
@@ -261,6 +278,11 @@ impl Default for LimitsConfig {
             stream_commands_max: limits.stream_commands_max,
             latch_waiters_max: limits.latch_waiters_max,
             busy_backoff: Duration::from_millis(limits.busy_backoff_ms),
+            answer_bytes_max: limits.answer_bytes_max as u64,
+            answer_memory_max: limits.answer_memory_max as u64,
+            batch_bytes_max: limits.batch_bytes_max as u64,
+            // go-ycsb opens 128 to each store, and a client-go with its defaults six.
+            connections_max: 8192,
         }
     }
 }
@@ -274,7 +296,30 @@ impl LimitsConfig {
             stream_commands_max: self.stream_commands_max.max(1),
             latch_waiters_max: self.latch_waiters_max,
             busy_backoff_ms: self.busy_backoff.as_millis() as u64,
+            answer_bytes_max: self.answer_bytes_max as usize,
+            answer_memory_max: self.answer_memory_max as usize,
+            batch_bytes_max: self.batch_bytes_max as usize,
         }
+    }
+
+    fn check(&self) -> Result<(), ServerError> {
+        let sizes = [
+            ("answer-bytes-max", self.answer_bytes_max),
+            ("batch-bytes-max", self.batch_bytes_max),
+        ];
+        if let Some((name, _)) = sizes.iter().find(|(_, size)| !LARGE_MESSAGE_BYTES.contains(size))
+        {
+            return Err(ServerError::Config(format!("limits.{name} must be from 16MiB to 2GiB")));
+        }
+        if self.connections_max < CONNECTIONS_MIN {
+            let why = format!("limits.connections-max must be at least {CONNECTIONS_MIN}");
+            return Err(ServerError::Config(why));
+        }
+        if self.answer_memory_max / 2 < self.answer_bytes_max {
+            let why = "limits.answer-memory-max must be at least twice limits.answer-bytes-max";
+            return Err(ServerError::Config(why.to_owned()));
+        }
+        Ok(())
     }
 }
 
@@ -356,6 +401,7 @@ impl Config {
         if self.advertise.as_deref().is_some_and(is_wildcard) {
             return fail("advertise must be an address that others can reach".to_owned());
         }
+        self.limits.check()?;
         self.raft.check()
     }
 }
@@ -426,6 +472,8 @@ mod tests {
         assert!(message("listen = \"0.0.0.0:20160\"").contains("advertise"));
         assert!(message("listen = \"20160\"").contains("HOST:PORT"));
         assert!(message("join = [\"a\"]").contains("HOST:PORT"));
+        assert!(message("[limits]\nbatch-bytes-max = \"1MiB\"").contains("batch-bytes-max"));
+        assert!(message("[limits]\nanswer-bytes-max = \"1GiB\"").contains("answer-memory-max"));
         assert!(message("workers = 0").contains("workers"));
         assert!(message("rebuild-damaged = true").contains("join"));
         assert!(message("[engine]\nbackground-writes = 1024").contains("background-writes"));

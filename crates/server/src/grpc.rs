@@ -15,7 +15,6 @@ use cribwork_proto::cribwork::txn::txn_server::TxnServer;
 use cribwork_proto::etcdserverpb::cluster_server::ClusterServer;
 use cribwork_proto::etcdserverpb::kv_server::KvServer;
 use cribwork_proto::pdpb::pd_server::PdServer;
-use cribwork_proto::tikvpb::tikv_server::TikvServer;
 use cribwork_transport::{PeerService, tune_server};
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use cribwork_types::{Runtime, RuntimeExt};
@@ -36,6 +35,7 @@ use crate::guests::GuestLimits;
 use crate::incoming::Incoming;
 use crate::intake::Intake;
 use crate::kv::KvService;
+use crate::kv::gateway::{Forwarder, Gateway};
 use crate::node_service::NodeService;
 use crate::pd::PdService;
 use crate::process_metrics;
@@ -43,13 +43,11 @@ use crate::process_metrics;
 /// Streams that one connection may have open, as in TiKV by default. A client without batched commands has
 /// one for each request under way; what is beyond waits at the client.
 const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
-/// Connections of the port, if the process may open that many files.
-const CONNECTIONS_MAX: usize = 1024;
 /// Part of the files that the process may open that connections may take: the store needs the others.
 const CONNECTIONS_OF_FILES: usize = 4;
-/// Requests of all connections whose body has not ended. A client holds a stream of batched commands and one
-/// of timestamps; a request that waits for its answer has ended. Each costs some 7 KiB.
-const OPEN_REQUESTS_MAX: usize = 2048;
+/// Requests whose body has not ended, for each connection that the port allows. A client holds a stream of batched
+/// commands or one of timestamps; a request that waits for its answer has ended. Each costs some 7 KiB.
+const OPEN_REQUESTS_PER_CONNECTION: usize = 2;
 /// Bytes of a request's headers; a request of this protocol has some hundred.
 const HEADER_BYTES_MAX: u32 = 16 * 1024;
 /// Requests that a client may have cancelled before the node looked at them. The default of a few is
@@ -58,11 +56,12 @@ const CANCELLED_STREAMS_MAX: usize = 1024;
 /// Time for requests under way to end after the stop signal.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// How much the port takes on.
-pub(crate) fn limits() -> GuestLimits {
+/// How much the port takes on: `configured` connections, if the process may open enough files.
+pub(crate) fn limits(configured: usize) -> GuestLimits {
     let files = process_metrics::open_files_max().unwrap_or(usize::MAX);
-    let connections_max = CONNECTIONS_MAX.min(files / CONNECTIONS_OF_FILES).max(1);
-    GuestLimits { connections_max, open_requests_max: OPEN_REQUESTS_MAX }
+    let connections_max = configured.min(files / CONNECTIONS_OF_FILES).max(1);
+    let open_requests_max = configured.saturating_mul(OPEN_REQUESTS_PER_CONNECTION);
+    GuestLimits { connections_max, open_requests_max }
 }
 
 type GrpcFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
@@ -142,7 +141,7 @@ impl Service<Request<Body>> for Refuse {
 #[derive(Clone)]
 pub(crate) struct Gates {
     pub(crate) peer: Gate<PeerServer<PeerService>>,
-    pub(crate) tikv: Gate<TikvServer<KvService>>,
+    pub(crate) tikv: Gate<Gateway>,
     pub(crate) txn: Gate<TxnServer<KvService>>,
     pub(crate) pd: Gate<PdServer<PdService>>,
     etcd_kv: Gate<KvServer<PdService>>,
@@ -165,10 +164,15 @@ impl Gates {
     }
 
     /// Opens all but the peers' gate.
-    pub(crate) fn open(&self, kv: KvService, pd: PdService, admin: AdminService) {
+    pub(crate) fn open(
+        &self,
+        kv: KvService,
+        forwarder: Forwarder,
+        pd: PdService,
+        admin: AdminService,
+    ) {
         let max = MESSAGE_BYTES_MAX;
-        let tikv = TikvServer::new(kv.clone());
-        self.tikv.open(tikv.max_decoding_message_size(max).max_encoding_message_size(max));
+        self.tikv.open(Gateway::new(kv.clone(), forwarder));
         let txn = TxnServer::new(kv);
         self.txn.open(txn.max_decoding_message_size(max).max_encoding_message_size(max));
         self.etcd_kv.open(KvServer::new(pd.clone()));
@@ -184,6 +188,7 @@ impl Gates {
 pub(crate) async fn serve<H: Health>(
     incoming: Incoming,
     gates: Gates,
+    intake: Intake,
     node: NodeService,
     health: HealthServer<H>,
     runtime: Arc<dyn Runtime>,
@@ -192,7 +197,7 @@ pub(crate) async fn serve<H: Health>(
     let node = NodeServer::new(node)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let intake = Arc::new(Intake::default());
+    let intake = Arc::new(intake);
     let mut router = tune_server(Server::builder())
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .http2_max_pending_accept_reset_streams(Some(CANCELLED_STREAMS_MAX))

@@ -142,6 +142,11 @@ impl Guest {
         &self.stay.leave
     }
 
+    /// Ends the connection.
+    pub(crate) fn close(&self, why: &str) {
+        self.stay.end(why);
+    }
+
     /// True if it has to make room: then nothing more that it sends is served.
     pub(crate) fn is_shown_out(&self) -> bool {
         self.stay.shown_out.load(Ordering::Relaxed)

@@ -143,13 +143,31 @@ impl AsyncRead for Connection {
     }
 }
 
+impl Connection {
+    /// Fails a write that waits for a client that has to make room: such a client may never read again.
+    fn unless_closed<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        write: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        match write.is_pending()
+            && self.left.as_mut().poll(context).is_ready()
+            && self.guest.is_shown_out()
+        {
+            true => Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
+            false => write,
+        }
+    }
+}
+
 impl AsyncWrite for Connection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(context, bytes)
+        let write = Pin::new(&mut self.io).poll_write(context, bytes);
+        self.unless_closed(context, write)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -165,7 +183,8 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         buffers: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write_vectored(context, buffers)
+        let write = Pin::new(&mut self.io).poll_write_vectored(context, buffers);
+        self.unless_closed(context, write)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -10,6 +10,9 @@
 //! A client may announce a message of many megabytes, send most of it, and then nothing, on thousands of
 //! streams at a time. tonic keeps what has come. Here it is counted, and when there is too much,
 //! the oldest message is refused: one that is sent in earnest is whole in a moment and therefore young.
+//!
+//! Large `BatchCommands` messages have a bound of their own, `limits.batch-bytes-max`, so that they push out neither other
+//! requests nor the messages of peers. They count with their announced length, which is what is allocated for them.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -26,12 +29,15 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::guests::{Guest, OpenRequest};
+use crate::kv::gateway::BATCH_PATH;
 
 /// Bytes of unfinished messages that the node holds: one of the largest, and many of usual size.
 const UNFINISHED_BYTES_MAX: usize = 24 << 20;
 /// Up to this much of a message is not counted: most messages come in one piece, and the number of open
 /// requests bounds the rest.
 const SMALL_BYTES: usize = 4 * 1024;
+/// A `BatchCommands` message over this size counts as large.
+const LARGE_BYTES: usize = 1 << 20;
 /// What precedes a message in gRPC: a flag, and the length in four bytes.
 const PREFIX_BYTES: usize = 5;
 
@@ -43,8 +49,16 @@ pub(crate) struct Visitor {
 }
 
 /// Unfinished messages of all connections.
-#[derive(Default)]
-pub(crate) struct Intake(Mutex<Unfinished>);
+pub(crate) struct Intake {
+    ordinary: Arc<Pool>,
+    large_batches: Arc<Pool>,
+}
+
+/// Unfinished messages that share one bound.
+struct Pool {
+    bytes_max: usize,
+    unfinished: Mutex<Unfinished>,
+}
 
 #[derive(Default)]
 struct Unfinished {
@@ -55,11 +69,19 @@ struct Unfinished {
 }
 
 impl Intake {
+    pub(crate) fn new(batch_bytes_max: usize) -> Self {
+        Self {
+            ordinary: Pool::new(UNFINISHED_BYTES_MAX),
+            large_batches: Pool::new(batch_bytes_max),
+        }
+    }
+
     /// Puts the count in the way of a request's body.
     pub(crate) fn watch(self: &Arc<Self>, mut request: Request<Body>) -> Request<Body> {
         let visitor = request.extensions_mut().remove::<Visitor>();
         if let Some(visitor) = &visitor {
             request.extensions_mut().insert(visitor.address);
+            request.extensions_mut().insert(visitor.guest.clone());
         }
         if request.body().is_end_stream() {
             return request;
@@ -71,35 +93,43 @@ impl Intake {
                 open => (None, open),
             },
         };
+        let is_batch = request.uri().path() == BATCH_PATH;
         request.map(|body| {
             Body::new(Arriving {
                 body,
                 framing: Framing::default(),
                 counted: None,
                 intake: self.clone(),
+                is_batch,
                 refused,
                 _open: open,
             })
         })
     }
+}
+
+impl Pool {
+    fn new(bytes_max: usize) -> Arc<Self> {
+        Arc::new(Self { bytes_max, unfinished: Mutex::default() })
+    }
 
     fn begin(self: &Arc<Self>) -> Counted {
         let give_up = CancellationToken::new();
-        let mut unfinished = self.0.lock();
+        let mut unfinished = self.unfinished.lock();
         unfinished.next += 1;
         let number = unfinished.next;
         unfinished.messages.insert(number, (0, give_up.clone()));
         let given_up = Box::pin(give_up.cancelled_owned());
-        Counted { intake: self.clone(), number, given_up }
+        Counted { pool: self.clone(), number, given_up }
     }
 
     /// Message `number` has grown to `bytes`.
     fn set(&self, number: u64, bytes: usize) {
-        let mut unfinished = self.0.lock();
+        let mut unfinished = self.unfinished.lock();
         let Some((counted, _)) = unfinished.messages.get_mut(&number) else { return };
         let before = std::mem::replace(counted, bytes);
         unfinished.bytes = unfinished.bytes - before + bytes;
-        while unfinished.bytes > UNFINISHED_BYTES_MAX {
+        while unfinished.bytes > self.bytes_max {
             let Some((_, (bytes, give_up))) = unfinished.messages.pop_first() else { return };
             unfinished.bytes -= bytes;
             give_up.cancel();
@@ -107,7 +137,7 @@ impl Intake {
     }
 
     fn end(&self, number: u64) {
-        let mut unfinished = self.0.lock();
+        let mut unfinished = self.unfinished.lock();
         if let Some((bytes, _)) = unfinished.messages.remove(&number) {
             unfinished.bytes -= bytes;
         }
@@ -116,14 +146,14 @@ impl Intake {
 
 /// A message that is counted, until it is whole.
 struct Counted {
-    intake: Arc<Intake>,
+    pool: Arc<Pool>,
     number: u64,
     given_up: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.intake.end(self.number);
+        self.pool.end(self.number);
     }
 }
 
@@ -135,6 +165,8 @@ struct Framing {
     left: Option<usize>,
     /// Bytes of the unfinished message that have come.
     held: usize,
+    /// Messages that have ended.
+    finished: u64,
 }
 
 impl Framing {
@@ -166,6 +198,7 @@ impl Framing {
         if self.left == Some(0) {
             self.left = None;
             self.held = 0;
+            self.finished += 1;
         }
     }
 }
@@ -176,6 +209,7 @@ struct Arriving {
     framing: Framing,
     counted: Option<Counted>,
     intake: Arc<Intake>,
+    is_batch: bool,
     /// Why nothing of it is taken: its service hears so at once, and holds nothing for it.
     refused: Option<&'static str>,
     _open: Option<OpenRequest>,
@@ -183,13 +217,24 @@ struct Arriving {
 
 impl Arriving {
     fn take(&mut self, bytes: &[u8]) {
+        let finished = self.framing.finished;
         let held = self.framing.take(bytes);
-        if held <= SMALL_BYTES {
+        if self.framing.finished != finished {
             self.counted = None;
-            return;
         }
-        let counted = self.counted.get_or_insert_with(|| self.intake.begin());
-        self.intake.set(counted.number, held);
+        let announced = self.framing.left.map_or(0, |left| held + left - PREFIX_BYTES);
+        let large_batches = &self.intake.large_batches;
+        // A message over the limit is refused at once, and must not push others out first.
+        let is_large =
+            self.is_batch && (LARGE_BYTES..=large_batches.bytes_max).contains(&announced);
+        let (pool, bytes) = match is_large {
+            true => (large_batches, announced),
+            false => (&self.intake.ordinary, held),
+        };
+        if bytes > SMALL_BYTES {
+            let counted = self.counted.get_or_insert_with(|| pool.begin());
+            pool.set(counted.number, bytes);
+        }
     }
 }
 
@@ -257,10 +302,10 @@ mod tests {
 
     #[test]
     fn the_message_that_began_first_is_given_up() {
-        let intake = Arc::new(Intake::default());
+        let intake = Pool::new(UNFINISHED_BYTES_MAX);
         let half = UNFINISHED_BYTES_MAX / 2;
         let given_up = |message: &Counted| {
-            let unfinished = message.intake.0.lock();
+            let unfinished = message.pool.unfinished.lock();
             !unfinished.messages.contains_key(&message.number)
         };
         let [first, second, third] = [(); 3].map(|()| intake.begin());
@@ -272,8 +317,8 @@ mod tests {
         // What was given up and grows all the same counts no more.
         intake.set(first.number, 2 * half);
         drop(first);
-        assert_eq!(intake.0.lock().bytes, half + 1);
+        assert_eq!(intake.unfinished.lock().bytes, half + 1);
         drop((second, third));
-        assert_eq!(intake.0.lock().bytes, 0);
+        assert_eq!(intake.unfinished.lock().bytes, 0);
     }
 }

@@ -14,6 +14,7 @@ mod autosplit;
 mod bootstrap;
 mod clock;
 mod config;
+mod dialect;
 mod disk;
 mod doubts;
 mod error;

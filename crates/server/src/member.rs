@@ -16,6 +16,7 @@ use crate::autosplit::{AutosplitMetrics, Splitter};
 use crate::bootstrap::InitOnly;
 use crate::disk::DiskWatch;
 use crate::gc::{Collector, CollectorParts, Compaction, GcMetrics};
+use crate::kv::gateway::Forwarder;
 use crate::kv::leaders::Leaders;
 use crate::kv::{KvMetrics, KvParts, KvService, LockWaits};
 use crate::loadsplit::{LoadSplitMetrics, LoadSplitter};
@@ -144,6 +145,7 @@ pub(crate) async fn start(
     });
     node.gates.open(
         kv.clone(),
+        Forwarder::new(node.addresses.clone(), node.connector.clone(), node.runtime.clone()),
         PdService::new(place.clone()),
         AdminService::new(place.clone(), Arc::new(InitOnly::new(Arc::downgrade(node)))),
     );

@@ -19,6 +19,7 @@ use crate::config::Config;
 use crate::grpc::{self, Gates};
 use crate::identity::NodeRecords;
 use crate::incoming::Incoming;
+use crate::intake::Intake;
 use crate::kv::KvService;
 use crate::network::TcpNetwork;
 use crate::node_service::NodeService;
@@ -84,7 +85,7 @@ impl Node {
         let bind = |address, limits| {
             Incoming::bind(&*network, address, limits, stop.clone(), runtime.clone())
         };
-        let grpc = bind(&config.listen, grpc::limits()).await?;
+        let grpc = bind(&config.listen, grpc::limits(config.limits.connections_max)).await?;
         let http = bind(&config.http, http::limits()).await?;
         let (grpc_address, http_address) = (grpc.address(), http.address());
         let (health, health_service) = tonic_health::server::health_reporter();
@@ -117,6 +118,7 @@ impl Node {
         let serving = grpc::serve(
             grpc,
             state.gates.clone(),
+            Intake::new(state.config.limits.batch_bytes_max as usize),
             NodeService::new(&state),
             health_service,
             runtime.clone(),

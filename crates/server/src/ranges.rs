@@ -12,10 +12,12 @@ use cribwork_multiraft::{
 use cribwork_placement::{IdKind, Wait};
 use cribwork_proto::cribwork::admin::{MergeStepKind, MergeStepRequest};
 use cribwork_proto::kvrpcpb::{LockInfo, ReadIndexRequest, ReadIndexResponse};
+use cribwork_proto::tikvpb::tikv_client::TikvClient;
 use cribwork_types::{
     KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, Runtime, StoreId,
     Timestamp,
 };
+use tonic::transport::Channel;
 
 use crate::ServerError;
 use crate::finisher::Finisher;
@@ -204,6 +206,10 @@ impl RangeOps for LocalRanges {
 
     async fn finish(&self, primary: LockInfo) -> Result<(), ServerError> {
         Finisher::new(Leaders::new(self.place.clone())).finish(primary).await
+    }
+
+    async fn store_client(&self, store: StoreId) -> Result<TikvClient<Channel>, ServerError> {
+        Leaders::new(self.place.clone()).client(store).await
     }
 }
 

@@ -4,19 +4,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_engine::{
-    Engine, EngineError, RocksEngine, finish_set_aside, has_database, note_damage, noted_damage,
-    set_aside,
+    Engine, EngineError, EngineOptions, RocksEngine, finish_set_aside, has_database, note_damage,
+    noted_damage, set_aside,
 };
 use cribwork_types::{CodedError, Runtime};
 
 use crate::config::Config;
 use crate::node_state::FatalHook;
+use crate::process_metrics::open_files_max;
 use crate::{PeerClients, ServerError, spare};
 
 /// Exit code of a process whose disk failed (`EX_SOFTWARE` of sysexits).
 const EXIT_DISK_FAILED: i32 = 70;
 /// How long a failed disk may take to note that.
 const NOTE_LIMIT: Duration = Duration::from_secs(1);
+
+/// The engine's options. Table files may take half of the `files` that the process may open; connections need the rest.
+fn engine_options(config: &Config, files: Option<usize>) -> EngineOptions {
+    let options = config.engine.options();
+    let half = files.map_or(i32::MAX, |files| i32::try_from(files / 2).unwrap_or(i32::MAX));
+    EngineOptions { open_files_max: options.open_files_max.min(half), ..options }
+}
 
 /// Opens the store of the data directory. One that is damaged is set aside for a new one if the settings
 /// say so, and the others can do without it.
@@ -29,7 +37,7 @@ pub(crate) async fn open(
     runtime: &dyn Runtime,
 ) -> Result<Arc<dyn Engine>, ServerError> {
     let dir = &config.data_dir;
-    let open = || RocksEngine::open(dir, config.engine.options());
+    let open = || RocksEngine::open(dir, engine_options(config, open_files_max()));
     let noted = noted_damage(dir)?;
     if !config.rebuild_damaged {
         if let Some(why) = noted {
@@ -106,5 +114,11 @@ mod tests {
         let refused = open(&config, &peers, &*runtime).await.err().unwrap();
         assert_eq!(refused.code(), "CW-ENGINE-CORRUPTION", "{refused}");
         assert!(!dir.path().join("damaged").exists());
+    }
+
+    #[test]
+    fn table_files_leave_half_of_the_open_files() {
+        let tables = |files| engine_options(&Config::default(), files).open_files_max;
+        assert_eq!([Some(1024), Some(1 << 40), None].map(tables), [512, 2048, 2048]);
     }
 }

@@ -2,8 +2,10 @@
 
 mod abandoned;
 mod followers;
+mod forwarding;
 mod garbage;
 mod hostile;
+mod large;
 mod misdirected;
 mod pause;
 mod placement;
@@ -39,6 +41,14 @@ impl Wire {
         Self { cluster, runtime: Runtime::new().unwrap(), cluster_id }
     }
 
+    /// One node with one range, and with `settings` as its configuration file.
+    fn configured(settings: &str) -> Self {
+        let mut wire = Self::start(1, 1);
+        wire.cluster.node(0).reconfigure(settings);
+        wire.cluster.wait_ready();
+        wire
+    }
+
     /// Runs one exchange; no answer at all is a failure.
     #[track_caller]
     fn ask<T>(&self, exchange: impl Future<Output = T>) -> T {
@@ -62,6 +72,13 @@ impl Wire {
         let address = self.cluster.endpoints()[store as usize - 1].clone();
         let client = TikvClient::new(self.channel(&address));
         client.max_decoding_message_size(2 * MESSAGE_BYTES_MAX)
+    }
+
+    /// A new connection to a store, under client-go's user agent.
+    fn as_client_go(&self, store: u64) -> Channel {
+        let _inside = self.runtime.enter();
+        let address = format!("http://{}", self.cluster.endpoints()[store as usize - 1]);
+        Endpoint::from_shared(address).unwrap().user_agent("grpc-go/1.54.0").unwrap().connect_lazy()
     }
 
     fn header(&self) -> Option<pdpb::RequestHeader> {

@@ -201,6 +201,7 @@ impl Tikv for Node {
 
 impl Pd for Node {
     type TsoStream = Streamed<pd::TsoResponse>;
+    type QueryRegionStream = Streamed<pd::QueryRegionResponse>;
 
     fn tso<'a, 'b>(
         &'a self,
@@ -256,6 +257,15 @@ impl Pd for Node {
         get_operator(pd::GetOperatorRequest) -> pd::GetOperatorResponse;
         get_cluster_config(pd::GetClusterConfigRequest) -> pd::GetClusterConfigResponse;
         get_gc_safe_point(pd::GetGcSafePointRequest) -> pd::GetGcSafePointResponse;
+        query_region(Streaming<pd::QueryRegionRequest>) -> Self::QueryRegionStream;
+        get_all_keyspaces_gc_states(pd::GetAllKeyspacesGcStatesRequest)
+            -> pd::GetAllKeyspacesGcStatesResponse;
+        advance_txn_safe_point(pd::AdvanceTxnSafePointRequest) -> pd::AdvanceTxnSafePointResponse;
+        advance_gc_safe_point(pd::AdvanceGcSafePointRequest) -> pd::AdvanceGcSafePointResponse;
+        set_gc_barrier(pd::SetGcBarrierRequest) -> pd::SetGcBarrierResponse;
+        delete_gc_barrier(pd::DeleteGcBarrierRequest) -> pd::DeleteGcBarrierResponse;
+        set_global_gc_barrier(pd::SetGlobalGcBarrierRequest) -> pd::SetGcBarrierResponse;
+        delete_global_gc_barrier(pd::DeleteGlobalGcBarrierRequest) -> pd::DeleteGcBarrierResponse;
         get_gc_state(pd::GetGcStateRequest) -> pd::GetGcStateResponse;
         update_gc_safe_point(pd::UpdateGcSafePointRequest) -> pd::UpdateGcSafePointResponse;
         update_service_gc_safe_point(pd::UpdateServiceGcSafePointRequest)

@@ -12,6 +12,7 @@ mod value;
 pub use checksum::{RawChecksum, raw_checksum};
 pub use expired::{ExpiredRow, ExpiredRows, expired_rows};
 pub use ops::{
-    CasOutcome, CasParams, RawScanOptions, raw_cas, raw_cf, raw_get, raw_scan, raw_ttl_left_s,
+    CasOutcome, CasParams, RawScanOptions, raw_cas, raw_cf, raw_get, raw_scan, raw_scan_within,
+    raw_ttl_left_s,
 };
 pub use value::{RawValue, expiry_ms};

@@ -80,16 +80,31 @@ pub fn raw_scan(
     range: &KeyRange,
     scan: &RawScanOptions,
 ) -> Result<Vec<(Bytes, Bytes)>, MvccError> {
-    let mut pairs = Vec::new();
+    raw_scan_within(view, cf, range, scan, usize::MAX)
+}
+
+/// As [`raw_scan`], but also stops after the pair that brings the keys and values to `bytes_max` bytes.
+///
+/// # Errors
+/// [`MvccError`] if the store failed.
+pub fn raw_scan_within(
+    view: &dyn ReadView,
+    cf: Cf,
+    range: &KeyRange,
+    scan: &RawScanOptions,
+    bytes_max: usize,
+) -> Result<Vec<(Bytes, Bytes)>, MvccError> {
+    let (mut pairs, mut bytes) = (Vec::new(), 0);
     if range.is_empty() || scan.limit == 0 {
         return Ok(pairs);
     }
     let mut cursor = view.cursor(cf, range);
     let mut more = if scan.reverse { cursor.seek_to_last()? } else { cursor.seek_to_first()? };
-    while more && pairs.len() < scan.limit {
+    while more && pairs.len() < scan.limit && bytes < bytes_max {
         let stored = RawValue::parse(cursor.value())?;
         if !stored.is_expired(scan.now_ms) {
             let value = if scan.key_only { &[] } else { stored.value };
+            bytes += cursor.key().len() + value.len();
             pairs.push((Bytes::copy_from_slice(cursor.key()), Bytes::copy_from_slice(value)));
         }
         more = if scan.reverse { cursor.prev()? } else { cursor.next()? };

@@ -154,8 +154,12 @@ impl Collector {
         if let Err(failure) = done {
             // Leadership and bounds move: the next look finds out.
             self.parts.metrics.failures.inc();
+            let is_lasting = matches!(failure, Failure::Key(_) | Failure::Internal(_));
             let (range, why) = (replica.range_id(), failure.into_text());
-            tracing::debug!(%range, why, "cannot collect {what} for now");
+            match is_lasting {
+                true => tracing::warn!(%range, why, "garbage collection is held up at {what}"),
+                false => tracing::debug!(%range, why, "cannot collect {what} for now"),
+            }
         }
     }
 

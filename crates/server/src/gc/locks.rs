@@ -11,6 +11,7 @@ use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{KeyRange, Timestamp};
 
 use super::Collector;
+use crate::dialect::Dialect;
 use crate::kv::context::{as_read, txn_span};
 use crate::kv::failure::Failure;
 use crate::kv::leaders::Fate;
@@ -62,7 +63,7 @@ impl Collector {
                 keys,
                 ..ResolveLockRequest::default()
             };
-            core.serve_detached(request).await?;
+            core.serve_detached(request, Dialect::Cribwork).await?;
             self.parts.metrics.locks.inc_by(count);
         }
         Ok(None)

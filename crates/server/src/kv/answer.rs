@@ -1,9 +1,12 @@
 //! Answers: what all of them have in common, and where each has room for an error.
 
 use cribwork_proto::{errorpb, kvrpcpb};
+use cribwork_types::seeded::{Bug, has};
 use tonic::Status;
 
-use crate::kv::failure::Failure;
+use crate::dialect::Dialect;
+use crate::kv::failure::{self, Failure};
+use crate::kv::metrics::Kind;
 
 /// Where an answer has room for an error that is no region error.
 pub(crate) enum Slot<'a> {
@@ -18,7 +21,7 @@ pub(crate) enum Slot<'a> {
 }
 
 /// The answer to a call.
-pub(crate) trait Answer: Default + Send + 'static {
+pub(crate) trait Answer: prost::Message + Default + Send + 'static {
     /// The region error.
     fn region_error(&mut self) -> &mut Option<Box<errorpb::Error>>;
     /// Where other errors go.
@@ -28,7 +31,12 @@ pub(crate) trait Answer: Default + Send + 'static {
         0
     }
 
-    /// The answer to a call that failed, as a stream carries it: without a status of its own.
+    /// Its rows, if it is a list of them. They are field 2 of the message.
+    fn rows(&mut self) -> Option<&mut Vec<kvrpcpb::KvPair>> {
+        None
+    }
+
+    /// The answer that carries `failure` in its own error fields.
     fn of(failure: Failure) -> Self {
         let mut answer = Self::default();
         if let Failure::Region(error) = failure {
@@ -46,25 +54,81 @@ pub(crate) trait Answer: Default + Send + 'static {
         }
         answer
     }
+}
 
-    /// The answer to a unary call that failed.
-    ///
-    /// # Errors
-    /// A status if the outcome of a transaction's command is unknown: clients take a key error for a
-    /// certain failure, and a status for doubt, and look the transaction up. A raw command says so in
-    /// its text: clients repeat on any status, and a repeated compare-and-swap would fail on itself.
-    fn of_unary(failure: Failure) -> Result<Self, Status> {
-        let by_key = matches!(Self::default().slot(), Slot::Key(_) | Slot::Keys(_));
-        match failure {
-            Failure::Undetermined(_) if by_key => Err(Status::unknown(failure.into_text())),
-            failure => Ok(Self::of(failure)),
+/// True for calls whose own error field client-go or client-java never reads. They would take a refusal there for an
+/// empty result, a rollback or a success.
+fn overlooks_errors(kind: Kind) -> bool {
+    matches!(
+        kind,
+        Kind::RawBatchGet
+            | Kind::RawScan
+            | Kind::RawBatchScan
+            | Kind::RawChecksum
+            | Kind::CheckSecondaryLocks
+            | Kind::SplitRegion
+    )
+}
+
+/// A failure in a form that the client notices and reads correctly.
+///
+/// # Errors
+/// A status if the call has to fail as an RPC. That is how TiKV's clients learn that the outcome of a transactional command
+/// is unknown: they take a key error for a certain failure, and a region error for "no effect". A raw command says so in
+/// its text instead, because clients repeat a failed RPC and a repeated compare-and-swap would fail on itself.
+pub(crate) fn failed<A: Answer>(
+    kind: Kind,
+    dialect: Dialect,
+    failure: Failure,
+) -> Result<A, Status> {
+    let is_transactional = matches!(A::default().slot(), Slot::Key(_) | Slot::Keys(_));
+    let is_tikv = dialect.is_tikv();
+    match failure {
+        Failure::Region(_) => Ok(A::of(failure)),
+        Failure::Undetermined(_) if is_transactional => Err(Status::unknown(failure.into_text())),
+        // The client sees what it would have seen if its own connection to the leader had failed.
+        Failure::RelayFailed(_) => Err(Status::unavailable(failure.into_text())),
+        // An earlier attempt may have committed, and a key error would make the client forget that.
+        Failure::Internal(why) if is_tikv && matches!(kind, Kind::Commit | Kind::Prewrite) => {
+            Err(Status::internal(why))
+        }
+        _ if is_tikv && overlooks_errors(kind) => Ok(A::of(failure::permanent(failure))),
+        _ => {
+            let mut answer = A::of(failure.clone());
+            // client-java reads the errors of snapshot reads from the rows only. TiKV sets both too.
+            if is_tikv && let Some(rows) = answer.rows() {
+                let error = Some(Box::new(failure.into_key_error()));
+                rows.push(kvrpcpb::KvPair { error, ..Default::default() });
+            }
+            Ok(answer)
         }
     }
 }
 
-/// What a pair costs beside its key and value, at least: its framing on the wire is about half of
-/// that, its place in memory about twice.
+/// As [`failed`], on a batch stream, where a command has no status of its own. `None` stands for a response without a
+/// command, which every version of client-go treats as a failed RPC. `cribwork-client` would take that for a refusal, and
+/// gets a key error that begins with [`failure::UNDETERMINED`].
+pub(crate) fn failed_in_batch<A: Answer>(
+    kind: Kind,
+    dialect: Dialect,
+    failure: Failure,
+) -> Option<A> {
+    let is_unknown = matches!(failure, Failure::Undetermined(_));
+    match dialect == Dialect::Cribwork || (is_unknown && has(Bug::UndeterminedAsAbort)) {
+        true => Some(A::of(failure)),
+        false => failed(kind, dialect, failure).ok(),
+    }
+}
+
+/// What a pair costs on the wire beside its key and value, with room to spare.
 pub(crate) const PAIR_BYTES: usize = 32;
+/// What a pair costs in memory beyond that: its place in a list, and two allocations.
+const PAIR_MEMORY_BYTES: usize = 96;
+
+/// Bytes of memory that an answer of this weight and with this many rows takes.
+pub(crate) fn memory(weight: usize, rows: usize) -> usize {
+    weight + rows * PAIR_MEMORY_BYTES
+}
 
 /// Bytes of pairs in an answer, never less than they take on the wire.
 pub(crate) fn pairs_bytes(pairs: &[kvrpcpb::KvPair]) -> usize {
@@ -76,7 +140,7 @@ pub(crate) fn pairs_bytes(pairs: &[kvrpcpb::KvPair]) -> usize {
 }
 
 macro_rules! answers {
-    ($($slot:ident($field:ident): $($name:ident $(= $weight:expr)?),* ;)*) => {$($(
+    ($($slot:ident($field:ident): $($name:ident $([$rows:ident])? $(= $weight:expr)?),* ;)*) => {$($(
         impl Answer for kvrpcpb::$name {
             fn region_error(&mut self) -> &mut Option<Box<errorpb::Error>> {
                 &mut self.region_error
@@ -85,6 +149,14 @@ macro_rules! answers {
             fn slot(&mut self) -> Slot<'_> {
                 Slot::$slot(&mut self.$field)
             }
+
+            $(fn rows(&mut self) -> Option<&mut Vec<kvrpcpb::KvPair>> {
+                Some(&mut self.$rows)
+            }
+
+            fn weight(&self) -> usize {
+                pairs_bytes(&self.$rows)
+            })?
 
             $(fn weight(&self) -> usize {
                 let weigh: fn(&Self) -> usize = $weight;
@@ -110,8 +182,8 @@ answers! {
         UnsafeDestroyRangeResponse;
     Key(error):
         GetResponse = |answer| answer.value.len(),
-        BatchGetResponse = |answer| pairs_bytes(&answer.pairs),
-        ScanResponse = |answer| pairs_bytes(&answer.pairs),
+        BatchGetResponse[pairs],
+        ScanResponse[pairs],
         CommitResponse,
         CleanupResponse,
         BatchRollbackResponse,
@@ -120,18 +192,20 @@ answers! {
         CheckSecondaryLocksResponse,
         ScanLockResponse = |answer| answer.locks.iter().map(|lock| 2 * lock.key.len() + 64).sum(),
         ResolveLockResponse,
+        BufferBatchGetResponse,
         GcResponse;
     Keys(errors):
         PrewriteResponse,
         // All of its lists: values come in one or in another.
         PessimisticLockResponse = prost::Message::encoded_len,
         PessimisticRollbackResponse,
+        FlushResponse,
         SplitRegionResponse;
     Pairs(pairs):
-        RawBatchGetResponse = |answer| pairs_bytes(&answer.pairs);
+        RawBatchGetResponse[pairs];
     Pairs(kvs):
-        RawScanResponse = |answer| pairs_bytes(&answer.kvs),
-        RawBatchScanResponse = |answer| pairs_bytes(&answer.kvs);
+        RawScanResponse[kvs],
+        RawBatchScanResponse[kvs];
 }
 
 #[cfg(test)]
@@ -164,15 +238,55 @@ mod tests {
         }
     }
 
+    fn lost() -> Failure {
+        Failure::Undetermined("lost".into())
+    }
+
     #[test]
-    fn doubt_about_a_transaction_is_a_status_and_nothing_else_is() {
-        let lost = || Failure::Undetermined("lost".into());
-        let status = kvrpcpb::CommitResponse::of_unary(lost()).unwrap_err();
-        assert_eq!(status.code(), tonic::Code::Unknown);
-        assert!(status.message().starts_with(crate::kv::UNDETERMINED));
-        let answer = kvrpcpb::RawCasResponse::of_unary(lost()).unwrap();
-        assert!(answer.error.starts_with(crate::kv::UNDETERMINED), "not repeated blindly");
-        let refused = kvrpcpb::RawScanResponse::of_unary(Failure::Refused("no".into())).unwrap();
-        assert_eq!(refused.kvs[0].error.as_ref().unwrap().abort, "refused: no");
+    fn an_unknown_outcome_fails_a_transactional_call_as_an_rpc() {
+        for dialect in [Dialect::Cribwork, Dialect::Tikv] {
+            let status =
+                failed::<kvrpcpb::CommitResponse>(Kind::Commit, dialect, lost()).unwrap_err();
+            assert_eq!(status.code(), tonic::Code::Unknown);
+            assert!(status.message().starts_with(failure::UNDETERMINED));
+            let swap: kvrpcpb::RawCasResponse =
+                failed(Kind::RawCompareAndSwap, dialect, lost()).unwrap();
+            assert!(swap.error.starts_with(failure::UNDETERMINED), "not repeated blindly");
+        }
+    }
+
+    #[test]
+    fn in_a_batch_only_our_own_client_gets_a_key_error_for_an_unknown_outcome() {
+        let commit = |dialect, failure| {
+            failed_in_batch::<kvrpcpb::CommitResponse>(Kind::Commit, dialect, failure)
+        };
+        assert_eq!(commit(Dialect::Tikv, lost()), None);
+        assert_eq!(commit(Dialect::Tikv, Failure::Internal("a read failed".into())), None);
+        let ours = commit(Dialect::Cribwork, lost()).unwrap();
+        assert_eq!((ours.region_error, &*ours.error.unwrap().abort), (None, "undetermined: lost"));
+    }
+
+    #[test]
+    fn a_refusal_goes_where_tikv_clients_look() {
+        fn noticed<A: Answer>(kind: Kind) {
+            let mut answer: A = failed(kind, Dialect::Tikv, Failure::Refused("no".into())).unwrap();
+            let error = answer.region_error().take().unwrap();
+            assert!(
+                error.raft_entry_too_large.is_some() && error.message == "refused: no",
+                "{kind:?}"
+            );
+            assert_eq!(answer.encoded_len(), 0, "{kind:?} has no phantom row");
+        }
+        noticed::<kvrpcpb::RawScanResponse>(Kind::RawScan);
+        noticed::<kvrpcpb::RawBatchScanResponse>(Kind::RawBatchScan);
+        noticed::<kvrpcpb::RawBatchGetResponse>(Kind::RawBatchGet);
+        noticed::<kvrpcpb::RawChecksumResponse>(Kind::RawChecksum);
+        noticed::<kvrpcpb::CheckSecondaryLocksResponse>(Kind::CheckSecondaryLocks);
+        noticed::<kvrpcpb::SplitRegionResponse>(Kind::SplitRegion);
+
+        let scan: kvrpcpb::ScanResponse =
+            failed(Kind::Scan, Dialect::Tikv, Failure::Refused("no".into())).unwrap();
+        assert_eq!(scan.error.as_ref().unwrap().abort, "refused: no");
+        assert_eq!(scan.pairs.iter().map(|pair| &pair.error).collect::<Vec<_>>(), [&scan.error]);
     }
 }

@@ -13,6 +13,7 @@ use cribwork_proto::kvrpcpb::{
 use cribwork_types::Timestamp;
 use cribwork_types::seeded::{Bug, has};
 
+use crate::dialect::Dialect;
 use crate::kv::call::Command;
 use crate::kv::checks;
 use crate::kv::core::Core;
@@ -118,7 +119,11 @@ impl Command for CheckSecondaryLocksRequest {
         true
     }
 
-    async fn run(self, core: &Arc<Core>) -> Result<CheckSecondaryLocksResponse, Failure> {
+    async fn run(
+        self,
+        core: &Arc<Core>,
+        _: Dialect,
+    ) -> Result<CheckSecondaryLocksResponse, Failure> {
         checks::keys(&self.keys)?;
         let start_ts = Timestamp(self.start_version);
         core.check_written_ts(start_ts)?;

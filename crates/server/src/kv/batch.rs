@@ -1,64 +1,67 @@
-//! The batch stream: many commands over one stream, answered in any order.
+//! Starts the commands of one batch message.
 //!
 //! ```text
 //!  request message --> for each command: --> point read, lease held --> answered on the spot
 //!                                        \-> anything else ----------> runs among the others
-//!  answers that are ready --> gathered into one message --> client
 //! ```
 //!
 //! Reads of one message share a snapshot: all of them came before it was taken, and none is answered
-//! before it was checked. One task works a stream; it goes on after the client has left until every
-//! command it started has ended, because some hold latches.
+//! before it was checked.
 
-use std::collections::{BTreeSet, VecDeque};
-use std::pin::Pin;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_multiraft::{ReadHandle, Replica};
+use cribwork_proto::kvrpcpb::{GetHealthFeedbackResponse, HealthFeedback};
+use cribwork_proto::tikvpb::BatchCommandsEmptyResponse;
 use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
-use cribwork_proto::tikvpb::batch_commands_response::Response;
 use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
-use cribwork_proto::tikvpb::{
-    BatchCommandsEmptyResponse, BatchCommandsRequest, BatchCommandsResponse,
-};
 use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::{BoxFuture, RangeId, Timestamp};
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt, Stream, StreamExt};
-use tokio::sync::mpsc;
-use tokio::sync::mpsc::error::TrySendError;
-use tonic::Status;
 
-use crate::kv::answer::Answer;
-use crate::kv::call::{Command, PointRead};
+use crate::dialect::Dialect;
+use crate::kv::answer::{Answer, failed_in_batch, memory};
+use crate::kv::call::{Call, Command, PointRead};
 use crate::kv::checks::unsupported;
 use crate::kv::core::Core;
 use crate::kv::failure::Failure;
 use crate::kv::max_ts::Reading;
 
-/// Messages to the client that may wait for the connection.
-pub(crate) const MESSAGES_QUEUED_MAX: usize = 4;
-/// Bytes of values after which an answer message is full; one answer may pass it.
-const MESSAGE_BYTES: usize = 1 << 20;
-/// Answers that one message holds at most.
-const MESSAGE_ANSWERS: usize = 1024;
-/// Bytes of answers that wait to be sent before no more is read from the client.
-const READY_BYTES_MAX: usize = 16 << 20;
+/// Bytes of answers that are read on the spot for one message. Further reads run among the other commands, which lets
+/// other tasks in.
+const INLINE_BYTES_MAX: usize = 1 << 20;
 
-/// An answer and its size, roughly.
+/// An answer and the memory that it takes.
 pub(crate) struct Weighed {
-    pub(crate) reply: Reply,
-    weight: usize,
+    /// `None` fails the command as an RPC.
+    pub(crate) reply: Option<Reply>,
+    pub(crate) bytes: usize,
+}
+
+impl Weighed {
+    /// An answer that holds no data.
+    pub(crate) fn light(reply: Option<Reply>) -> Self {
+        Self { reply, bytes: 0 }
+    }
 }
 
 /// A command that is not answered on the spot.
 pub(crate) type Run = BoxFuture<Weighed>;
 
-fn weighed<A: Answer>(outcome: Result<A, Failure>, wrap: fn(A) -> Reply) -> Weighed {
-    let answer = outcome.unwrap_or_else(A::of);
-    Weighed { weight: answer.weight(), reply: wrap(answer) }
+fn weighed<C: Call>(
+    outcome: Result<C::Answer, Failure>,
+    dialect: Dialect,
+    wrap: fn(C::Answer) -> Reply,
+) -> Weighed {
+    match outcome {
+        Ok(mut answer) => {
+            let bytes = memory(answer.weight(), answer.rows().map_or(0, |rows| rows.len()));
+            Weighed { reply: Some(wrap(answer)), bytes }
+        }
+        Err(failure) => Weighed::light(failed_in_batch(C::KIND, dialect, failure).map(wrap)),
+    }
 }
 
 /// Views that the reads of one message share.
@@ -100,7 +103,10 @@ impl Views {
 /// Starts commands of one message.
 pub(crate) struct Starter<'c> {
     core: &'c Arc<Core>,
+    dialect: Dialect,
     views: Views,
+    /// Bytes of the answers that were read on the spot.
+    inline_bytes: usize,
     /// Commands that may still be started; reads on the spot do not count.
     room: usize,
     /// Whoever runs the commands may drop them half-way.
@@ -116,6 +122,7 @@ impl<'c> Starter<'c> {
     /// For the commands in `cmds`, of which `room` may run at once.
     pub(crate) fn new<'m>(
         core: &'c Arc<Core>,
+        dialect: Dialect,
         room: usize,
         cmds: impl Iterator<Item = &'m Cmd> + Clone,
     ) -> Self {
@@ -130,17 +137,21 @@ impl<'c> Starter<'c> {
             is_unnoted(*ts) || core.max_ts.is_blocked(Reading::Keys(keys), *ts)
         });
         let blocked = blocked.map(|(ts, _)| ts).collect();
-        Self { core, views: Views::default(), room, detached: false, blocked, commits }
+        let views = Views::default();
+        Self { core, dialect, views, inline_bytes: 0, room, detached: false, blocked, commits }
     }
 
-    /// For one command, whose future may be dropped at any time.
+    /// For one command of a client in this process, whose future may be dropped at any time.
     pub(crate) fn detached(core: &'c Arc<Core>, cmd: &Cmd) -> Self {
-        Self { detached: true, ..Self::new(core, 1, std::iter::once(cmd)) }
+        Self { detached: true, ..Self::new(core, Dialect::Cribwork, 1, std::iter::once(cmd)) }
     }
 
     /// None if it has to wait for something.
     fn read_now<R: PointRead>(&mut self, request: &R) -> Option<Result<R::Answer, Failure>> {
-        if !request.is_small() || self.blocked.contains(&request.ts()) {
+        if !request.is_small()
+            || self.inline_bytes > INLINE_BYTES_MAX
+            || self.blocked.contains(&request.ts())
+        {
             return None;
         }
         let started = self.core.runtime.now();
@@ -149,10 +160,18 @@ impl<'c> Starter<'c> {
         let outcome = match target {
             Ok(target) => {
                 let handle = views.handle(target.replica.range_id())?;
-                let outcome = core
+                let step = core
                     .check_ts(request.ts())
                     .and_then(|()| core.open(&target, handle))
-                    .and_then(|at| request.read(core, &at));
+                    .and_then(|at| request.read(core, &at, 0));
+                if let Ok(step) = &step {
+                    let bytes = step.answer.weight();
+                    self.inline_bytes += bytes;
+                    if step.next.is_some() || !core.answers.admits(bytes, bytes) {
+                        return None;
+                    }
+                }
+                let outcome = step.map(|step| step.answer);
                 let locked = R::locked(&outcome);
                 if !locked.is_empty() && (self.commits || core.is_being_written(&locked)) {
                     return None;
@@ -177,7 +196,7 @@ impl<'c> Starter<'c> {
     ) -> Option<Run> {
         match self.read_now(&request) {
             Some(outcome) => {
-                answer(weighed(outcome, wrap));
+                answer(weighed::<R>(outcome, self.dialect, wrap));
                 None
             }
             None => self.run(request, wrap, answer),
@@ -193,17 +212,17 @@ impl<'c> Starter<'c> {
         if self.room == 0 {
             let failure = self.core.busy("too many commands of this stream are under way");
             self.core.metrics.observe(C::KIND, Duration::ZERO, Some(&failure));
-            answer(weighed(Err(failure), wrap));
+            answer(weighed::<C>(Err(failure), self.dialect, wrap));
             return None;
         }
         self.room -= 1;
-        let (core, detached) = (self.core.clone(), self.detached);
+        let (core, detached, dialect) = (self.core.clone(), self.detached, self.dialect);
         Some(Box::pin(async move {
             let outcome = match detached {
-                true => core.serve_detached(command).await,
-                false => core.serve(command).await,
+                true => core.serve_detached(command, dialect).await,
+                false => core.serve(command, dialect).await,
             };
-            weighed(outcome, wrap)
+            weighed::<C>(outcome, dialect, wrap)
         }))
     }
 
@@ -240,19 +259,36 @@ impl<'c> Starter<'c> {
             Cmd::DeleteRange(request) => self.run(request, Reply::DeleteRange, done),
             Cmd::Gc(_) => missing("KvGC", Reply::Gc, done),
             Cmd::RawCoprocessor(_) => missing("RawCoprocessor", Reply::RawCoprocessor, done),
+            Cmd::Flush(_) => missing("a pipelined transaction", Reply::Flush, done),
+            Cmd::BufferBatchGet(_) => {
+                missing("a pipelined transaction", Reply::BufferBatchGet, done)
+            }
+            Cmd::BroadcastTxnStatus(_) => {
+                at_once(Reply::BroadcastTxnStatus(Default::default()), done)
+            }
+            Cmd::GetHealthFeedback(_) => at_once(Reply::GetHealthFeedback(health(self.core)), done),
             Cmd::Empty(probe) => {
-                let reply = BatchCommandsEmptyResponse { test_id: probe.test_id };
-                done(Weighed { reply: Reply::Empty(reply), weight: 0 });
-                None
+                at_once(Reply::Empty(BatchCommandsEmptyResponse { test_id: probe.test_id }), done)
             }
         }
     }
 }
 
+/// Always "not slow": placement moves the leaders off a slow store, so clients need not avoid it.
+fn health(core: &Core) -> GetHealthFeedbackResponse {
+    let (store_id, feedback_seq_no) = (core.store.get(), core.clock.now_ms());
+    let feedback = HealthFeedback { store_id, feedback_seq_no, slow_score: 1 };
+    GetHealthFeedbackResponse { health_feedback: Some(feedback), region_error: None }
+}
+
+fn at_once(reply: Reply, done: impl FnOnce(Weighed)) -> Option<Run> {
+    done(Weighed::light(Some(reply)));
+    None
+}
+
 /// The answer to a call that this server does not have.
 fn missing<A: Answer>(call: &str, wrap: fn(A) -> Reply, done: impl FnOnce(Weighed)) -> Option<Run> {
-    done(weighed(unsupported(call), wrap));
-    None
+    at_once(wrap(unsupported(call).unwrap_or_else(A::of)), done)
 }
 
 /// Time and keys of a snapshot read that may be answered on the spot.
@@ -261,186 +297,5 @@ fn snapshot_read(cmd: &Cmd) -> Option<(Timestamp, &[Bytes])> {
         Cmd::Get(request) => Some((request.ts(), request.keys())),
         Cmd::BatchGet(request) => Some((request.ts(), request.keys())),
         _ => None,
-    }
-}
-
-/// Answers that wait to be sent.
-#[derive(Default)]
-struct Ready {
-    message: BatchCommandsResponse,
-    full: VecDeque<BatchCommandsResponse>,
-    message_bytes: usize,
-    /// Bytes in all of them.
-    bytes: usize,
-    weights: VecDeque<usize>,
-}
-
-impl Ready {
-    fn push(&mut self, id: u64, answer: Weighed) {
-        self.push_response(id, Some(answer.reply), answer.weight);
-    }
-
-    fn push_response(&mut self, id: u64, cmd: Option<Reply>, weight: usize) {
-        let has_some = !self.message.responses.is_empty();
-        if has_some && self.message_bytes + weight > MESSAGE_BYTES {
-            self.close();
-        }
-        self.message.responses.push(Response { cmd });
-        self.message.request_ids.push(id);
-        self.message_bytes += weight;
-        self.bytes += weight;
-        if self.message.responses.len() >= MESSAGE_ANSWERS {
-            self.close();
-        }
-    }
-
-    fn close(&mut self) {
-        self.full.push_back(std::mem::take(&mut self.message));
-        self.weights.push_back(std::mem::take(&mut self.message_bytes));
-    }
-
-    fn next(&mut self) -> Option<BatchCommandsResponse> {
-        if self.full.is_empty() && !self.message.responses.is_empty() {
-            self.close();
-        }
-        self.bytes -= self.weights.pop_front().unwrap_or_default();
-        self.full.pop_front()
-    }
-
-    fn is_empty(&self) -> bool {
-        self.full.is_empty() && self.message.responses.is_empty()
-    }
-
-    /// True if the client should take some before it sends more.
-    fn is_full(&self) -> bool {
-        self.bytes > READY_BYTES_MAX || self.full.len() > MESSAGES_QUEUED_MAX
-    }
-}
-
-type Running = FuturesUnordered<Pin<Box<dyn Future<Output = (u64, Weighed)> + Send>>>;
-type Output = mpsc::Sender<Result<BatchCommandsResponse, Status>>;
-
-/// What a stream waits for.
-enum Event {
-    /// A command ended; its answer is ready.
-    Answer,
-    /// There is room for a message to the client, or no client.
-    Room(bool),
-    /// The client sent something, or ended.
-    Input(Option<Result<BatchCommandsRequest, Status>>),
-}
-
-/// One stream.
-pub(crate) struct Pump<S> {
-    core: Arc<Core>,
-    input: S,
-    output: Output,
-    running: Running,
-    ready: Ready,
-    /// The client may send more, and is there to be answered.
-    open: bool,
-}
-
-impl<S> Pump<S>
-where
-    S: Stream<Item = Result<BatchCommandsRequest, Status>> + Send + Unpin,
-{
-    pub(crate) fn new(core: Arc<Core>, input: S, output: Output) -> Self {
-        let (running, ready) = (Running::new(), Ready::default());
-        Self { core, input, output, running, ready, open: true }
-    }
-
-    /// Works the stream to its end.
-    pub(crate) async fn run(mut self) {
-        loop {
-            self.gather().await;
-            self.send_ready();
-            if !self.open && self.running.is_empty() && self.ready.is_empty() {
-                return;
-            }
-            let event = tokio::select! {
-                biased;
-                Some((id, answer)) = self.running.next(), if !self.running.is_empty() => {
-                    self.ready.push(id, answer);
-                    Event::Answer
-                }
-                permit = self.output.reserve(), if !self.ready.is_empty() => {
-                    // What was reserved is taken by the next round of the loop.
-                    Event::Room(permit.is_ok())
-                }
-                message = self.input.next(), if self.open && !self.ready.is_full() => {
-                    Event::Input(message)
-                }
-            };
-            match event {
-                Event::Answer | Event::Room(true) => {}
-                Event::Input(Some(Ok(message))) => self.take(message),
-                Event::Input(Some(Err(_)) | None) => self.open = false,
-                Event::Room(false) => self.leave(),
-            }
-        }
-    }
-
-    /// Starts the commands of one message.
-    fn take(&mut self, message: BatchCommandsRequest) {
-        if message.requests.len() != message.request_ids.len() {
-            let why = "a message must have as many request ids as requests";
-            // If there is no room for it, the end of the stream says the same.
-            let _ = self.output.try_send(Err(Status::invalid_argument(why)));
-            return self.leave();
-        }
-        let room = self.core.limits.stream_commands_max.saturating_sub(self.running.len());
-        let cmds = message.requests.iter().filter_map(|request| request.cmd.as_ref());
-        let mut starter = Starter::new(&self.core, room, cmds);
-        for (id, request) in message.request_ids.into_iter().zip(message.requests) {
-            let ready = &mut self.ready;
-            let Some(cmd) = request.cmd else {
-                // A command that this server does not know: clients take "nothing" for an error.
-                ready.push_response(id, None, 0);
-                continue;
-            };
-            if let Some(run) = starter.start(cmd, |answer| ready.push(id, answer)) {
-                self.running.push(Box::pin(run.map(move |answer| (id, answer))));
-            }
-        }
-    }
-
-    /// Takes in all answers that are there, and those that one pause brings: commands of one round
-    /// are applied together, and so are answered together.
-    async fn gather(&mut self) {
-        let mut paused = false;
-        while !self.running.is_empty() {
-            if let Some(Some((id, answer))) = self.running.next().now_or_never() {
-                self.ready.push(id, answer);
-            } else if self.ready.is_empty() || std::mem::replace(&mut paused, true) {
-                return;
-            } else {
-                tokio::task::yield_now().await;
-            }
-        }
-    }
-
-    fn send_ready(&mut self) {
-        let mut gone = false;
-        while !self.ready.is_empty() && !gone {
-            match self.output.try_reserve() {
-                Ok(permit) => {
-                    if let Some(message) = self.ready.next() {
-                        permit.send(Ok(message));
-                    }
-                }
-                Err(TrySendError::Full(())) => return,
-                Err(TrySendError::Closed(())) => gone = true,
-            }
-        }
-        if gone {
-            self.leave();
-        }
-    }
-
-    /// Nobody is there any more to be answered.
-    fn leave(&mut self) {
-        self.open = false;
-        self.ready = Ready::default();
     }
 }

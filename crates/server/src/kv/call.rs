@@ -4,22 +4,36 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cribwork_proto::kvrpcpb::{self, Context};
+use cribwork_proto::tikvpb::tikv_client::TikvClient;
 use cribwork_router::LoadSample;
-use cribwork_types::Timestamp;
+use cribwork_types::{BoxFuture, Timestamp};
+use tonic::transport::Channel;
+use tonic::{Response, Status};
 
+use crate::dialect::Dialect;
 use crate::kv::answer::Answer;
 use crate::kv::core::{Core, Opened};
 use crate::kv::failure::Failure;
 use crate::kv::metrics::Kind;
 
+/// Makes the unary call for a request.
+pub(crate) type Relay<R, A> = fn(TikvClient<Channel>, R) -> BoxFuture<Result<Response<A>, Status>>;
+
 /// A request to one range.
-pub(crate) trait Call: Send + Sync + 'static {
+pub(crate) trait Call: Sized + Send + Sync + 'static {
     /// What answers it.
     type Answer: Answer;
     /// Its name.
     const KIND: Kind;
+    /// Sends a write to another store.
+    const RELAY: Option<Relay<Self, Self::Answer>> = None;
     /// For whom it is.
     fn context(&self) -> Option<&Context>;
+
+    /// The same, to address it to another replica. `None` for calls that TiKV's clients do not make.
+    fn context_mut(&mut self) -> Option<&mut Context> {
+        None
+    }
 
     /// Bytes of keys and values that it brings, roughly. Zero for what names a key or two: how many commands there
     /// are bounds those.
@@ -29,9 +43,13 @@ pub(crate) trait Call: Send + Sync + 'static {
 }
 
 /// A request and how it is served.
-pub(crate) trait Command: Call + Sized {
+pub(crate) trait Command: Call {
     /// Serves it.
-    fn run(self, core: &Arc<Core>) -> impl Future<Output = Result<Self::Answer, Failure>> + Send;
+    fn run(
+        self,
+        core: &Arc<Core>,
+        dialect: Dialect,
+    ) -> impl Future<Output = Result<Self::Answer, Failure>> + Send;
 
     /// True if it is run to its end even if its caller goes away. All that may hold latches are, because
     /// latches must not open before the fate of what was proposed under them is known.
@@ -65,8 +83,27 @@ pub(crate) trait PointRead: Call {
         Vec::new()
     }
 
-    /// Reads.
-    fn read(&self, core: &Core, at: &Opened<'_>) -> Result<Self::Answer, Failure>;
+    /// Reads one step: the keys from index `from` on, until they are all read or come to some hundred kilobytes.
+    fn read(
+        &self,
+        core: &Core,
+        at: &Opened<'_>,
+        from: usize,
+    ) -> Result<Step<Self::Answer>, Failure>;
+}
+
+/// A part of an answer.
+pub(crate) struct Step<A> {
+    pub(crate) answer: A,
+    /// The index of the next key, unless all are read.
+    pub(crate) next: Option<usize>,
+}
+
+impl<A> Step<A> {
+    /// The whole answer.
+    pub(crate) fn all(answer: A) -> Self {
+        Self { answer, next: None }
+    }
 }
 
 /// Bytes of a list and of what its elements hold: small ones take more for themselves than for that.
@@ -87,10 +124,17 @@ fn span(span: &kvrpcpb::KeyRange) -> usize {
 }
 
 macro_rules! calls {
-    ($($kind:ident: $request:ident => $answer:ident $(= $weight:expr)?;)*) => {$(
+    ($($kind:ident: $request:ident => $answer:ident $([$relay:ident])? $(= $weight:expr)?;)*) => {$(
         impl Call for kvrpcpb::$request {
             type Answer = kvrpcpb::$answer;
             const KIND: Kind = Kind::$kind;
+            $(const RELAY: Option<Relay<Self, Self::Answer>> = Some(|mut client, request| {
+                Box::pin(async move { client.$relay(request).await })
+            });)?
+
+            fn context_mut(&mut self) -> Option<&mut Context> {
+                self.context.as_mut()
+            }
 
             fn context(&self) -> Option<&Context> {
                 self.context.as_ref()
@@ -108,30 +152,32 @@ calls! {
     Get: GetRequest => GetResponse;
     BatchGet: BatchGetRequest => BatchGetResponse = |it| list(&it.keys, Bytes::len);
     Scan: ScanRequest => ScanResponse;
-    Prewrite: PrewriteRequest => PrewriteResponse = |it| {
+    Prewrite: PrewriteRequest => PrewriteResponse[kv_prewrite] = |it| {
         list(&it.mutations, mutation) + list(&it.secondaries, Bytes::len)
     };
-    PessimisticLock: PessimisticLockRequest => PessimisticLockResponse = |it| {
+    PessimisticLock: PessimisticLockRequest => PessimisticLockResponse[kv_pessimistic_lock] = |it| {
         list(&it.mutations, mutation)
     };
-    PessimisticRollback: PessimisticRollbackRequest => PessimisticRollbackResponse = |it| {
+    PessimisticRollback: PessimisticRollbackRequest
+        => PessimisticRollbackResponse[kv_pessimistic_rollback] = |it| {
         list(&it.keys, Bytes::len)
     };
-    Commit: CommitRequest => CommitResponse = |it| list(&it.keys, Bytes::len);
-    CheckSecondaryLocks: CheckSecondaryLocksRequest => CheckSecondaryLocksResponse = |it| {
+    Commit: CommitRequest => CommitResponse[kv_commit] = |it| list(&it.keys, Bytes::len);
+    CheckSecondaryLocks: CheckSecondaryLocksRequest
+        => CheckSecondaryLocksResponse[kv_check_secondary_locks] = |it| {
         list(&it.keys, Bytes::len)
     };
-    Cleanup: CleanupRequest => CleanupResponse;
-    BatchRollback: BatchRollbackRequest => BatchRollbackResponse = |it| {
+    Cleanup: CleanupRequest => CleanupResponse[kv_cleanup];
+    BatchRollback: BatchRollbackRequest => BatchRollbackResponse[kv_batch_rollback] = |it| {
         list(&it.keys, Bytes::len)
     };
-    CheckTxnStatus: CheckTxnStatusRequest => CheckTxnStatusResponse;
-    TxnHeartBeat: TxnHeartBeatRequest => TxnHeartBeatResponse;
+    CheckTxnStatus: CheckTxnStatusRequest => CheckTxnStatusResponse[kv_check_txn_status];
+    TxnHeartBeat: TxnHeartBeatRequest => TxnHeartBeatResponse[kv_txn_heart_beat];
     ScanLock: ScanLockRequest => ScanLockResponse;
-    ResolveLock: ResolveLockRequest => ResolveLockResponse = |it| {
+    ResolveLock: ResolveLockRequest => ResolveLockResponse[kv_resolve_lock] = |it| {
         list(&it.keys, Bytes::len) + size_of_val(it.txn_infos.as_slice())
     };
-    DeleteRange: DeleteRangeRequest => DeleteRangeResponse;
+    DeleteRange: DeleteRangeRequest => DeleteRangeResponse[kv_delete_range];
     UnsafeDestroyRange: UnsafeDestroyRangeRequest => UnsafeDestroyRangeResponse;
     RawGet: RawGetRequest => RawGetResponse;
     RawBatchGet: RawBatchGetRequest => RawBatchGetResponse = |it| list(&it.keys, Bytes::len);
@@ -139,27 +185,17 @@ calls! {
     RawScan: RawScanRequest => RawScanResponse;
     RawBatchScan: RawBatchScanRequest => RawBatchScanResponse = |it| list(&it.ranges, span);
     RawChecksum: RawChecksumRequest => RawChecksumResponse = |it| list(&it.ranges, span);
-    RawPut: RawPutRequest => RawPutResponse = |it| it.key.len() + it.value.len();
-    RawBatchPut: RawBatchPutRequest => RawBatchPutResponse = |it| list(&it.pairs, pair);
-    RawDelete: RawDeleteRequest => RawDeleteResponse;
-    RawBatchDelete: RawBatchDeleteRequest => RawBatchDeleteResponse = |it| {
+    RawPut: RawPutRequest => RawPutResponse[raw_put] = |it| it.key.len() + it.value.len();
+    RawBatchPut: RawBatchPutRequest
+        => RawBatchPutResponse[raw_batch_put] = |it| list(&it.pairs, pair);
+    RawDelete: RawDeleteRequest => RawDeleteResponse[raw_delete];
+    RawBatchDelete: RawBatchDeleteRequest => RawBatchDeleteResponse[raw_batch_delete] = |it| {
         list(&it.keys, Bytes::len)
     };
-    RawDeleteRange: RawDeleteRangeRequest => RawDeleteRangeResponse;
-    RawCompareAndSwap: RawCasRequest => RawCasResponse = |it| {
+    RawDeleteRange: RawDeleteRangeRequest => RawDeleteRangeResponse[raw_delete_range];
+    RawCompareAndSwap: RawCasRequest => RawCasResponse[raw_compare_and_swap] = |it| {
         it.key.len() + it.value.len() + it.previous_value.len()
     };
-    SplitRegion: SplitRegionRequest => SplitRegionResponse = |it| list(&it.split_keys, Bytes::len);
+    SplitRegion: SplitRegionRequest
+        => SplitRegionResponse[split_region] = |it| list(&it.split_keys, Bytes::len);
 }
-
-macro_rules! point_reads {
-    ($($request:ident)*) => {$(
-        impl Command for kvrpcpb::$request {
-            async fn run(self, core: &Arc<Core>) -> Result<Self::Answer, Failure> {
-                core.point_read(&self).await
-            }
-        }
-    )*};
-}
-
-point_reads! { GetRequest BatchGetRequest RawGetRequest RawBatchGetRequest RawGetKeyTtlRequest }

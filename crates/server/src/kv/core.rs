@@ -21,8 +21,9 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock, oneshot};
 
 use crate::HybridClock;
-use crate::kv::answer::Answer;
-use crate::kv::call::{Command, PointRead};
+use crate::dialect::Dialect;
+use crate::kv::budget::AnswerBudget;
+use crate::kv::call::Command;
 use crate::kv::checks;
 use crate::kv::context::Target;
 use crate::kv::failure::{self, Failure};
@@ -65,6 +66,7 @@ pub(crate) struct Core {
     /// each range that was ever written here.
     spans: DashMap<RangeId, Arc<RwLock<()>>>,
     in_flight: InFlight,
+    pub(crate) answers: Arc<AnswerBudget>,
     /// Raw values with an end that clients have written here.
     mortal_values: AtomicU64,
     /// Puts and deletions that were proposed here.
@@ -193,6 +195,11 @@ impl Core {
     pub(crate) fn new(parts: KvParts) -> Arc<Self> {
         let (ranges, runtime) = (parts.ranges.clone(), parts.runtime.clone());
         Arc::new(Self {
+            answers: AnswerBudget::new(
+                parts.limits.clone(),
+                runtime.clone(),
+                parts.metrics.clone(),
+            ),
             questions: Questions::new(ranges, runtime, parts.metrics.index_questions.clone()),
             latches: Latches::new(parts.limits.latch_waiters_max),
             store: parts.store,
@@ -217,12 +224,16 @@ impl Core {
     pub(crate) async fn serve<C: Command>(
         self: &Arc<Self>,
         command: C,
+        dialect: Dialect,
     ) -> Result<C::Answer, Failure> {
         let started = self.runtime.now();
         let outcome = match self.check_in_flight() {
             Ok(()) => {
                 let _place = Place::take(&self.in_flight, command.weight());
-                command.run(self).await
+                match self.ignored_leader(command.context(), dialect) {
+                    Some(leader) => Box::pin(self.serve_for(leader, command)).await,
+                    None => command.run(self, dialect).await,
+                }
             }
             Err(failure) => Err(failure),
         };
@@ -236,13 +247,14 @@ impl Core {
     pub(crate) async fn serve_detached<C: Command>(
         self: &Arc<Self>,
         command: C,
+        dialect: Dialect,
     ) -> Result<C::Answer, Failure> {
         if !command.must_finish() {
-            return self.serve(command).await;
+            return self.serve(command, dialect).await;
         }
         let (done, outcome) = oneshot::channel();
         let core = self.clone();
-        let run = async move { drop(done.send(core.serve(command).await)) };
+        let run = async move { drop(done.send(core.serve(command, dialect).await)) };
         self.runtime.spawn(Box::pin(run));
         let lost = |_| Failure::Undetermined("the node is shutting down".into());
         outcome.await.map_err(lost).flatten()
@@ -258,7 +270,7 @@ impl Core {
         }
         match bytes.load(Ordering::Relaxed) >= limits.bytes_in_flight_max {
             true => Err(self.busy("the commands under way hold too many bytes")),
-            false => Ok(()),
+            false => self.answers.check_overdraft(),
         }
     }
 
@@ -395,24 +407,6 @@ impl Core {
             self.max_ts.cover(range, reign, fresh);
         }
         Ok(())
-    }
-
-    /// Serves a read of few keys.
-    pub(crate) async fn point_read<R: PointRead>(&self, request: &R) -> Result<R::Answer, Failure> {
-        let target = self.target(request.context())?;
-        let mut outcome = self.look(&target, request).await;
-        let locked = R::locked(&outcome);
-        if self.outwait(&target.replica, &locked).await {
-            outcome = self.look(&target, request).await;
-        }
-        let answer = outcome?;
-        target.replica.load().count(answer.weight(), || request.touched());
-        Ok(answer)
-    }
-
-    async fn look<R: PointRead>(&self, target: &Target, request: &R) -> Result<R::Answer, Failure> {
-        let handle = self.read_at(target, Reading::Keys(request.keys()), request.ts()).await?;
-        request.read(self, &self.open(target, &handle)?)
     }
 
     /// Somebody waits for writes to `range`: none of them is to wait for company.

@@ -20,6 +20,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use crate::ServerError;
+use crate::dialect::Dialect;
 use crate::kv::call::Command;
 use crate::kv::checks;
 use crate::kv::core::Core;
@@ -38,7 +39,11 @@ impl Command for UnsafeDestroyRangeRequest {
         true
     }
 
-    async fn run(self, core: &Arc<Core>) -> Result<UnsafeDestroyRangeResponse, Failure> {
+    async fn run(
+        self,
+        core: &Arc<Core>,
+        _: Dialect,
+    ) -> Result<UnsafeDestroyRangeResponse, Failure> {
         checks::key(&self.start_key)?;
         checks::key(&self.end_key)?;
         let keys = KeyRange { start: self.start_key, end: self.end_key };

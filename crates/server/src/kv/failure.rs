@@ -11,9 +11,7 @@ use cribwork_types::{
 use crate::ServerError;
 use crate::kv::key_error::key_error;
 
-/// What an error text begins with if the write may or may not take effect. Answers on the batch
-/// stream have no status of their own, and a region error would make old clients repeat the write
-/// blindly, so this prefix is how a client knows.
+/// What an error text begins with if the write may or may not take effect.
 pub const UNDETERMINED: &str = "undetermined: ";
 
 /// How long a client should wait after an internal queue was full, milliseconds.
@@ -32,6 +30,8 @@ pub(crate) enum Failure {
     Internal(String),
     /// It may or may not take effect.
     Undetermined(String),
+    /// It was relayed to the leader, and no answer came back. It may or may not take effect.
+    RelayFailed(String),
 }
 
 impl Failure {
@@ -44,7 +44,9 @@ impl Failure {
                 false => error.abort,
             },
             Failure::Refused(text) | Failure::Internal(text) => text,
-            Failure::Undetermined(text) => format!("{UNDETERMINED}{text}"),
+            Failure::Undetermined(text) | Failure::RelayFailed(text) => {
+                format!("{UNDETERMINED}{text}")
+            }
         }
     }
 
@@ -69,10 +71,20 @@ impl Failure {
     }
 }
 
-/// The answer would not fit into a message. It is not cut short: clients take a short one for all there is.
-pub(crate) fn answer_too_large() -> Failure {
-    let limit = MESSAGE_BYTES_MAX;
-    Failure::Refused(format!("{ANSWER_TOO_LARGE}{limit} bytes: ask for fewer keys"))
+/// The answer would be larger than `limit` bytes. It is not cut short: clients take a short one for all there is.
+pub(crate) fn answer_too_large(limit: usize, setting: Option<&str>) -> Failure {
+    let or_raise = setting.map(|name| format!(", or raise {name}")).unwrap_or_default();
+    Failure::Refused(format!("{ANSWER_TOO_LARGE}{limit} bytes: ask for fewer keys{or_raise}"))
+}
+
+/// A failure that a retry will not cure, as a region error. `raft_entry_too_large` is the one region error that all of
+/// TiKV's clients hand to their caller at once, with its message.
+pub(crate) fn permanent(failure: Failure) -> Failure {
+    let message = match failure {
+        Failure::Refused(text) => format!("{REFUSED}{text}"),
+        other => other.into_text(),
+    };
+    region(message, |error| error.raft_entry_too_large = Some(Default::default()))
 }
 
 fn region(message: String, fill: impl FnOnce(&mut errorpb::Error)) -> Failure {
@@ -193,9 +205,12 @@ impl From<RaftError> for Failure {
                 epoch_not_match(range, current.iter())
             }
             RaftError::RangeNotFound { range, .. } => region_not_found(range, message),
-            RaftError::Busy { .. } | RaftError::Merging { .. } | RaftError::NotAgreed { .. } => {
-                busy(message, QUEUE_BACKOFF_MS)
-            }
+            // Not `server_is_busy`: TiKV's clients ignore its `backoff_ms`, and wait a second or more.
+            RaftError::Merging { range, .. } => region(message, |error| {
+                let region_id = range.get();
+                error.proposal_in_merging_mode = Some(errorpb::ProposalInMergingMode { region_id });
+            }),
+            RaftError::Busy { .. } | RaftError::NotAgreed { .. } => busy(message, QUEUE_BACKOFF_MS),
             RaftError::TooLarge { range, size_bytes, .. } => region(message, |error| {
                 error.raft_entry_too_large = Some(errorpb::RaftEntryTooLarge {
                     region_id: range.get(),
@@ -222,7 +237,7 @@ impl From<MvccError> for Failure {
     fn from(error: MvccError) -> Self {
         match error {
             MvccError::Key(error) => Failure::Key(Box::new(key_error(*error))),
-            MvccError::TooLarge { .. } => answer_too_large(),
+            MvccError::TooLarge { .. } => answer_too_large(MESSAGE_BYTES_MAX, None),
             error => {
                 tracing::error!(%error, code = error.code(), "cannot evaluate a command");
                 Failure::Internal(format!("{}: {error}", error.code()))

@@ -89,7 +89,8 @@ impl Leaders {
         Ok(starts.filter(|start| *start > span.start).collect())
     }
 
-    async fn client(&self, store: StoreId) -> Result<TikvClient<Channel>, ServerError> {
+    /// A client of the key-value service of `store`.
+    pub(crate) async fn client(&self, store: StoreId) -> Result<TikvClient<Channel>, ServerError> {
         let parts = self.place.parts();
         let missing = || ServerError::NotFound(format!("the address of store {store}"));
         let address = parts.addresses.get(store).ok_or_else(missing)?.address;

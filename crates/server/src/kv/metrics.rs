@@ -8,6 +8,7 @@ use cribwork_types::RangeId;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
@@ -94,6 +95,10 @@ pub struct KvMetrics {
     pub(crate) inline_reads: Counter,
     pub(crate) follower_reads: Counter,
     pub(crate) index_questions: Counter,
+    pub(crate) answer_bytes: Gauge,
+    pub(crate) answer_waits: Counter,
+    pub(crate) stalled_clients: Counter,
+    pub(crate) relayed_writes: Counter,
 }
 
 impl KvMetrics {
@@ -128,6 +133,10 @@ impl KvMetrics {
             inline_reads: Counter::default(),
             follower_reads: Counter::default(),
             index_questions: Counter::default(),
+            answer_bytes: Gauge::default(),
+            answer_waits: Counter::default(),
+            stalled_clients: Counter::default(),
+            relayed_writes: Counter::default(),
         };
         registry.register("cribwork_kv_requests", "Requests, by call", requests);
         registry.register("cribwork_kv_seconds", "Time to the answer, by call", seconds);
@@ -141,31 +150,49 @@ impl KvMetrics {
             "Requests answered by another error, by kind of error",
             metrics.failures.clone(),
         );
+        metrics.register_totals(registry);
+        registry.register_collector(Box::new(metrics.contention.clone()));
+        metrics
+    }
+
+    /// Registers the metrics that have no label.
+    fn register_totals(&self, registry: &mut Registry) {
+        let help = "Memory held by answers that are being built or sent";
+        registry.register("cribwork_kv_answer_bytes", help, self.answer_bytes.clone());
         let mut counter = |name: &str, help: &str, counter: &Counter| {
             registry.register(format!("cribwork_kv_{name}"), help, counter.clone());
         };
-        counter("busy", "Requests refused because a bound was reached", &metrics.busy);
-        counter("undetermined", "Writes whose outcome is unknown", &metrics.undetermined);
-        counter("proposals", "Writes handed to a Raft group", &metrics.proposals);
-        counter("commits", "Commits and prewrites that wrote commit records", &metrics.commits);
-        counter("latch_waits", "Commands that waited for a latch", &metrics.latch_waits);
-        counter("lock_waits", "Times that a pessimistic lock was waited for", &metrics.lock_waits);
-        counter("deadlocks", "Waits refused because they would never end", &metrics.deadlocks);
+        counter("busy", "Requests refused because a bound was reached", &self.busy);
+        counter("undetermined", "Writes whose outcome is unknown", &self.undetermined);
+        counter("proposals", "Writes handed to a Raft group", &self.proposals);
+        counter("commits", "Commits and prewrites that wrote commit records", &self.commits);
+        counter("latch_waits", "Commands that waited for a latch", &self.latch_waits);
+        counter("lock_waits", "Times that a pessimistic lock was waited for", &self.lock_waits);
+        counter("deadlocks", "Waits refused because they would never end", &self.deadlocks);
         counter(
             "write_conflicts",
             "Writes and locks refused because somebody had committed the key",
-            &metrics.write_conflicts,
+            &self.write_conflicts,
         );
         counter(
             "refresh_conflicts",
             "Transactions told that what they have read has changed",
-            &metrics.refresh_conflicts,
+            &self.refresh_conflicts,
         );
-        counter("inline_reads", "Reads answered without a task", &metrics.inline_reads);
-        counter("follower_reads", "Views taken behind another leader", &metrics.follower_reads);
-        counter("index_questions", "Questions to leaders for them", &metrics.index_questions);
-        registry.register_collector(Box::new(metrics.contention.clone()));
-        metrics
+        counter("inline_reads", "Reads answered without a task", &self.inline_reads);
+        counter("follower_reads", "Views taken behind another leader", &self.follower_reads);
+        counter("index_questions", "Questions to leaders for them", &self.index_questions);
+        counter(
+            "relayed_writes",
+            "Writes that a follower sent on to the leader",
+            &self.relayed_writes,
+        );
+        counter("answer_waits", "Reads that waited for answer memory", &self.answer_waits);
+        counter(
+            "stalled_clients",
+            "Connections closed because they did not read their answers",
+            &self.stalled_clients,
+        );
     }
 
     /// Transactions are in each other's way in a range.
@@ -200,7 +227,7 @@ impl KvMetrics {
                 self.region_errors.get_or_create(&KindLabel { kind }).inc();
                 return;
             }
-            Failure::Undetermined(_) => {
+            Failure::Undetermined(_) | Failure::RelayFailed(_) => {
                 self.undetermined.inc();
                 "undetermined"
             }
@@ -225,6 +252,7 @@ fn region_error_name(error: &errorpb::Error) -> &'static str {
         (error.mismatch_peer_id.is_some(), "mismatch_peer_id"),
         (error.disk_full.is_some(), "disk_full"),
         (error.read_index_not_ready.is_some(), "read_index_not_ready"),
+        (error.proposal_in_merging_mode.is_some(), "proposal_in_merging_mode"),
         (error.data_is_not_ready.is_some(), "data_is_not_ready"),
     ];
     names.iter().find(|(is, _)| *is).map_or("other", |(_, name)| name)

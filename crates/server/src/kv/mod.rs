@@ -9,12 +9,16 @@
 //!
 //! * `context` checks for whom a request is; `failure` says what went wrong, and `answer` puts that
 //!   where the answer to each call has room for it.
-//! * `core` runs commands: admission, reads, latches, proposals.
+//!   Where that is depends on the client's `dialect`.
+//! * `core` runs commands: admission, reads, latches, proposals. `read` collects answers under the node's memory `budget`.
+//! * `gateway` is the service on the gRPC port. It reads batch streams with `inbound`, runs each in a `pump`, and sends
+//!   answers with `outgoing`.
 //! * `contention` counts by range how often transactions are in each other's way.
 //! * `load` says which keys a request touched, for who splits busy ranges.
 //! * `raw_*`, `txn_*`, `pessimistic`, `resolve`, `split` are the commands; `service` and `batch` their two
 //!   ways in. Pessimistic locks wait for others in `lock_waits`; `key_hash` names keys in their deadlocks.
 //! * `follower` reads where another replica leads, `settled` without asking that one.
+//! * `relay` serves client-go at a follower when it ignores the leader hint.
 //! * `max_ts` keeps readers and commits that a prewrite decides apart.
 //! * `outwait` has a read wait for a lock that is just being removed here.
 //! * `refresh` is what serializable transactions ask before they commit; it has a gRPC service of its own.
@@ -22,8 +26,7 @@
 //!
 //! Invariants:
 //! - A region error says that the request certainly had no effect. What may have had one is answered
-//!   by the gRPC status `UNKNOWN` or, where a call has no status of its own, by an error text that
-//!   begins with [`UNDETERMINED`].
+//!   by a failed RPC or by an error text that begins with [`UNDETERMINED`].
 //! - Keys stay latched from the evaluation of a command until its fate is known here, even when the
 //!   caller has gone away.
 //! - Whatever is answered from what was read (a value, a conflict, "already done") is answered only
@@ -32,6 +35,7 @@
 mod answer;
 mod async_commit;
 mod batch;
+mod budget;
 mod call;
 mod checks;
 mod contention;
@@ -42,6 +46,8 @@ pub(crate) mod failure;
 mod follower;
 #[cfg(test)]
 mod fuzz;
+pub(crate) mod gateway;
+mod inbound;
 mod key_error;
 mod key_hash;
 mod latches;
@@ -50,12 +56,16 @@ mod load;
 mod lock_waits;
 mod max_ts;
 mod metrics;
+mod outgoing;
 mod outwait;
 mod parts;
 mod pessimistic;
+mod pump;
 mod raw_read;
 mod raw_write;
+mod read;
 mod refresh;
+mod relay;
 mod resolve;
 mod service;
 mod settled;

@@ -8,7 +8,10 @@ use bytes::Bytes;
 use cribwork_multiraft::MultiRaft;
 use cribwork_placement::Wait;
 use cribwork_proto::kvrpcpb::{LockInfo, ReadIndexRequest, ReadIndexResponse};
+use cribwork_proto::tikvpb::tikv_client::TikvClient;
+use cribwork_types::limits::ENTRY_BYTES_MAX;
 use cribwork_types::{ClusterId, KeyRange, RangeDescriptor, RangeId, Runtime, StoreId, Timestamp};
+use tonic::transport::Channel;
 
 use crate::kv::{KvMetrics, LockWaits};
 use crate::{HybridClock, ServerError};
@@ -61,6 +64,14 @@ pub trait RangeOps: Send + Sync {
     /// # Errors
     /// [`ServerError`] if a range does not answer for long.
     async fn finish(&self, primary: LockInfo) -> Result<(), ServerError>;
+
+    /// A client of another store's key-value service. Without one, followers relay no writes.
+    ///
+    /// # Errors
+    /// [`ServerError`] if the store is unknown or cannot be reached.
+    async fn store_client(&self, store: StoreId) -> Result<TikvClient<Channel>, ServerError> {
+        Err(ServerError::NotFound(format!("the address of store {store}")))
+    }
 }
 
 /// Bounds of the service. Over each of them a request is answered `server_is_busy`.
@@ -76,6 +87,12 @@ pub struct KvLimits {
     pub latch_waiters_max: usize,
     /// What a refused client is told to wait, milliseconds.
     pub busy_backoff_ms: u64,
+    /// Bytes of memory that one answer may take. A read that needs more is refused.
+    pub answer_bytes_max: usize,
+    /// Bytes of memory that all answers may take until they are sent. At least twice `answer_bytes_max`.
+    pub answer_memory_max: usize,
+    /// Bytes of one `BatchCommands` message, and of all large ones that are arriving. A larger one ends its stream.
+    pub batch_bytes_max: usize,
 }
 
 impl Default for KvLimits {
@@ -86,6 +103,11 @@ impl Default for KvLimits {
             stream_commands_max: 4096,
             latch_waiters_max: 8192,
             busy_backoff_ms: 100,
+            // The largest `split_size` and a quarter more.
+            answer_bytes_max: 320 << 20,
+            answer_memory_max: 640 << 20,
+            // client-go packs up to 128 commands, and each may be as large as a log entry.
+            batch_bytes_max: 128 * ENTRY_BYTES_MAX,
         }
     }
 }

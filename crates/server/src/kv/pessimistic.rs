@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_mvcc::{
-    Find, KeyError, LockInfo, LockedKey, MvccError, PessimisticLockParams, pessimistic_lock,
-    pessimistic_rollback,
+    Find, KeyError, LockInfo, LockedKey, MvccError, PessimisticLockOutcome, PessimisticLockParams,
+    ReadView, pessimistic_lock, pessimistic_rollback,
 };
 use cribwork_placement::Wait;
 use cribwork_proto::deadlock::WaitForEntry;
@@ -22,6 +22,7 @@ use cribwork_proto::kvrpcpb::{
 };
 use cribwork_types::{RuntimeExt, Timestamp, WriteBatch};
 
+use crate::dialect::Dialect;
 use crate::kv::call::Command;
 use crate::kv::checks;
 use crate::kv::contention::{Clash, is_conflict};
@@ -63,6 +64,7 @@ fn lock_params(request: PessimisticLockRequest) -> Result<PessimisticLockParams,
     let mut keys = Vec::with_capacity(request.mutations.len());
     for mutation in request.mutations {
         checks::key(&mutation.key)?;
+        checks::without("a shared lock", mutation.op == Op::SharedPessimisticLock as i32)?;
         let other = mutation.op != Op::PessimisticLock as i32;
         checks::without("an op other than PessimisticLock in a pessimistic lock", other)?;
         keys.push((mutation.key, mutation.assertion == Assertion::NotExist as i32));
@@ -111,6 +113,47 @@ fn lock_answer(params: &PessimisticLockParams, keys: Vec<LockedKey>) -> Pessimis
     answer
 }
 
+/// The answer to a forced lock that has failed. client-go needs a result beside the error, or it neither waits for nor
+/// resolves the lock that it has met.
+fn forced_failure(
+    params: &PessimisticLockParams,
+    error: kvrpcpb::KeyError,
+) -> PessimisticLockResponse {
+    let r#type = PessimisticLockKeyResultType::LockResultFailed.into();
+    let results =
+        vec![PessimisticLockKeyResult { r#type, ..Default::default() }; params.keys.len()];
+    PessimisticLockResponse { errors: vec![error], results, ..Default::default() }
+}
+
+/// Forces locks past newer commits by TiKV's rules. A newer commit that changes whether the key exists is a write conflict
+/// after all, so that the statement runs again. Any other one comes with its value, which client-go caches.
+fn force_as_tikv(
+    view: &dyn ReadView,
+    params: &PessimisticLockParams,
+) -> Result<PessimisticLockOutcome, MvccError> {
+    let outcome = pessimistic_lock(view, params);
+    let newer = |key: &LockedKey| key.conflict_ts.is_some();
+    let is_conflict = match &outcome {
+        Ok(taken) => {
+            params.only_if_exists && taken.keys.iter().any(|key| newer(key) && !key.exists)
+        }
+        Err(MvccError::Key(error)) => matches!(**error, KeyError::AlreadyExist { .. }),
+        Err(_) => false,
+    };
+    if is_conflict {
+        return pessimistic_lock(
+            view,
+            &PessimisticLockParams { with_conflict: false, ..params.clone() },
+        );
+    }
+    match outcome {
+        Ok(taken) if params.find != Find::Values && taken.keys.iter().any(newer) => {
+            pessimistic_lock(view, &PessimisticLockParams { find: Find::Values, ..params.clone() })
+        }
+        outcome => outcome,
+    }
+}
+
 /// What a look at the keys came to.
 enum Looked {
     Taken(Vec<LockedKey>),
@@ -127,13 +170,17 @@ async fn look(
     core: &Arc<Core>,
     context: Option<&Context>,
     params: &PessimisticLockParams,
+    dialect: Dialect,
     turn: Option<Turn>,
 ) -> Result<Looked, Failure> {
     let locking = txn_keys(params.keys.iter().map(|(key, _)| key));
     let evaluate = |at: &Opened<'_>| {
         params.keys.iter().try_for_each(|(key, _)| txn_key(at.range, key))?;
         at.check_lock(params.start_ts)?;
-        let outcome = pessimistic_lock(&at.view, params);
+        let outcome = match params.with_conflict && dialect.is_tikv() {
+            true => force_as_tikv(&at.view, params),
+            false => pessimistic_lock(&at.view, params),
+        };
         // Who has all the locks already, or takes none, is in nobody's way.
         if outcome.as_ref().is_ok_and(|outcome| !outcome.batch.is_empty()) {
             let locks = params.keys.iter().map(|(key, _)| params.wanted(key));
@@ -231,12 +278,44 @@ fn deadlock(wait: Wait, cycle: Vec<Wait>) -> Failure {
     Failure::Key(Box::new(error))
 }
 
+/// Takes the locks, and waits for those of other transactions until `until`.
+async fn acquire(
+    core: &Arc<Core>,
+    context: Option<&Context>,
+    params: &PessimisticLockParams,
+    dialect: Dialect,
+    until: Duration,
+) -> Result<Vec<LockedKey>, Failure> {
+    let mut turn = None;
+    loop {
+        let lock = match look(core, context, params, dialect, turn).await? {
+            Looked::Taken(keys) => return Ok(keys),
+            // Otherwise a client that retries without waiting would overtake the queue.
+            Looked::Left(lock, waiter) => {
+                turn = stand_back(core, waiter, until).await;
+                lock
+            }
+            Looked::Locked(lock, waiter) => {
+                turn = wait(core, params.start_ts, &lock, waiter, until).await?;
+                lock
+            }
+        };
+        if turn.is_none() {
+            return Err(MvccError::from(KeyError::Locked(lock)).into());
+        }
+    }
+}
+
 impl Command for PessimisticLockRequest {
     fn must_finish(&self) -> bool {
         true
     }
 
-    async fn run(mut self, core: &Arc<Core>) -> Result<PessimisticLockResponse, Failure> {
+    async fn run(
+        mut self,
+        core: &Arc<Core>,
+        dialect: Dialect,
+    ) -> Result<PessimisticLockResponse, Failure> {
         let until = core.runtime.now() + wait_limit(self.wait_timeout);
         let context = self.context.take();
         let params = lock_params(self)?;
@@ -245,23 +324,12 @@ impl Command for PessimisticLockRequest {
         }
         // What it learns of the keys holds as of then, whether it keeps the lock or not.
         core.note_read(params.for_update_ts).await?;
-        let mut turn = None;
-        loop {
-            let lock = match look(core, context.as_ref(), &params, turn).await? {
-                Looked::Taken(keys) => return Ok(lock_answer(&params, keys)),
-                // Whoever asked again and again without waiting would else overtake those who wait in line.
-                Looked::Left(lock, waiter) => {
-                    turn = stand_back(core, waiter, until).await;
-                    lock
-                }
-                Looked::Locked(lock, waiter) => {
-                    turn = wait(core, params.start_ts, &lock, waiter, until).await?;
-                    lock
-                }
-            };
-            if turn.is_none() {
-                return Err(MvccError::from(KeyError::Locked(lock)).into());
+        match acquire(core, context.as_ref(), &params, dialect, until).await {
+            Ok(keys) => Ok(lock_answer(&params, keys)),
+            Err(Failure::Key(error)) if params.with_conflict && dialect.is_tikv() => {
+                Ok(forced_failure(&params, *error))
             }
+            Err(failure) => Err(failure),
         }
     }
 }
@@ -271,7 +339,11 @@ impl Command for PessimisticRollbackRequest {
         true
     }
 
-    async fn run(self, core: &Arc<Core>) -> Result<PessimisticRollbackResponse, Failure> {
+    async fn run(
+        self,
+        core: &Arc<Core>,
+        _: Dialect,
+    ) -> Result<PessimisticRollbackResponse, Failure> {
         checks::keys(&self.keys)?;
         let (start_ts, as_of) = (Timestamp(self.start_version), Timestamp(self.for_update_ts));
         if self.keys.is_empty() {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cribwork_mvcc::raw::{RawChecksum, RawScanOptions, raw_get, raw_scan, raw_ttl_left_s};
+use cribwork_mvcc::raw::{RawChecksum, RawScanOptions, raw_get, raw_scan_within, raw_ttl_left_s};
 use cribwork_proto::kvrpcpb::{
     ChecksumAlgorithm, KvPair, RawBatchGetRequest, RawBatchGetResponse, RawBatchScanRequest,
     RawBatchScanResponse, RawChecksumRequest, RawChecksumResponse, RawGetKeyTtlRequest,
@@ -13,14 +13,17 @@ use cribwork_router::LoadSample;
 use cribwork_types::{Cf, KeyRange};
 use tokio::task::yield_now;
 
+use crate::dialect::Dialect;
 use crate::kv::answer::pairs_bytes;
-use crate::kv::call::{Call, Command, PointRead};
+use crate::kv::budget::Allowance;
+use crate::kv::call::{Call, Command, PointRead, Step};
 use crate::kv::checks;
 use crate::kv::context::{raw_key, raw_span, scanned};
 use crate::kv::core::{Core, Opened};
 use crate::kv::failure::Failure;
 use crate::kv::load;
-use crate::kv::walk::{Room, Walk};
+use crate::kv::read::Read;
+use crate::kv::walk::{STEP_BYTES, Walk};
 
 /// Keys up to which a batch of gets is answered between other commands.
 pub(crate) const SMALL_BATCH_KEYS: usize = 128;
@@ -30,14 +33,19 @@ impl PointRead for RawGetRequest {
         load::raw([&self.key])
     }
 
-    fn read(&self, core: &Core, at: &Opened<'_>) -> Result<RawGetResponse, Failure> {
+    fn read(
+        &self,
+        core: &Core,
+        at: &Opened<'_>,
+        _: usize,
+    ) -> Result<Step<RawGetResponse>, Failure> {
         checks::key(&self.key)?;
         let cf = checks::cf(&self.cf)?;
         raw_key(at.range, &self.key)?;
         let value = raw_get(&at.view, cf, &self.key, core.clock.now_ms())?;
         let not_found = value.is_none();
         let value = value.unwrap_or_default();
-        Ok(RawGetResponse { value, not_found, ..Default::default() })
+        Ok(Step::all(RawGetResponse { value, not_found, ..Default::default() }))
     }
 }
 
@@ -50,19 +58,28 @@ impl PointRead for RawBatchGetRequest {
         self.keys.len() <= SMALL_BATCH_KEYS
     }
 
-    fn read(&self, core: &Core, at: &Opened<'_>) -> Result<RawBatchGetResponse, Failure> {
-        checks::keys(&self.keys)?;
-        let cf = checks::cf(&self.cf)?;
-        self.keys.iter().try_for_each(|key| raw_key(at.range, key))?;
-        let now_ms = core.clock.now_ms();
-        let (mut room, mut pairs) = (Room::new(), Vec::with_capacity(self.keys.len()));
-        for key in &self.keys {
-            if let Some(value) = raw_get(&at.view, cf, key, now_ms)? {
-                pairs.push(KvPair { key: key.clone(), value, ..Default::default() });
-                room.take(&pairs[pairs.len() - 1..])?;
-            }
+    fn read(
+        &self,
+        core: &Core,
+        at: &Opened<'_>,
+        from: usize,
+    ) -> Result<Step<RawBatchGetResponse>, Failure> {
+        if from == 0 {
+            checks::keys(&self.keys)?;
+            self.keys.iter().try_for_each(|key| raw_key(at.range, key))?;
         }
-        Ok(RawBatchGetResponse { pairs, ..Default::default() })
+        let (cf, now_ms) = (checks::cf(&self.cf)?, core.clock.now_ms());
+        let (mut pairs, mut bytes, mut next) = (Vec::new(), 0, from);
+        while next < self.keys.len().min(from + SMALL_BATCH_KEYS) && bytes < STEP_BYTES {
+            let key = &self.keys[next];
+            if let Some(value) = raw_get(&at.view, cf, key, now_ms)? {
+                bytes += key.len() + value.len();
+                pairs.push(KvPair { key: key.clone(), value, ..Default::default() });
+            }
+            next += 1;
+        }
+        let answer = RawBatchGetResponse { pairs, ..Default::default() };
+        Ok(Step { answer, next: (next < self.keys.len()).then_some(next) })
     }
 }
 
@@ -71,14 +88,19 @@ impl PointRead for RawGetKeyTtlRequest {
         load::raw([&self.key])
     }
 
-    fn read(&self, core: &Core, at: &Opened<'_>) -> Result<RawGetKeyTtlResponse, Failure> {
+    fn read(
+        &self,
+        core: &Core,
+        at: &Opened<'_>,
+        _: usize,
+    ) -> Result<Step<RawGetKeyTtlResponse>, Failure> {
         checks::key(&self.key)?;
         let cf = checks::cf(&self.cf)?;
         raw_key(at.range, &self.key)?;
         let left = raw_ttl_left_s(&at.view, cf, &self.key, core.clock.now_ms())?;
         let not_found = left.is_none();
         let ttl = left.unwrap_or_default();
-        Ok(RawGetKeyTtlResponse { ttl, not_found, ..Default::default() })
+        Ok(Step::all(RawGetKeyTtlResponse { ttl, not_found, ..Default::default() }))
     }
 }
 
@@ -94,7 +116,7 @@ impl Scan {
     fn rows(&self, at: &Opened<'_>, rest: &KeyRange, limit: usize) -> Result<Vec<KvPair>, Failure> {
         let Scan { cf, key_only, reverse, now_ms } = *self;
         let options = RawScanOptions { limit, key_only, reverse, now_ms };
-        let found = raw_scan(&at.view, cf, rest, &options)?;
+        let found = raw_scan_within(&at.view, cf, rest, &options, STEP_BYTES)?;
         let pair = |(key, value): (Bytes, Bytes)| KvPair { key, value, ..Default::default() };
         Ok(found.into_iter().map(pair).collect())
     }
@@ -105,13 +127,13 @@ impl Scan {
         at: &Opened<'_>,
         keys: &KeyRange,
         limit: usize,
-        room: &mut Room,
+        allowance: &mut Allowance<'_>,
         found: &mut Vec<KvPair>,
     ) -> Result<(), Failure> {
         let mut walk = Walk::new(raw_span(at.range, keys), self.reverse, limit);
         while let Some((rest, count)) = walk.step() {
             let rows = self.rows(at, rest, count)?;
-            room.take(&rows)?;
+            allowance.take(pairs_bytes(&rows), rows.len())?;
             walk.advance(&rows);
             found.extend(rows);
             if walk.step().is_some() {
@@ -122,8 +144,12 @@ impl Scan {
     }
 }
 
-impl Command for RawScanRequest {
-    async fn run(self, core: &Arc<Core>) -> Result<RawScanResponse, Failure> {
+impl Read for RawScanRequest {
+    async fn collect(
+        &self,
+        core: &Core,
+        allowance: &mut Allowance<'_>,
+    ) -> Result<RawScanResponse, Failure> {
         let target = core.target(self.context())?;
         let limit = checks::scan_limit(self.limit)?;
         let cf = checks::cf(&self.cf)?;
@@ -131,16 +157,20 @@ impl Command for RawScanRequest {
         let at = core.open(&target, &handle)?;
         let (key_only, reverse) = (self.key_only, self.reverse);
         let scan = Scan { cf, key_only, reverse, now_ms: core.clock.now_ms() };
-        let keys = scanned(self.start_key, self.end_key, reverse);
+        let keys = scanned(self.start_key.clone(), self.end_key.clone(), reverse);
         let mut kvs = Vec::new();
-        scan.run(&at, &keys, limit, &mut Room::new(), &mut kvs).await?;
+        scan.run(&at, &keys, limit, allowance, &mut kvs).await?;
         target.replica.load().count(pairs_bytes(&kvs), || load::raw(kvs.iter().map(|kv| &kv.key)));
         Ok(RawScanResponse { kvs, ..Default::default() })
     }
 }
 
-impl Command for RawBatchScanRequest {
-    async fn run(self, core: &Arc<Core>) -> Result<RawBatchScanResponse, Failure> {
+impl Read for RawBatchScanRequest {
+    async fn collect(
+        &self,
+        core: &Core,
+        allowance: &mut Allowance<'_>,
+    ) -> Result<RawBatchScanResponse, Failure> {
         let target = core.target(self.context())?;
         checks::count(self.ranges.len())?;
         let limit = checks::scan_limit(self.each_limit)?;
@@ -149,10 +179,13 @@ impl Command for RawBatchScanRequest {
         let at = core.open(&target, &handle)?;
         let (key_only, reverse) = (self.key_only, self.reverse);
         let scan = Scan { cf, key_only, reverse, now_ms: core.clock.now_ms() };
-        let (mut room, mut kvs) = (Room::new(), Vec::new());
-        for range in self.ranges {
-            let keys = scanned(range.start_key, range.end_key, reverse);
-            scan.run(&at, &keys, limit, &mut room, &mut kvs).await?;
+        let mut kvs = Vec::new();
+        for (at_range, range) in self.ranges.iter().enumerate() {
+            // As in TiKV, an interval without an end ends where the next one starts.
+            let next = self.ranges.get(at_range + 1).filter(|_| range.end_key.is_empty());
+            let end = next.map_or(&range.end_key, |next| &next.start_key);
+            let keys = scanned(range.start_key.clone(), end.clone(), reverse);
+            scan.run(&at, &keys, limit, allowance, &mut kvs).await?;
             yield_now().await;
         }
         target.replica.load().count(pairs_bytes(&kvs), || load::raw(kvs.iter().map(|kv| &kv.key)));
@@ -161,7 +194,7 @@ impl Command for RawBatchScanRequest {
 }
 
 impl Command for RawChecksumRequest {
-    async fn run(self, core: &Arc<Core>) -> Result<RawChecksumResponse, Failure> {
+    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<RawChecksumResponse, Failure> {
         let target = core.target(self.context())?;
         checks::count(self.ranges.len())?;
         let known = self.algorithm == ChecksumAlgorithm::Crc64Xor as i32;

@@ -15,6 +15,7 @@ use cribwork_proto::kvrpcpb::{
 };
 use cribwork_types::{Cf, KeyRange, WriteBatch};
 
+use crate::dialect::Dialect;
 use crate::kv::call::{Call, Command};
 use crate::kv::checks;
 use crate::kv::context::{raw_key, raw_span};
@@ -38,7 +39,7 @@ impl Command for RawPutRequest {
         self.for_cas
     }
 
-    async fn run(self, core: &Arc<Core>) -> Result<RawPutResponse, Failure> {
+    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<RawPutResponse, Failure> {
         checks::key(&self.key)?;
         checks::value(&self.value)?;
         let cf = checks::cf(&self.cf)?;
@@ -74,7 +75,7 @@ impl Command for RawBatchPutRequest {
         self.for_cas
     }
 
-    async fn run(self, core: &Arc<Core>) -> Result<RawBatchPutResponse, Failure> {
+    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<RawBatchPutResponse, Failure> {
         checks::count(self.pairs.len())?;
         for pair in &self.pairs {
             checks::key(&pair.key)?;
@@ -124,7 +125,7 @@ impl Command for RawDeleteRequest {
         self.for_cas
     }
 
-    async fn run(self, core: &Arc<Core>) -> Result<RawDeleteResponse, Failure> {
+    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<RawDeleteResponse, Failure> {
         let key = std::slice::from_ref(&self.key);
         delete(core, &self, self.for_cas, &self.cf, key).await?;
         Ok(RawDeleteResponse::default())
@@ -136,14 +137,14 @@ impl Command for RawBatchDeleteRequest {
         self.for_cas
     }
 
-    async fn run(self, core: &Arc<Core>) -> Result<RawBatchDeleteResponse, Failure> {
+    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<RawBatchDeleteResponse, Failure> {
         delete(core, &self, self.for_cas, &self.cf, &self.keys).await?;
         Ok(RawBatchDeleteResponse::default())
     }
 }
 
 impl Command for RawDeleteRangeRequest {
-    async fn run(self, core: &Arc<Core>) -> Result<RawDeleteRangeResponse, Failure> {
+    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<RawDeleteRangeResponse, Failure> {
         checks::key(&self.start_key)?;
         checks::key(&self.end_key)?;
         let cf = checks::cf(&self.cf)?;
@@ -166,7 +167,7 @@ impl Command for RawCasRequest {
         true
     }
 
-    async fn run(self, core: &Arc<Core>) -> Result<RawCasResponse, Failure> {
+    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<RawCasResponse, Failure> {
         checks::key(&self.key)?;
         checks::value(&self.value)?;
         let cf = checks::cf(&self.cf)?;

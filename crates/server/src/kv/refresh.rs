@@ -25,6 +25,7 @@ use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{KeyRange, Timestamp};
 use tokio::task::yield_now;
 
+use crate::dialect::Dialect;
 use crate::kv::answer::{Answer, Slot};
 use crate::kv::call::{Call, Command, list};
 use crate::kv::checks;
@@ -77,10 +78,10 @@ fn read_span(span: txn::ReadSpan, to: Timestamp) -> Result<ReadSpan, Failure> {
 }
 
 impl Command for RefreshRequest {
-    async fn run(self, core: &Arc<Core>) -> Result<RefreshResponse, Failure> {
+    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<RefreshResponse, Failure> {
         checks::count(self.spans.len())?;
         let target = core.target(self.context())?;
-        let options = options(self.context(), false)?;
+        let options = options(self.context(), false);
         let to = Timestamp(self.to);
         core.check_written_ts(to)?;
         let reads = self.spans.into_iter().map(|span| read_span(span, to));

@@ -12,6 +12,7 @@ use cribwork_proto::kvrpcpb::{Context, ResolveLockRequest, ResolveLockResponse};
 use cribwork_types::{Cf, KeyRange, Mutation, Timestamp, WriteBatch, key};
 use tokio::task::yield_now;
 
+use crate::dialect::Dialect;
 use crate::kv::call::Command;
 use crate::kv::checks;
 use crate::kv::context::txn_span;
@@ -43,7 +44,7 @@ impl Command for ResolveLockRequest {
         true
     }
 
-    async fn run(self, core: &Arc<Core>) -> Result<ResolveLockResponse, Failure> {
+    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<ResolveLockResponse, Failure> {
         checks::keys(&self.keys)?;
         checks::count(self.txn_infos.len())?;
         let (txns, context) = (txns(&self), self.context.as_ref());

@@ -11,17 +11,28 @@ use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
 use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use cribwork_proto::tikvpb::tikv_server::Tikv;
 use cribwork_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
+use futures::StreamExt;
+use futures::stream::BoxStream;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response as Answered, Status, Streaming};
 
-use crate::kv::answer::Answer;
-use crate::kv::batch::{MESSAGES_QUEUED_MAX, Pump, Starter};
+use crate::dialect::Dialect;
+use crate::kv::answer::{Answer, failed, memory};
+use crate::kv::batch::Starter;
+use crate::kv::budget::Disconnect;
 use crate::kv::call::Command;
 use crate::kv::checks;
 use crate::kv::core::Core;
 use crate::kv::failure::Failure;
+use crate::kv::gateway::{Prepared, Via};
+use crate::kv::outgoing::{Charged, Outgoing};
 use crate::kv::parts::KvParts;
+use crate::kv::pump::{MESSAGES_QUEUED_MAX, Pump};
+use crate::kv::relay::is_relayed;
+
+/// A unary answer up to this size is not charged to the answer budget: its HTTP/2 stream takes more.
+const UNCHARGED_BYTES: usize = 4 << 10;
 
 /// `tikvpb.Tikv` and `cribwork.txn.Txn` over the local replicas. Cheap to clone.
 #[derive(Clone)]
@@ -40,26 +51,51 @@ impl KvService {
     pub async fn execute(&self, cmd: Cmd) -> Reply {
         let mut answered = None;
         let run = Starter::detached(&self.core, &cmd).start(cmd, |answer| answered = Some(answer));
-        match run {
-            Some(run) => run.await.reply,
-            None => answered.expect("a command that is not to be run is answered").reply,
-        }
+        let answer = match run {
+            Some(run) => Some(run.await),
+            None => answered,
+        };
+        answer
+            .and_then(|answer| answer.reply)
+            .expect("our own client gets a reply to every command")
     }
 
     async fn unary<C: Command>(&self, request: Request<C>) -> Result<Answered<C::Answer>, Status> {
-        let outcome = self.core.serve_detached(request.into_inner()).await;
-        Ok(Answered::new(outcome.or_else(C::Answer::of_unary)?))
+        let (metadata, mut extensions, command) = request.into_parts();
+        let dialect = match Dialect::of_call(&metadata) {
+            // `cribwork-client` reads rows over the batch stream only.
+            Dialect::Cribwork if C::Answer::default().rows().is_some() => Dialect::Tikv,
+            _ if is_relayed(command.context()) => Dialect::Tikv,
+            dialect => dialect,
+        };
+        let outcome = self.core.serve_detached(command, dialect).await;
+        let mut answer =
+            outcome.or_else(|failure| failed::<C::Answer>(C::KIND, dialect, failure))?;
+        let bytes = memory(answer.weight(), answer.rows().map_or(0, |rows| rows.len()));
+        let Some(via) = extensions.remove::<Via>().filter(|_| bytes > UNCHARGED_BYTES) else {
+            return Ok(Answered::new(answer));
+        };
+        let charge = self.core.answers.recipient(via.disconnect()).charge(bytes);
+        let mut response = Answered::new(C::Answer::default());
+        response.extensions_mut().insert(Prepared::new(Outgoing::unary(answer, charge)));
+        Ok(response)
     }
 
     /// Serves a stream of batches whose messages come from anywhere.
-    pub(crate) fn pump<S>(&self, input: S) -> ReceiverStream<Result<BatchCommandsResponse, Status>>
+    pub(crate) fn pump<S>(
+        &self,
+        input: S,
+        dialect: Dialect,
+        disconnect: Disconnect,
+    ) -> mpsc::Receiver<Result<Charged, Status>>
     where
         S: futures::Stream<Item = Result<BatchCommandsRequest, Status>> + Send + Unpin + 'static,
     {
         let (output, answers) = mpsc::channel(MESSAGES_QUEUED_MAX);
-        let pump = Pump::new(self.core.clone(), input, output);
+        let recipient = self.core.answers.recipient(disconnect);
+        let pump = Pump::new(self.core.clone(), dialect, input, output, &recipient);
         self.core.runtime.spawn(Box::pin(pump.run()));
-        ReceiverStream::new(answers)
+        answers
     }
 }
 
@@ -160,13 +196,17 @@ tikv! {
         Ok(Answered::new(outcome.unwrap_or_else(RawCoprocessorResponse::of)))
     }
 
-    type BatchCommandsStream = ReceiverStream<Result<BatchCommandsResponse, Status>>;
+    type BatchCommandsStream = BoxStream<'static, Result<BatchCommandsResponse, Status>>;
 
+    /// For a program that mounts this service in its own server. A node's port serves the stream in its gateway.
     async fn batch_commands(
         &self,
         request: Request<Streaming<BatchCommandsRequest>>,
     ) -> Result<Answered<Self::BatchCommandsStream>, Status> {
-        Ok(Answered::new(self.pump(request.into_inner())))
+        let dialect = Dialect::of_call(request.metadata());
+        let answers = self.pump(request.into_inner(), dialect, Box::new(|| ()));
+        let messages = ReceiverStream::new(answers).map(|next| next.map(|(message, _)| message));
+        Ok(Answered::new(messages.boxed()))
     }
 }
 

@@ -6,12 +6,15 @@ use bytes::Bytes;
 use cribwork_proto::kvrpcpb::{SplitRegionRequest, SplitRegionResponse};
 use cribwork_proto::metapb::Region;
 use cribwork_types::key;
-use cribwork_types::limits::SPLIT_KEYS_MAX;
 
+use crate::dialect::Dialect;
 use crate::kv::call::{Call, Command};
 use crate::kv::checks;
 use crate::kv::core::Core;
 use crate::kv::failure::{self, Failure};
+
+/// Most keys of one request. client-go sends up to 2,049.
+const SPLIT_KEYS_MAX: usize = 4096;
 
 /// Bounds to split at, from the last to the first: then the part that is left to split is always the
 /// left one, which keeps range id and leader. Every bound is an encoding, whichever API asks for it.
@@ -38,12 +41,14 @@ fn bounds(request: &SplitRegionRequest) -> Result<Vec<Bytes>, Failure> {
 }
 
 impl Command for SplitRegionRequest {
-    async fn run(self, core: &Arc<Core>) -> Result<SplitRegionResponse, Failure> {
-        let bounds = bounds(&self)?;
+    async fn run(self, core: &Arc<Core>, dialect: Dialect) -> Result<SplitRegionResponse, Failure> {
+        let mut bounds = bounds(&self)?;
         let target = core.target(self.context())?;
         let token = target.replica.token().await?;
         let range = target.replica.descriptor();
         target.check(&core.multi, token.term(), &range)?;
+        // A raw key lies left of its own encoding, so a repeated split arrives at the range that ends there.
+        bounds.retain(|bound| !self.is_raw_kv || *bound != range.span.end);
         for bound in &bounds {
             if !range.span.contains(bound) {
                 return Err(failure::key_not_in_region(bound, &range));
@@ -58,6 +63,10 @@ impl Command for SplitRegionRequest {
             let (rest, right) = match core.ranges.split_here(range.id, bound).await {
                 Ok(both) => both,
                 Err(error) if regions.is_empty() => return Err(error.into()),
+                // TiKV's clients take any answer for "all done". On this error they ask again for the rest.
+                Err(_) if dialect.is_tikv() => {
+                    return Err(target.epoch_not_match(&core.multi));
+                }
                 // An error would say that nothing has happened. Whoever asked sees what is missing.
                 Err(error) => {
                     tracing::info!(range = %range.id, %error, "only some of the splits are made");

@@ -24,7 +24,8 @@ use prometheus_client::registry::Registry;
 use tokio::runtime::Handle;
 use tonic::Request;
 
-use crate::kv::answer::Answer;
+use crate::dialect::Dialect;
+use crate::kv::answer::{Answer, failed};
 use crate::kv::call::Command;
 use crate::kv::{KvLimits, KvMetrics, KvParts, KvService, LockWaits, RangeOps};
 use crate::place::waits::OpenWaits;
@@ -280,7 +281,14 @@ impl Node {
 
     /// The answer to `command`, as the batch stream would carry it.
     pub(crate) async fn call<C: Command>(&self, command: C) -> C::Answer {
-        self.service.core.serve_detached(command).await.unwrap_or_else(C::Answer::of)
+        let outcome = self.service.core.serve_detached(command, Dialect::Cribwork).await;
+        outcome.unwrap_or_else(C::Answer::of)
+    }
+
+    /// As [`Node::call`], for one of TiKV's clients.
+    pub(crate) async fn call_as_tikv<C: Command>(&self, command: C) -> C::Answer {
+        let outcome = self.service.core.serve_detached(command, Dialect::Tikv).await;
+        outcome.or_else(|failure| failed(C::KIND, Dialect::Tikv, failure)).unwrap()
     }
 }
 

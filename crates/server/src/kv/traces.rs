@@ -13,6 +13,7 @@ use cribwork_types::{KeyRange, Timestamp};
 use prost::Message;
 use tokio::task::yield_now;
 
+use crate::dialect::Dialect;
 use crate::kv::answer::{Answer, Slot};
 use crate::kv::call::{Call, Command};
 use crate::kv::context::raw_key;
@@ -58,7 +59,7 @@ fn trace(found: cribwork_mvcc::Trace) -> Trace {
 }
 
 impl Command for TracesRequest {
-    async fn run(self, core: &Arc<Core>) -> Result<TracesResponse, Failure> {
+    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<TracesResponse, Failure> {
         let target = core.target(self.context())?;
         let handle = core.read(&target).await?;
         let at = core.open(&target, &handle)?;

@@ -1,7 +1,5 @@
 //! Snapshot reads of transactions.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use cribwork_mvcc::{KeySpan, MvccError, ReadItem, ReadOptions, Reader, ScanOptions};
 use cribwork_proto::kvrpcpb::{
@@ -12,8 +10,9 @@ use cribwork_router::LoadSample;
 use cribwork_types::{KeyRange, Timestamp};
 use tokio::task::yield_now;
 
-use crate::kv::answer::pairs_bytes;
-use crate::kv::call::{Call, Command, PointRead};
+use crate::kv::answer::{Answer, pairs_bytes};
+use crate::kv::budget::Allowance;
+use crate::kv::call::{Call, PointRead, Step};
 use crate::kv::checks;
 use crate::kv::context::{Target, scanned, txn_key, txn_span};
 use crate::kv::core::{Core, Opened};
@@ -23,28 +22,36 @@ use crate::kv::load;
 use crate::kv::max_ts::Reading;
 use crate::kv::outwait::{locked_keys, locked_pairs};
 use crate::kv::raw_read::SMALL_BATCH_KEYS;
-use crate::kv::walk::{Room, Walk};
+use crate::kv::read::Read;
+use crate::kv::view::Isolated;
+use crate::kv::walk::{STEP_BYTES, Walk};
 
 /// Most locks that one scan for locks returns.
 const LOCKS_MAX: usize = 16 * 1024;
 
 /// What the reader knows of other transactions.
-pub(crate) fn options(
-    context: Option<&Context>,
-    need_commit_ts: bool,
-) -> Result<ReadOptions, Failure> {
-    let Some(context) = context else { return Ok(ReadOptions::default()) };
-    let level = context.isolation_level;
-    checks::without("an isolation level other than SI", level != IsolationLevel::Si as i32)?;
+pub(crate) fn options(context: Option<&Context>, need_commit_ts: bool) -> ReadOptions {
+    let Some(context) = context else { return ReadOptions::default() };
     let times = |times: &[u64]| times.iter().copied().map(Timestamp).collect();
-    Ok(ReadOptions {
+    ReadOptions {
         resolved_locks: times(&context.resolved_locks),
         // A lock does not say where it is committed: its record has to be there first.
         committed_locks: match need_commit_ts {
             true => Vec::new(),
             false => times(&context.committed_locks),
         },
-    })
+    }
+}
+
+/// The snapshot as the request's isolation level sees it. Read committed ignores locks, as in TiKV.
+fn isolated<'h>(at: &Opened<'h>, context: Option<&Context>) -> Result<Isolated<'h>, Failure> {
+    let level = context.map_or(IsolationLevel::Si.into(), |context| context.isolation_level);
+    match IsolationLevel::try_from(level) {
+        Ok(IsolationLevel::Si) => Ok(Isolated { view: at.view, sees_locks: true }),
+        Ok(IsolationLevel::Rc) => Ok(Isolated { view: at.view, sees_locks: false }),
+        Ok(IsolationLevel::RcCheckTs) => checks::unsupported("the isolation level RCCheckTS"),
+        Err(_) => checks::unsupported(&format!("the isolation level {level}")),
+    }
 }
 
 fn pair(item: ReadItem) -> KvPair {
@@ -58,19 +65,23 @@ fn pair(item: ReadItem) -> KvPair {
     }
 }
 
-/// The values of `keys` at `ts` and where they were committed.
+/// The values of `keys` at `ts` and where they were committed, up to [`STEP_BYTES`]; and how many keys were read.
 fn versions(
     reader: &Reader<'_>,
     keys: &[Bytes],
     ts: Timestamp,
     options: &ReadOptions,
-) -> Result<Vec<KvPair>, Failure> {
-    let mut pairs = Vec::with_capacity(keys.len());
-    for key in keys {
+) -> Result<(Vec<KvPair>, usize), Failure> {
+    let (mut pairs, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+    for (done, key) in keys.iter().enumerate() {
+        if bytes >= STEP_BYTES {
+            return Ok((pairs, done));
+        }
         let key = key.clone();
         match reader.get_version(&key, ts, options).map_err(Failure::from) {
             Ok(None) => {}
             Ok(Some((value, commit_ts))) => {
+                bytes += key.len() + value.len();
                 pairs.push(KvPair { key, value, commit_ts: commit_ts.get(), ..Default::default() });
             }
             Err(Failure::Key(error)) => {
@@ -79,7 +90,7 @@ fn versions(
             Err(failure) => return Err(failure),
         }
     }
-    Ok(pairs)
+    Ok((pairs, keys.len()))
 }
 
 impl PointRead for GetRequest {
@@ -102,16 +113,17 @@ impl PointRead for GetRequest {
         }
     }
 
-    fn read(&self, _: &Core, at: &Opened<'_>) -> Result<GetResponse, Failure> {
+    fn read(&self, _: &Core, at: &Opened<'_>, _: usize) -> Result<Step<GetResponse>, Failure> {
         checks::key(&self.key)?;
         txn_key(at.range, &self.key)?;
         at.check_read(self.ts())?;
-        let options = options(self.context(), self.need_commit_ts)?;
-        let found = Reader::new(&at.view).get_version(&self.key, self.ts(), &options)?;
+        let (view, options) =
+            (isolated(at, self.context())?, options(self.context(), self.need_commit_ts));
+        let found = Reader::new(&view).get_version(&self.key, self.ts(), &options)?;
         let not_found = found.is_none();
         let (value, commit_ts) = found.unwrap_or_default();
         let commit_ts = if self.need_commit_ts { commit_ts.get() } else { 0 };
-        Ok(GetResponse { value, not_found, commit_ts, ..Default::default() })
+        Ok(Step::all(GetResponse { value, not_found, commit_ts, ..Default::default() }))
     }
 }
 
@@ -136,52 +148,64 @@ impl PointRead for BatchGetRequest {
         outcome.as_ref().map_or(Vec::new(), |answer| locked_pairs(&answer.pairs))
     }
 
-    fn read(&self, _: &Core, at: &Opened<'_>) -> Result<BatchGetResponse, Failure> {
-        checks::keys(&self.keys)?;
-        self.keys.iter().try_for_each(|key| txn_key(at.range, key))?;
-        at.check_read(self.ts())?;
-        let options = options(self.context(), self.need_commit_ts)?;
-        let reader = Reader::new(&at.view);
-        let (mut room, mut pairs) = (Room::new(), Vec::with_capacity(self.keys.len()));
-        for keys in self.keys.chunks(SMALL_BATCH_KEYS) {
-            let from = pairs.len();
-            match self.need_commit_ts {
-                true => pairs.extend(versions(&reader, keys, self.ts(), &options)?),
-                false => {
-                    pairs
-                        .extend(reader.batch_get(keys, self.ts(), &options)?.into_iter().map(pair));
-                }
-            }
-            room.take(&pairs[from..])?;
+    fn read(
+        &self,
+        _: &Core,
+        at: &Opened<'_>,
+        from: usize,
+    ) -> Result<Step<BatchGetResponse>, Failure> {
+        if from == 0 {
+            checks::keys(&self.keys)?;
+            self.keys.iter().try_for_each(|key| txn_key(at.range, key))?;
+            at.check_read(self.ts())?;
         }
-        Ok(BatchGetResponse { pairs, ..Default::default() })
+        let (view, options) =
+            (isolated(at, self.context())?, options(self.context(), self.need_commit_ts));
+        let reader = Reader::new(&view);
+        let keys = &self.keys[from..self.keys.len().min(from + SMALL_BATCH_KEYS)];
+        let (pairs, done) = match self.need_commit_ts {
+            true => versions(&reader, keys, self.ts(), &options)?,
+            false => {
+                let (items, done) =
+                    reader.batch_get_within(keys, self.ts(), &options, STEP_BYTES)?;
+                (items.into_iter().map(pair).collect(), done)
+            }
+        };
+        let answer = BatchGetResponse { pairs, ..Default::default() };
+        Ok(Step { answer, next: Some(from + done).filter(|next| *next < self.keys.len()) })
     }
 }
 
 /// Reads the rows that `request` asks for.
-async fn scan(core: &Core, target: &Target, request: &ScanRequest) -> Result<Vec<KvPair>, Failure> {
-    let options = options(request.context(), false)?;
+async fn scan(
+    core: &Core,
+    target: &Target,
+    request: &ScanRequest,
+    allowance: &mut Allowance<'_>,
+) -> Result<Vec<KvPair>, Failure> {
+    let options = options(request.context(), false);
     let ts = Timestamp(request.version);
     let (key_only, reverse) = (request.key_only, request.reverse);
     let keys = scanned(request.start_key.clone(), request.end_key.clone(), reverse);
     let handle = core.read_at(target, Reading::Spans(&[KeySpan::of(&keys)]), ts).await?;
     let at = core.open(target, &handle)?;
     at.check_read(ts)?;
+    let view = isolated(&at, request.context())?;
     // One row of so many is wanted, the first one first.
     let sample = (request.sample_step as usize).max(1);
     let mut walk = Walk::new(keys, reverse, (request.limit as usize).saturating_mul(sample));
-    let (mut room, mut pairs, mut count) = (Room::new(), Vec::new(), 0_usize);
+    let (mut pairs, mut count) = (Vec::new(), 0_usize);
     while let Some((rest, limit)) = walk.step() {
         let span = txn_span(at.range, rest);
         let scan = ScanOptions { ts, limit, key_only, reverse };
-        let items = Reader::new(&at.view).scan(&span, &scan, &options)?;
+        let items = Reader::new(&view).scan_within(&span, &scan, &options, STEP_BYTES)?;
         let mut rows: Vec<KvPair> = items.into_iter().map(pair).collect();
         walk.advance(&rows);
         rows.retain(|row| {
             count += 1;
             row.error.is_some() || (count - 1).is_multiple_of(sample)
         });
-        room.take(&rows)?;
+        allowance.take(pairs_bytes(&rows), rows.len())?;
         pairs.extend(rows);
         if walk.step().is_some() {
             yield_now().await;
@@ -190,13 +214,18 @@ async fn scan(core: &Core, target: &Target, request: &ScanRequest) -> Result<Vec
     Ok(pairs)
 }
 
-impl Command for ScanRequest {
-    async fn run(self, core: &Arc<Core>) -> Result<ScanResponse, Failure> {
+impl Read for ScanRequest {
+    async fn collect(
+        &self,
+        core: &Core,
+        allowance: &mut Allowance<'_>,
+    ) -> Result<ScanResponse, Failure> {
         let target = core.target(self.context())?;
-        let mut pairs = scan(core, &target, &self).await?;
+        let mut pairs = scan(core, &target, self, allowance).await?;
         if core.outwait(&target.replica, &locked_pairs(&pairs)).await {
             drop(pairs);
-            pairs = scan(core, &target, &self).await?;
+            allowance.restart();
+            pairs = scan(core, &target, self, allowance).await?;
         }
         let keys = || load::txn(pairs.iter().map(|pair| &pair.key));
         target.replica.load().count(pairs_bytes(&pairs), keys);
@@ -204,8 +233,12 @@ impl Command for ScanRequest {
     }
 }
 
-impl Command for ScanLockRequest {
-    async fn run(self, core: &Arc<Core>) -> Result<ScanLockResponse, Failure> {
+impl Read for ScanLockRequest {
+    async fn collect(
+        &self,
+        core: &Core,
+        allowance: &mut Allowance<'_>,
+    ) -> Result<ScanLockResponse, Failure> {
         let target = core.target(self.context())?;
         let limit = match self.limit as usize {
             0 => LOCKS_MAX + 1,
@@ -213,7 +246,7 @@ impl Command for ScanLockRequest {
             _ => return too_many_locks(),
         };
         let max_ts = Timestamp(self.max_version);
-        let keys = KeyRange { start: self.start_key, end: self.end_key };
+        let keys = KeyRange { start: self.start_key.clone(), end: self.end_key.clone() };
         // Whoever asks for all locks up to a time wants to know of commits up to then, too.
         let handle = core.read_at(&target, Reading::Spans(&[KeySpan::of(&keys)]), max_ts).await?;
         let at = core.open(&target, &handle)?;
@@ -224,7 +257,9 @@ impl Command for ScanLockRequest {
             return too_many_locks();
         }
         let locks = locks.into_iter().map(lock_info).collect();
-        Ok(ScanLockResponse { locks, ..Default::default() })
+        let answer = ScanLockResponse { locks, ..Default::default() };
+        allowance.take(answer.weight(), answer.locks.len())?;
+        Ok(answer)
     }
 }
 

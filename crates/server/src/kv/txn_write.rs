@@ -7,9 +7,11 @@ use bytes::Bytes;
 use cribwork_mvcc::{
     Assertion, AssertionLevel, CheckTxnStatusParams, CommitMode, KeyCheck, PrewriteMutation,
     PrewriteOp, PrewriteOutcome, PrewriteParams, StatusAction, StatusOutcome, TxnStatus,
-    check_txn_status, cleanup, commit, destroy_range, heartbeat, prewrite_bounded, rollback,
+    check_final_primary, check_txn_status, cleanup, commit, destroy_range, heartbeat,
+    prewrite_bounded, rollback,
 };
 use cribwork_proto::kvrpcpb::prewrite_request::PessimisticAction;
+use cribwork_proto::kvrpcpb::write_conflict::Reason;
 use cribwork_proto::kvrpcpb::{
     self, BatchRollbackRequest, BatchRollbackResponse, CheckTxnStatusRequest,
     CheckTxnStatusResponse, CleanupRequest, CleanupResponse, CommitRequest, CommitResponse,
@@ -19,6 +21,7 @@ use cribwork_proto::kvrpcpb::{
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{Cf, KeyRange, RangeDescriptor, Timestamp, WriteBatch};
 
+use crate::dialect::Dialect;
 use crate::kv::async_commit::{Wanted, commit_mode, earliest_commit, name_all_keys};
 use crate::kv::call::Command;
 use crate::kv::checks;
@@ -40,6 +43,7 @@ pub(crate) fn all_inside(range: &RangeDescriptor, keys: &[Bytes]) -> Result<(), 
 }
 
 fn check_prewrite(request: &PrewriteRequest) -> Result<(), Failure> {
+    checks::without("a transaction file", !request.txn_file_chunks.is_empty())?;
     checks::keys(&request.secondaries)?;
     checks::count(request.mutations.len())?;
     checks::key(&request.primary_lock)?;
@@ -132,6 +136,18 @@ fn prewrite_params(request: PrewriteRequest) -> Result<PrewriteParams, Failure> 
     })
 }
 
+/// A prewrite's error as TiKV reports it to a pessimistic transaction.
+fn pessimistic_error(error: &mut kvrpcpb::KeyError) {
+    // The key is one that the transaction writes without having locked it. No deadlock detector sees a wait here, so a TTL of
+    // zero tells the client to end the other transaction at once.
+    if let Some(lock) = &mut error.locked {
+        lock.lock_ttl = 0;
+    }
+    if let Some(conflict) = error.conflict.as_mut().filter(|it| it.reason() == Reason::Optimistic) {
+        conflict.set_reason(Reason::LazyUniquenessCheck);
+    }
+}
+
 fn prewrite_answer(outcome: PrewriteOutcome, wanted: &Wanted) -> (WriteBatch, PrewriteResponse) {
     let mut answer = PrewriteResponse::default();
     match outcome {
@@ -155,7 +171,7 @@ impl Command for PrewriteRequest {
         true
     }
 
-    async fn run(mut self, core: &Arc<Core>) -> Result<PrewriteResponse, Failure> {
+    async fn run(mut self, core: &Arc<Core>, _: Dialect) -> Result<PrewriteResponse, Failure> {
         check_prewrite(&self)?;
         let (context, wanted) = (self.context.take(), Wanted::of(&self));
         let mut params = prewrite_params(self)?;
@@ -196,7 +212,10 @@ impl Command for PrewriteRequest {
             }
             Ok(prewrite_answer(outcome, &wanted))
         });
-        let answer = write.await?;
+        let mut answer = write.await?;
+        if params.for_update_ts != Timestamp::ZERO {
+            answer.errors.iter_mut().for_each(pessimistic_error);
+        }
         if commits {
             core.metrics.commits.inc();
         }
@@ -209,7 +228,7 @@ impl Command for CommitRequest {
         true
     }
 
-    async fn run(self, core: &Arc<Core>) -> Result<CommitResponse, Failure> {
+    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<CommitResponse, Failure> {
         checks::keys(&self.keys)?;
         let (start_ts, commit_ts) = (Timestamp(self.start_version), Timestamp(self.commit_version));
         core.check_written_ts(commit_ts)?;
@@ -238,7 +257,7 @@ impl Command for CleanupRequest {
         true
     }
 
-    async fn run(self, core: &Arc<Core>) -> Result<CleanupResponse, Failure> {
+    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<CleanupResponse, Failure> {
         checks::key(&self.key)?;
         let (start_ts, now) = (Timestamp(self.start_version), Timestamp(self.current_ts));
         core.check_written_ts(start_ts)?;
@@ -259,7 +278,7 @@ impl Command for BatchRollbackRequest {
         true
     }
 
-    async fn run(self, core: &Arc<Core>) -> Result<BatchRollbackResponse, Failure> {
+    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<BatchRollbackResponse, Failure> {
         checks::keys(&self.keys)?;
         let start_ts = Timestamp(self.start_version);
         core.check_written_ts(start_ts)?;
@@ -312,7 +331,11 @@ impl Command for CheckTxnStatusRequest {
         true
     }
 
-    async fn run(self, core: &Arc<Core>) -> Result<CheckTxnStatusResponse, Failure> {
+    async fn run(
+        self,
+        core: &Arc<Core>,
+        dialect: Dialect,
+    ) -> Result<CheckTxnStatusResponse, Failure> {
         checks::key(&self.primary_key)?;
         let locking = txn_keys(std::iter::once(&self.primary_key));
         let of_pessimistic = self.resolving_pessimistic_lock;
@@ -320,7 +343,11 @@ impl Command for CheckTxnStatusRequest {
             primary: self.primary_key,
             lock_ts: Timestamp(self.lock_ts),
             caller_start_ts: Timestamp(self.caller_start_ts),
-            current_ts: Timestamp(self.current_ts),
+            // client-java has no unsigned numbers, and sends its largest for "expire the lock now".
+            current_ts: match self.current_ts == i64::MAX as u64 {
+                true => Timestamp::MAX,
+                false => Timestamp(self.current_ts),
+            },
             rollback_if_not_exist: self.rollback_if_not_exist,
             force_sync_commit: self.force_sync_commit,
             verify_is_primary: self.verify_is_primary,
@@ -331,7 +358,12 @@ impl Command for CheckTxnStatusRequest {
         core.note_read(params.caller_start_ts).await?;
         let write = core.write(self.context.as_ref(), locking, |at| {
             txn_key(at.range, &params.primary)?;
-            Ok(status_answer(check_txn_status(&at.view, &params)?, of_pessimistic))
+            // Only TiKV's clients say which kind of lock has raised the question.
+            let outcome = match dialect.is_tikv() && !of_pessimistic {
+                true => check_final_primary(&at.view, &params)?,
+                false => check_txn_status(&at.view, &params)?,
+            };
+            Ok(status_answer(outcome, of_pessimistic))
         });
         let answer = write.await?;
         if let Some(lock) = &answer.lock_info {
@@ -346,7 +378,7 @@ impl Command for TxnHeartBeatRequest {
         true
     }
 
-    async fn run(self, core: &Arc<Core>) -> Result<TxnHeartBeatResponse, Failure> {
+    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<TxnHeartBeatResponse, Failure> {
         checks::key(&self.primary_lock)?;
         let start_ts = Timestamp(self.start_version);
         let locking = txn_keys(std::iter::once(&self.primary_lock));
@@ -365,13 +397,16 @@ impl Command for DeleteRangeRequest {
         true
     }
 
-    async fn run(self, core: &Arc<Core>) -> Result<DeleteRangeResponse, Failure> {
-        checks::without("notify_only", self.notify_only)?;
+    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<DeleteRangeResponse, Failure> {
         checks::key(&self.start_key)?;
         checks::key(&self.end_key)?;
         let keys = KeyRange { start: self.start_key, end: self.end_key };
         let write = core.write(self.context.as_ref(), Locking::Span, |at| {
-            let batch = destroy_range(&at.view, &txn_span(at.range, &keys))?;
+            // As in TiKV, a notice deletes nothing.
+            let batch = match self.notify_only {
+                true => WriteBatch::new(),
+                false => destroy_range(&at.view, &txn_span(at.range, &keys))?,
+            };
             Ok((batch, DeleteRangeResponse::default()))
         });
         write.await

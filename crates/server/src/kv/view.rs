@@ -23,6 +23,29 @@ impl ReadView for View<'_> {
     }
 }
 
+/// A snapshot at an isolation level. Read committed sees no locks.
+pub(crate) struct Isolated<'s> {
+    pub(crate) view: View<'s>,
+    pub(crate) sees_locks: bool,
+}
+
+impl ReadView for Isolated<'_> {
+    fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
+        match cf != Cf::Lock || self.sees_locks {
+            true => self.view.get(cf, key),
+            false => Ok(None),
+        }
+    }
+
+    fn cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn ViewCursor + '_> {
+        match cf != Cf::Lock || self.sees_locks {
+            true => self.view.cursor(cf, range),
+            // An encoded key has at least nine bytes, so none is below this end.
+            false => self.view.cursor(cf, &KeyRange::new("", "\0")),
+        }
+    }
+}
+
 struct CursorView<'s>(Box<dyn Cursor + Send + 's>);
 
 impl ViewCursor for CursorView<'_> {

@@ -1,20 +1,17 @@
-//! Long reads in steps, so that one of them neither holds up everything else on its thread nor
-//! gathers more than an answer may hold.
+//! Long reads in steps, so that one of them does not hold up everything else on its thread.
 
 use bytes::{Bytes, BytesMut};
 use cribwork_proto::kvrpcpb::KvPair;
 use cribwork_types::KeyRange;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
 
-use crate::kv::answer::{PAIR_BYTES, pairs_bytes};
-use crate::kv::failure::{Failure, answer_too_large};
+use crate::kv::answer::PAIR_BYTES;
+use crate::kv::budget::HEADROOM_BYTES;
 
-/// Rows of the first step, and of steps over large rows.
-const STEP_ROWS_MIN: usize = 16;
 /// Most rows of a step.
-const STEP_ROWS_MAX: usize = 1024;
-/// Bytes that a step should come to.
-const STEP_BYTES: usize = 256 << 10;
+const STEP_ROWS: usize = 1024;
+/// A step ends with the row that brings its keys and values to this many bytes.
+pub(crate) const STEP_BYTES: usize = 256 << 10;
 
 /// Where a scan has got to.
 pub(crate) struct Walk {
@@ -23,26 +20,27 @@ pub(crate) struct Walk {
     reverse: bool,
     /// Rows that may still be returned.
     left: usize,
-    step: usize,
 }
 
 impl Walk {
     /// From one end of `keys` to the other, at most `limit` rows.
     pub(crate) fn new(keys: KeyRange, reverse: bool, limit: usize) -> Self {
-        Self { rest: keys, reverse, left: limit, step: STEP_ROWS_MIN }
+        Self { rest: keys, reverse, left: limit }
     }
 
     /// The next step: from where, and how many rows; none at the end.
     pub(crate) fn step(&self) -> Option<(&KeyRange, usize)> {
         let done = self.left == 0 || self.rest.is_empty();
-        (!done).then_some((&self.rest, self.step.min(self.left)))
+        (!done).then_some((&self.rest, STEP_ROWS.min(self.left)))
     }
 
-    /// A step read `rows`, each with its key, which were fewer than asked for only at the end.
+    /// A step read `rows`, each with its key, which were fewer than asked for only at the end or at
+    /// [`STEP_BYTES`].
     pub(crate) fn advance(&mut self, rows: &[KvPair]) {
-        let asked = self.step.min(self.left);
+        let asked = STEP_ROWS.min(self.left);
         self.left -= rows.len().min(self.left);
-        let last = rows.last().filter(|_| rows.len() >= asked);
+        let bytes: usize = rows.iter().map(|row| row.key.len() + row.value.len()).sum();
+        let last = rows.last().filter(|_| rows.len() >= asked || bytes >= STEP_BYTES);
         match last.map(|row| &row.key) {
             // Below the empty key there is nothing, while an empty end would mean no end.
             None => self.left = 0,
@@ -50,8 +48,6 @@ impl Walk {
             Some(key) if self.reverse => self.rest.end = key.clone(),
             Some(key) => self.rest.start = after(key),
         }
-        let row_bytes = pairs_bytes(rows) / rows.len().max(1) + 1;
-        self.step = (STEP_BYTES / row_bytes).clamp(STEP_ROWS_MIN, STEP_ROWS_MAX);
     }
 }
 
@@ -63,33 +59,9 @@ pub(crate) fn after(key: &[u8]) -> Bytes {
     next.freeze()
 }
 
-/// Bytes of a message that are left for what is not rows.
-const HEADROOM_BYTES: usize = 64 << 10;
-
 /// How many bytes of values an answer about `keys` keys may hold.
 pub(crate) fn value_room(keys: usize) -> usize {
     (MESSAGE_BYTES_MAX - HEADROOM_BYTES).saturating_sub(keys * PAIR_BYTES)
-}
-
-/// How many bytes an answer may still take in.
-pub(crate) struct Room(usize);
-
-impl Room {
-    /// As much as one message may hold.
-    pub(crate) fn new() -> Self {
-        Self(MESSAGE_BYTES_MAX - HEADROOM_BYTES)
-    }
-
-    /// Makes room for `rows`.
-    pub(crate) fn take(&mut self, rows: &[KvPair]) -> Result<(), Failure> {
-        match self.0.checked_sub(pairs_bytes(rows)) {
-            Some(rest) => {
-                self.0 = rest;
-                Ok(())
-            }
-            None => Err(answer_too_large()),
-        }
-    }
 }
 
 #[cfg(test)]
@@ -134,30 +106,23 @@ mod tests {
 
     #[test]
     fn a_reverse_walk_ends_at_the_empty_key() {
-        let mut walk = Walk::new(KeyRange::all(), true, 100);
-        let empty = vec![KvPair::default(); STEP_ROWS_MIN];
+        let mut walk = Walk::new(KeyRange::all(), true, 5000);
+        let empty = vec![KvPair::default(); STEP_ROWS];
         walk.advance(&empty);
         assert!(walk.step().is_none());
     }
 
     #[test]
-    fn an_answer_is_bounded() {
-        let mut room = Room::new();
-        let value = Bytes::from(vec![0; MESSAGE_BYTES_MAX - HEADROOM_BYTES - 1000]);
-        room.take(&[KvPair { value, ..Default::default() }]).unwrap();
-        let value = Bytes::from(vec![0; 1000]);
-        assert!(room.take(&[KvPair { value, ..Default::default() }]).is_err());
-    }
-
-    #[test]
-    fn an_answer_of_the_smallest_rows_fits_a_message() {
-        use prost::Message;
-        let row = KvPair { key: Bytes::from_static(b"k"), ..Default::default() };
-        let mut room = Room::new();
-        let mut answer = cribwork_proto::kvrpcpb::ScanResponse::default();
-        while room.take(std::slice::from_ref(&row)).is_ok() {
-            answer.pairs.push(row.clone());
-        }
-        assert!(answer.pairs.len() > 100_000 && answer.encoded_len() < MESSAGE_BYTES_MAX);
+    fn a_step_that_ends_at_its_bytes_is_not_the_last() {
+        let row =
+            |bytes| KvPair { key: "k".into(), value: vec![0; bytes].into(), ..Default::default() };
+        let mut walk = Walk::new(KeyRange::all(), false, 100);
+        walk.advance(&[row(STEP_BYTES - 1)]);
+        assert_eq!(
+            walk.step().map(|(rest, count)| (&rest.start[..], count)),
+            Some((&b"k\0"[..], 99))
+        );
+        walk.advance(&[row(STEP_BYTES - 2)]);
+        assert!(walk.step().is_none());
     }
 }

@@ -1,7 +1,10 @@
 //! Answers of the `PD` service, computed from the leader's tables.
 
+use std::collections::BTreeMap;
+
 use cribwork_placement::{SCATTER, StoreState};
 use cribwork_proto::{metapb, pdpb};
+use cribwork_types::limits::BATCH_KEYS_MAX;
 use cribwork_types::{KeyRange, RangeId, StoreId};
 
 use crate::place::{Place, RangeRow};
@@ -18,12 +21,27 @@ pub(super) fn header(place: &Place) -> Option<pdpb::ResponseHeader> {
     Some(pdpb::ResponseHeader { cluster_id: place.cluster().get(), error: None })
 }
 
+/// A header that says that the call has failed.
+pub(super) fn error_header(place: &Place, message: String) -> Option<pdpb::ResponseHeader> {
+    let error = pdpb::Error { r#type: pdpb::ErrorType::Unknown.into(), message };
+    Some(pdpb::ResponseHeader { cluster_id: place.cluster().get(), error: Some(error) })
+}
+
+pub(super) fn cluster_mismatch(place: &Place, theirs: u64) -> String {
+    format!("cluster mismatch: this is cluster {}, the request is for {theirs}", place.cluster())
+}
+
 /// A header that says that the request is for another cluster.
 pub(super) fn wrong_cluster(place: &Place, theirs: u64) -> Option<pdpb::ResponseHeader> {
-    let ours = place.cluster();
-    let message = format!("cluster mismatch: this is cluster {ours}, the request is for {theirs}");
-    let error = pdpb::Error { r#type: pdpb::ErrorType::Unknown.into(), message };
-    Some(pdpb::ResponseHeader { cluster_id: ours.get(), error: Some(error) })
+    error_header(place, cluster_mismatch(place, theirs))
+}
+
+/// True if this node hears neither a placement leader nor a quorum that could elect one.
+pub(super) fn is_cut_off(place: &Place) -> bool {
+    let (parts, members) = (place.parts(), place.members());
+    let is_live = |store: StoreId| store == parts.store || parts.multi.store_is_live(store);
+    let hears_leader = place.leader_store().is_some_and(|it| it != parts.store && is_live(it));
+    !hears_leader && members.iter().filter(|member| is_live(**member)).count() <= members.len() / 2
 }
 
 /// The members of the placement group; the leader is one of them, byte for byte.
@@ -73,6 +91,53 @@ pub(super) fn by_id(place: &Place, id: u64) -> Result<pdpb::GetRegionResponse, S
     Ok(one(place, place.range_by_id(RangeId(id))?))
 }
 
+pub(super) fn query(
+    place: &Place,
+    request: &pdpb::QueryRegionRequest,
+) -> Result<pdpb::QueryRegionResponse, ServerError> {
+    let count = request.ids.len() + request.keys.len() + request.prev_keys.len();
+    if count > BATCH_KEYS_MAX {
+        return Err(ServerError::Invalid(format!(
+            "{count} lookups in one request, at most {BATCH_KEYS_MAX} are allowed"
+        )));
+    }
+    let mut found = BTreeMap::new();
+    let mut note = |row: Option<RangeRow>| {
+        let Some(row) = row else { return 0 };
+        let id = row.descriptor.id.get();
+        found.entry(id).or_insert_with(|| wire_region(region(&row)));
+        id
+    };
+    let mut answer = pdpb::QueryRegionResponse { header: header(place), ..Default::default() };
+    for key in &request.keys {
+        answer.key_id_map.push(note(Some(place.range_of(key)?)));
+    }
+    for key in &request.prev_keys {
+        answer.prev_key_id_map.push(note(place.range_before(key)?));
+    }
+    for id in &request.ids {
+        note(place.range_by_id(RangeId(*id))?);
+    }
+    let entry = |(id, region)| pdpb::RegionById { id, region: Some(region) };
+    answer.regions_by_id = found.into_iter().map(entry).collect();
+    Ok(answer)
+}
+
+/// The ranges that overlap `span`, at most `limit`.
+///
+/// # Errors
+/// [`ServerError::DirectoryGap`] while a split is only half reported. Clients would skip the missing keys, or fail.
+fn contiguous(place: &Place, span: &KeyRange, limit: usize) -> Result<Vec<RangeRow>, ServerError> {
+    let rows = place.ranges(span, limit)?;
+    let spans: Vec<&KeyRange> = rows.iter().map(|row| &row.descriptor.span).collect();
+    let reaches_end =
+        |last: &&KeyRange| last.end.is_empty() || (!span.end.is_empty() && last.end >= span.end);
+    let is_whole = spans.first().is_some_and(|first| first.contains(&span.start))
+        && spans.windows(2).all(|pair| pair[0].end == pair[1].start)
+        && (rows.len() == limit || spans.last().is_some_and(reaches_end));
+    if is_whole || span.is_empty() { Ok(rows) } else { Err(ServerError::DirectoryGap) }
+}
+
 fn limit(asked: i32) -> usize {
     match usize::try_from(asked) {
         Ok(0) | Err(_) => SCAN_RANGES_MAX,
@@ -85,7 +150,7 @@ pub(super) fn scan(
     request: &pdpb::ScanRegionsRequest,
 ) -> Result<pdpb::ScanRegionsResponse, ServerError> {
     let span = KeyRange::new(request.start_key.clone(), request.end_key.clone());
-    let rows = place.ranges(&span, limit(request.limit))?;
+    let rows = contiguous(place, &span, limit(request.limit))?;
     let found: Vec<_> = rows.iter().map(region).collect();
     Ok(pdpb::ScanRegionsResponse {
         header: header(place),
@@ -108,7 +173,11 @@ pub(super) fn batch_scan(
     for span in &request.ranges {
         let span = KeyRange::new(span.start_key.clone(), span.end_key.clone());
         let left = limit(request.limit).saturating_sub(regions.len());
-        for row in place.ranges(&span, left)? {
+        if left == 0 {
+            break;
+        }
+        // One more, because the first may be the last of the span before.
+        for row in contiguous(place, &span, left + 1)? {
             // Neighbouring spans may share a range.
             if row.descriptor.id != last {
                 last = row.descriptor.id;
@@ -116,22 +185,26 @@ pub(super) fn batch_scan(
             }
         }
     }
+    regions.truncate(limit(request.limit));
     Ok(pdpb::BatchScanRegionsResponse { header: header(place), regions })
 }
 
 fn store(info: &StoreInfo) -> metapb::Store {
-    let state = match info.state {
-        StoreState::Decommissioned => metapb::StoreState::Tombstone,
-        StoreState::Decommissioning => metapb::StoreState::Offline,
+    let (state, node_state) = match info.state {
+        StoreState::Decommissioned => (metapb::StoreState::Tombstone, metapb::NodeState::Removed),
+        StoreState::Decommissioning => (metapb::StoreState::Offline, metapb::NodeState::Removing),
         // A store that is down is still "up" to clients: they find out by themselves.
-        _ => metapb::StoreState::Up,
+        _ => (metapb::StoreState::Up, metapb::NodeState::Serving),
     };
+    let zone = metapb::StoreLabel { key: "zone".to_owned(), value: info.zone.clone() };
     metapb::Store {
         id: info.id.get(),
         address: info.address.clone(),
         peer_address: info.address.clone(),
         status_address: info.http.clone(),
         state: state.into(),
+        node_state: node_state.into(),
+        labels: (!info.zone.is_empty()).then_some(zone).into_iter().collect(),
         version: VERSION.to_owned(),
         ..Default::default()
     }
@@ -139,7 +212,8 @@ fn store(info: &StoreInfo) -> metapb::Store {
 
 pub(super) fn get_store(place: &Place, id: u64) -> Result<pdpb::GetStoreResponse, ServerError> {
     let found = place.store_infos()?.iter().find(|info| info.id.get() == id).map(store);
-    let missing = || ServerError::NotFound(format!("store {id}"));
+    // The text is PD's: clients match on it.
+    let missing = || ServerError::NotFound(format!("invalid store ID {id},"));
     Ok(pdpb::GetStoreResponse { header: header(place), store: Some(found.ok_or_else(missing)?) })
 }
 

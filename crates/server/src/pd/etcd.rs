@@ -41,8 +41,10 @@ impl Kv for PdService {
     ) -> Result<Response<RangeResponse>, Status> {
         let mut kvs = Vec::new();
         if asks_for(request.get_ref(), SAFE_POINT) {
-            let ask = Request::new(pdpb::GetGcSafePointRequest::default());
-            let safe_point = self.get_gc_safe_point(ask).await?.into_inner().safe_point;
+            // By this call, so that the placement leader learns that client-go is connected.
+            let ask = pdpb::GetGcStateRequest { exclude_gc_barriers: true, ..Default::default() };
+            let state = self.get_gc_state(Request::new(ask)).await?.into_inner().gc_state;
+            let safe_point = state.map_or(0, |state| state.txn_safe_point);
             kvs.push(KeyValue { key: SAFE_POINT.into(), value: safe_point.to_string().into() });
         }
         let count = kvs.len() as i64;

@@ -7,6 +7,7 @@ mod answers;
 mod etcd;
 #[cfg(test)]
 mod fuzz;
+mod gc;
 mod service;
 mod splits;
 #[cfg(test)]

@@ -9,9 +9,10 @@ use futures::{Stream, StreamExt};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::answers;
 use super::splits::split;
+use super::{answers, gc};
 use crate::ServerError;
+use crate::dialect::Dialect;
 use crate::place::Place;
 use crate::place::forward::{forwarded, is_forwarded};
 
@@ -54,6 +55,36 @@ impl PdService {
         Ok(Response::new(answer))
     }
 
+    /// Answers one message of a `QueryRegion` stream.
+    async fn query_once(
+        &self,
+        query: pdpb::QueryRegionRequest,
+        passed_on: bool,
+    ) -> Result<pdpb::QueryRegionResponse, Status> {
+        // A status, not a header: the client would index the empty lists of such an answer.
+        if let Some(theirs) = self.is_foreign(&query.header) {
+            return Err(Status::failed_precondition(answers::cluster_mismatch(
+                &self.place,
+                theirs,
+            )));
+        }
+        let request = if passed_on { forwarded(query) } else { Request::new(query) };
+        let local = |it: Self, query| -> BoxFuture<_> {
+            Box::pin(async move { answers::query(&it.place, &query) })
+        };
+        let remote = |mut client: PdClient<Channel>,
+                      request: Request<pdpb::QueryRegionRequest>|
+         -> Call<_> {
+            Box::pin(async move {
+                let mut answers =
+                    client.query_region(request.map(tokio_stream::once)).await?.into_inner();
+                let ended = || Status::unavailable("the placement leader ended the stream");
+                answers.message().await?.map(Response::new).ok_or_else(ended)
+            })
+        };
+        Ok(self.answer(request, local, remote).await?.into_inner())
+    }
+
     /// True if a request with this header is meant for another cluster.
     fn is_foreign(&self, header: &Option<pdpb::RequestHeader>) -> Option<u64> {
         let theirs = header.as_ref().map_or(0, |header| header.cluster_id);
@@ -90,6 +121,7 @@ macro_rules! local {
 #[tonic::async_trait]
 impl Pd for PdService {
     type TsoStream = BoxStream<'static, Result<pdpb::TsoResponse, Status>>;
+    type QueryRegionStream = BoxStream<'static, Result<pdpb::QueryRegionResponse, Status>>;
 
     async fn get_cluster_info(
         &self,
@@ -103,6 +135,10 @@ impl Pd for PdService {
         request: Request<pdpb::GetMembersRequest>,
     ) -> Result<Response<pdpb::GetMembersResponse>, Status> {
         own_cluster!(self, request, GetMembersResponse);
+        // TiKV's clients stay with the first node that names a leader, so a node that is cut off must name none.
+        if Dialect::of_call(request.metadata()).is_tikv() && answers::is_cut_off(&self.place) {
+            return Err(ServerError::NotPlacementLeader { leader: None }.status());
+        }
         Ok(Response::new(answers::members(&self.place)))
     }
 
@@ -196,6 +232,18 @@ impl Pd for PdService {
         self.answer(request, local, remote!(get_region_by_id)).await
     }
 
+    async fn query_region(
+        &self,
+        request: Request<Streaming<pdpb::QueryRegionRequest>>,
+    ) -> Result<Response<Self::QueryRegionStream>, Status> {
+        let (service, passed_on) = (self.clone(), is_forwarded(&request));
+        let answers = request.into_inner().then(move |query| {
+            let service = service.clone();
+            async move { service.query_once(query?, passed_on).await }
+        });
+        Ok(Response::new(answers.boxed()))
+    }
+
     async fn scan_regions(
         &self,
         request: Request<pdpb::ScanRegionsRequest>,
@@ -263,6 +311,7 @@ impl Pd for PdService {
     ) -> Result<Response<pdpb::GetGcStateResponse>, Status> {
         own_cluster!(self, request, GetGcStateResponse);
         let local = local!(|it, q: pdpb::GetGcStateRequest| {
+            it.place.note_gc_poll()?;
             let mut state = it.place.gc_state()?;
             // There are no keyspaces: what holds for the whole cluster holds for whoever asks.
             state.keyspace_scope = q.keyspace_scope;
@@ -277,13 +326,90 @@ impl Pd for PdService {
         self.answer(request, local, remote!(get_gc_state)).await
     }
 
+    async fn get_all_keyspaces_gc_states(
+        &self,
+        request: Request<pdpb::GetAllKeyspacesGcStatesRequest>,
+    ) -> Result<Response<pdpb::GetAllKeyspacesGcStatesResponse>, Status> {
+        own_cluster!(self, request, GetAllKeyspacesGcStatesResponse);
+        let local = local!(|it, q: pdpb::GetAllKeyspacesGcStatesRequest| {
+            gc::all_states(&it.place, q.exclude_gc_barriers)
+        });
+        self.answer(request, local, remote!(get_all_keyspaces_gc_states)).await
+    }
+
+    async fn advance_txn_safe_point(
+        &self,
+        request: Request<pdpb::AdvanceTxnSafePointRequest>,
+    ) -> Result<Response<pdpb::AdvanceTxnSafePointResponse>, Status> {
+        own_cluster!(self, request, AdvanceTxnSafePointResponse);
+        let local = local!(|it, q: pdpb::AdvanceTxnSafePointRequest| {
+            gc::advance_txn_safe_point(&it.place, q.target).await
+        });
+        self.answer(request, local, remote!(advance_txn_safe_point)).await
+    }
+
+    async fn advance_gc_safe_point(
+        &self,
+        request: Request<pdpb::AdvanceGcSafePointRequest>,
+    ) -> Result<Response<pdpb::AdvanceGcSafePointResponse>, Status> {
+        own_cluster!(self, request, AdvanceGcSafePointResponse);
+        let local = local!(|it, q: pdpb::AdvanceGcSafePointRequest| {
+            gc::advance_gc_safe_point(&it.place, q.target)
+        });
+        self.answer(request, local, remote!(advance_gc_safe_point)).await
+    }
+
+    async fn set_gc_barrier(
+        &self,
+        request: Request<pdpb::SetGcBarrierRequest>,
+    ) -> Result<Response<pdpb::SetGcBarrierResponse>, Status> {
+        own_cluster!(self, request, SetGcBarrierResponse);
+        let local = local!(|it, q: pdpb::SetGcBarrierRequest| {
+            gc::set_barrier(&it.place, q.barrier_id, q.barrier_ts, q.ttl_seconds).await
+        });
+        self.answer(request, local, remote!(set_gc_barrier)).await
+    }
+
+    async fn delete_gc_barrier(
+        &self,
+        request: Request<pdpb::DeleteGcBarrierRequest>,
+    ) -> Result<Response<pdpb::DeleteGcBarrierResponse>, Status> {
+        own_cluster!(self, request, DeleteGcBarrierResponse);
+        let local = local!(|it, q: pdpb::DeleteGcBarrierRequest| {
+            gc::delete_barrier(&it.place, q.barrier_id).await
+        });
+        self.answer(request, local, remote!(delete_gc_barrier)).await
+    }
+
+    async fn set_global_gc_barrier(
+        &self,
+        request: Request<pdpb::SetGlobalGcBarrierRequest>,
+    ) -> Result<Response<pdpb::SetGcBarrierResponse>, Status> {
+        own_cluster!(self, request, SetGcBarrierResponse);
+        let local = local!(|it, q: pdpb::SetGlobalGcBarrierRequest| {
+            gc::set_barrier(&it.place, q.barrier_id, q.barrier_ts, q.ttl_seconds).await
+        });
+        self.answer(request, local, remote!(set_global_gc_barrier)).await
+    }
+
+    async fn delete_global_gc_barrier(
+        &self,
+        request: Request<pdpb::DeleteGlobalGcBarrierRequest>,
+    ) -> Result<Response<pdpb::DeleteGcBarrierResponse>, Status> {
+        own_cluster!(self, request, DeleteGcBarrierResponse);
+        let local = local!(|it, q: pdpb::DeleteGlobalGcBarrierRequest| {
+            gc::delete_barrier(&it.place, q.barrier_id).await
+        });
+        self.answer(request, local, remote!(delete_global_gc_barrier)).await
+    }
+
     async fn update_gc_safe_point(
         &self,
         request: Request<pdpb::UpdateGcSafePointRequest>,
     ) -> Result<Response<pdpb::UpdateGcSafePointResponse>, Status> {
         own_cluster!(self, request, UpdateGcSafePointResponse);
         let local = local!(|it, q: pdpb::UpdateGcSafePointRequest| {
-            let new_safe_point = it.place.raise_safe_point(q.safe_point).await?;
+            let new_safe_point = it.place.advance_for_client(q.safe_point).await?;
             let header = answers::header(&it.place);
             Ok(pdpb::UpdateGcSafePointResponse { header, new_safe_point })
         });

@@ -296,3 +296,94 @@ fn every_timestamp_request_gets_one_answer_with_its_count() {
         assert_eq!(answers.next().await.unwrap().unwrap_err().code(), Code::InvalidArgument);
     });
 }
+
+#[test]
+fn a_query_finds_regions_by_key_previous_key_and_id() {
+    let life = Life::first(4);
+    life.wait(life.place.tso(1)).unwrap();
+    let ranges = &life.plan.ranges;
+    let (id, start) = (|at: usize| ranges[at].id.get(), |at: usize| ranges[at].span.start.clone());
+    let request = pdpb::QueryRegionRequest {
+        keys: vec![start(1), Bytes::new(), start(1)],
+        prev_keys: vec![Bytes::new(), start(2)],
+        ids: vec![id(3), 999],
+        header: None,
+    };
+    let answer = super::answers::query(&life.place, &request).unwrap();
+    assert_eq!(
+        (answer.key_id_map, answer.prev_key_id_map),
+        (vec![id(1), id(0), id(1)], vec![0, id(1)])
+    );
+    let named =
+        |entry: &pdpb::RegionById| (entry.id, entry.region.clone().unwrap().region.unwrap().id);
+    let named: Vec<_> = answer.regions_by_id.iter().map(named).collect();
+    assert_eq!(named, [0, 1, 3].map(|at| (id(at), id(at))));
+}
+
+#[test]
+fn a_range_that_two_spans_share_counts_once_against_the_limit() {
+    let life = Life::first(4);
+    let ranges = &life.plan.ranges;
+    let inside = Bytes::from([&ranges[1].span.start[..], b"x"].concat());
+    let span = |start_key, end_key| pdpb::KeyRange { start_key, end_key };
+    let spans = vec![span(Bytes::new(), inside.clone()), span(inside, Bytes::new())];
+    let request = pdpb::BatchScanRegionsRequest { ranges: spans, limit: 3, ..Default::default() };
+    let answer =
+        life.wait(life.pd().batch_scan_regions(Request::new(request))).unwrap().into_inner();
+    let found: Vec<_> = answer.regions.into_iter().map(|it| it.region.unwrap().id).collect();
+    assert_eq!(found, [0, 1, 2].map(|at| ranges[at].id.get()));
+}
+
+#[test]
+fn an_unknown_store_has_the_text_that_clients_match() {
+    let life = Life::first(1);
+    let ask = |store_id| {
+        let request = pdpb::GetStoreRequest { store_id, ..Default::default() };
+        life.wait(life.pd().get_store(Request::new(request)))
+    };
+    assert!(ask(99).unwrap_err().message().contains("invalid store ID 99, not found"));
+    let store = ask(1).unwrap().into_inner().store.unwrap();
+    assert_eq!(store.node_state(), cribwork_proto::metapb::NodeState::Serving);
+}
+
+#[test]
+fn a_barrier_holds_the_transaction_safe_point_back() {
+    let life = Life::first(1);
+    let pd = life.pd();
+    let [early, barrier_ts, target] = [(); 3].map(|()| life.wait(life.place.tso(1)).unwrap().get());
+    life.wait(life.place.tso(1)).unwrap();
+    let set = |barrier_id: &str, barrier_ts| {
+        let barrier_id = barrier_id.to_owned();
+        let request = pdpb::SetGcBarrierRequest {
+            barrier_id,
+            barrier_ts,
+            ttl_seconds: i64::MAX,
+            ..Default::default()
+        };
+        life.wait(pd.set_gc_barrier(Request::new(request))).unwrap().into_inner()
+    };
+    let advance = |target| {
+        let request = pdpb::AdvanceTxnSafePointRequest { target, ..Default::default() };
+        let answer =
+            life.wait(pd.advance_txn_safe_point(Request::new(request))).unwrap().into_inner();
+        (answer.new_txn_safe_point, answer.blocker_description)
+    };
+    let collect = |target| {
+        let request = pdpb::AdvanceGcSafePointRequest { target, ..Default::default() };
+        life.wait(pd.advance_gc_safe_point(Request::new(request))).unwrap().into_inner()
+    };
+    assert_eq!(set("backup", barrier_ts).new_barrier_info.unwrap().barrier_ts, barrier_ts);
+    assert_eq!(advance(target), (barrier_ts, format!("GC barrier \"backup\" at {barrier_ts}")));
+    assert!(
+        set("late", early).header.unwrap().error.unwrap().message.contains("BehindTxnSafePoint")
+    );
+    assert!(collect(target).header.unwrap().error.unwrap().message.contains("ExceedsTxnSafePoint"));
+
+    let request = pdpb::DeleteGlobalGcBarrierRequest { barrier_id: "backup".into(), header: None };
+    let deleted =
+        life.wait(pd.delete_global_gc_barrier(Request::new(request))).unwrap().into_inner();
+    assert_eq!(deleted.deleted_barrier_info.unwrap().barrier_ts, barrier_ts);
+    assert_eq!(advance(target), (target, String::new()));
+    assert_eq!(advance(early), (target, String::new()), "a lower target is no error");
+    assert_eq!(collect(target).new_gc_safe_point, target);
+}

@@ -1,7 +1,7 @@
 //! How far garbage collection may go.
 //!
 //! ```text
-//!  wanted: now - gc_life_time, or what a client asks for, held back by services
+//!  wanted: now - the life time (`retention`), or what a client asks for, held back by services
 //!     | heartbeat's answer
 //!     v
 //!  each range's leader resolves what has locks up to there, and reports when it sees none
@@ -100,14 +100,14 @@ fn raised(lead: &Lead, to: Timestamp, now_ms: u64) -> Timestamp {
 impl Place {
     /// Moves the safe point on with time, and looks how far the ranges have followed.
     pub(super) async fn look_for_garbage(&self) {
-        let now_ms = self.time_ms();
+        let (now, now_ms) = (self.parts().runtime.now(), self.time_ms());
         let due = self.with_lead(|lead| {
             if lead.unlocked.everywhere().get() < lead.safe_point {
                 lead.unlocked.look(lead.directory.map());
             }
             let life_ms = match at_work(Quirk::BriefVersions) {
                 true => BRIEF_LIFE_MS,
-                false => lead.settings.gc_life_time().as_millis() as u64,
+                false => lead.life_time(now, now_ms).as_millis() as u64,
             };
             // By the oracle's time: where nobody takes timestamps, there is nothing to collect.
             let end_ms = lead.tso.floor().physical_ms().saturating_sub(life_ms);

@@ -91,6 +91,8 @@ pub(super) struct Lead {
     pub(super) tso: Tso,
     pub(super) safe_point: u64,
     pub(super) services: Vec<ServicePoint>,
+    /// When client-go last asked for the safe point, runtime clock.
+    pub(super) gc_polled_at: Option<Duration>,
     /// Which locks there are none of, by range.
     pub(super) unlocked: Unlocked,
     pub(super) stores: BTreeMap<StoreId, StoreInfo>,
@@ -151,6 +153,7 @@ impl Lead {
             tso: Tso::recover(stored.window_ms, now_wall_ms),
             safe_point: stored.safe_point,
             services: stored.services,
+            gc_polled_at: None,
             unlocked: Unlocked::default(),
             stores: stored.stores.into_iter().map(|store| (store.id, store)).collect(),
             newcomers: stored.newcomers,

@@ -21,6 +21,7 @@ mod metrics;
 mod orders;
 pub(crate) mod recover;
 mod register;
+mod retention;
 mod rows;
 mod scatter;
 mod schedule;

@@ -52,6 +52,8 @@ const GC_LIFE_TIME_MIN: Duration = Duration::from_secs(1);
 /// Stored among the settings and none for people: builds that do not know the name leave it as it is, while a
 /// row of a new kind would stop them.
 const EXTERNAL_TS: &str = "external_ts";
+/// Stored in the same way: a [`ClientRetention`], as two numbers.
+const CLIENT_RETENTION: &str = "gc_client_retention";
 
 const DISK_RESERVE: &str = "disk_reserve";
 const REPLACE_DIFFERING: &str = "replace_differing";
@@ -93,7 +95,7 @@ const ALL: [(&str, &str); 12] = [
     ),
     (
         GC_LIFE_TIME,
-        "How long versions that were overwritten can still be read by transactions; 1s or more, 0s for ever.",
+        "How long overwritten versions stay readable; 1s or more, 0s to keep all. Until it is set, it grows to 3h while client-go is connected, or to what a client that moves the safe point keeps.",
     ),
     (
         DISK_RESERVE,
@@ -108,6 +110,15 @@ const ALL: [(&str, &str); 12] = [
         "A node whose syncs take longer leads nothing while others are several times as fast; 10ms or more, 0s for never.",
     ),
 ];
+
+/// How much history a client keeps that moves the safe point itself.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ClientRetention {
+    /// The age of the safe point that it asked for last.
+    pub(super) age_ms: u64,
+    /// Until when that counts, Unix milliseconds.
+    pub(super) until_ms: u64,
+}
 
 /// What was set, by name; the rest has its default.
 #[derive(Clone, Debug, Default)]
@@ -200,6 +211,27 @@ impl Settings {
     /// The external timestamp; 0 if none was set.
     pub(super) fn external_ts(&self) -> u64 {
         self.set.get(EXTERNAL_TS).and_then(|ts| ts.parse().ok()).unwrap_or(0)
+    }
+
+    /// The same with another client retention.
+    pub(super) fn with_client_retention(&self, retention: ClientRetention) -> Self {
+        let mut set = self.set.clone();
+        set.insert(
+            CLIENT_RETENTION.to_owned(),
+            format!("{} {}", retention.age_ms, retention.until_ms),
+        );
+        Self { set }
+    }
+
+    /// What the last client to move the safe point keeps.
+    pub(super) fn client_retention(&self) -> Option<ClientRetention> {
+        let (age_ms, until_ms) = self.set.get(CLIENT_RETENTION)?.split_once(' ')?;
+        Some(ClientRetention { age_ms: age_ms.parse().ok()?, until_ms: until_ms.parse().ok()? })
+    }
+
+    /// True if an operator has set `gc_life_time`.
+    pub(super) fn has_gc_life_time(&self) -> bool {
+        self.set.contains_key(GC_LIFE_TIME)
     }
 
     /// All settings, or the one with this name.

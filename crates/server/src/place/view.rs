@@ -8,6 +8,7 @@ use cribwork_types::{KeyRange, RangeDescriptor, RangeId, ReplicaDescriptor, Stor
 
 use super::Place;
 use super::lead::Lead;
+use super::schedule::DOWN_AFTER;
 use crate::{ServerError, StoreInfo};
 
 /// For how long the same voter is named for a range without a leader, seconds.
@@ -61,7 +62,11 @@ fn row(lead: &Lead, entry: &RangeEntry, now: std::time::Duration) -> RangeRow {
         Some(_) => None,
         // In turns: one may be unable to win. By range, too, so that no store gets them all.
         None => {
-            let live: Vec<_> = descriptor.voters().filter(|it| up(it.store)).collect();
+            let mut live: Vec<_> = descriptor.voters().filter(|it| up(it.store)).collect();
+            // A new placement leader has heard no store yet, and client-go fails on a scan without any leader.
+            if live.is_empty() && now < lead.since + DOWN_AFTER {
+                live = descriptor.voters().collect();
+            }
             let turn = (now.as_secs() / HEIR_TURN_S).wrapping_add(descriptor.id.get()) as usize
                 % live.len().max(1);
             live.get(turn).copied()

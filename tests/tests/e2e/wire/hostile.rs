@@ -36,7 +36,7 @@ struct Scene {
 
 impl Scene {
     fn new() -> Self {
-        let mut wire = Wire::start(1, 1);
+        let mut wire = Wire::configured("[limits]\nconnections-max = 1024");
         // What a node needs once to serve at all is no growth.
         for number in 0..50 {
             wire.put_and_get(format!("warm/{number}").as_bytes(), &[7; 10_000]);
@@ -232,12 +232,7 @@ fn messages_that_would_grow_are_refused() {
         ("/pdpb.PD/BatchScanRegions", 0x1A),
     ] {
         let answer = scene.wire.ask(raw::call(channel.clone(), path, elements(tag), &[]));
-        // A stream of batches ends without a word; anything else says why.
-        if let Err(status) = &answer {
-            assert_eq!(status.code(), Code::OutOfRange, "{path}: {status}");
-        } else {
-            assert!(path.ends_with("BatchCommands"), "{path}: {answer:?}");
-        }
+        assert_eq!(answer.unwrap_err().code(), Code::OutOfRange, "{path}");
         scene.holds(path);
     }
     scene.ends("messages of many elements");

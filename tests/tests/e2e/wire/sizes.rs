@@ -1,6 +1,7 @@
 //! Requests that are too large, and bounds that make no sense.
 
 use bytes::Bytes;
+use cribwork_proto::errorpb;
 use cribwork_proto::kvrpcpb::{
     GetRequest, KeyRange, KvPair, Mutation, PrewriteRequest, RawBatchDeleteRequest,
     RawBatchGetRequest, RawBatchPutRequest, RawBatchScanRequest, RawDeleteRangeRequest,
@@ -59,10 +60,11 @@ fn what_is_too_large_is_refused_and_says_the_limit() {
     wire.lives();
 }
 
-/// The one error that an answer of pairs has room for.
-fn refusal(pairs: &[KvPair]) -> &str {
-    assert_eq!(pairs.len(), 1);
-    &pairs[0].error.as_ref().unwrap().abort
+/// The text of a refusal in an answer that has no error field.
+fn refusal(error: &Option<Box<errorpb::Error>>) -> &str {
+    let error = error.as_ref().expect("a refusal");
+    assert!(error.raft_entry_too_large.is_some(), "clients would retry {error:?}");
+    &error.message
 }
 
 #[test]
@@ -75,7 +77,7 @@ fn batches_are_bounded() {
     let request =
         RawBatchGetRequest { context: context.clone(), keys: keys.clone(), ..Default::default() };
     let answer = wire.ask(tikv.raw_batch_get(request)).unwrap().into_inner();
-    assert!(refusal(&answer.pairs).contains(&BATCH_KEYS_MAX.to_string()), "{answer:?}");
+    assert!(refusal(&answer.region_error).contains(&BATCH_KEYS_MAX.to_string()), "{answer:?}");
     let request = RawBatchDeleteRequest { context: context.clone(), keys, ..Default::default() };
     let answer = wire.ask(tikv.raw_batch_delete(request)).unwrap().into_inner();
     assert!(answer.error.contains(&BATCH_KEYS_MAX.to_string()), "{answer:?}");
@@ -130,7 +132,7 @@ fn limits_and_bounds_of_scans_are_checked() {
         ..Default::default()
     };
     let answer = wire.ask(tikv.raw_scan(scan("a", "z", u32::MAX))).unwrap().into_inner();
-    assert!(refusal(&answer.kvs).contains(&SCAN_LIMIT_MAX.to_string()), "{answer:?}");
+    assert!(refusal(&answer.region_error).contains(&SCAN_LIMIT_MAX.to_string()), "{answer:?}");
     for (start, end, limit, rows) in [
         ("a", "z", SCAN_LIMIT_MAX, 3),
         ("a", "z", 0, 0),
@@ -222,10 +224,10 @@ fn limits_of_nothing_and_of_everything_are_limits() {
         ..Default::default()
     };
     let answer = wire.ask(tikv.raw_batch_scan(scans(1, u32::MAX))).unwrap().into_inner();
-    assert!(refusal(&answer.kvs).contains(&SCAN_LIMIT_MAX.to_string()), "{answer:?}");
+    assert!(refusal(&answer.region_error).contains(&SCAN_LIMIT_MAX.to_string()), "{answer:?}");
     let many = scans(BATCH_KEYS_MAX + 1, 1);
     let answer = wire.ask(tikv.raw_batch_scan(many)).unwrap().into_inner();
-    assert!(refusal(&answer.kvs).contains(&BATCH_KEYS_MAX.to_string()), "{answer:?}");
+    assert!(refusal(&answer.region_error).contains(&BATCH_KEYS_MAX.to_string()), "{answer:?}");
     let answer = wire.ask(tikv.raw_batch_scan(scans(3, 0))).unwrap().into_inner();
     assert!(answer.kvs.is_empty() && answer.region_error.is_none(), "{answer:?}");
     wire.lives();

@@ -22,8 +22,13 @@ fn unsupported_features_name_themselves() {
         change(&mut request);
         request
     };
-    let refusals: [(PrewriteRequest, &str); 3] = [
-        (prewrite(&|it| it.pessimistic_actions = vec![99]), "pessimistic action 99"),
+    let refusals: [(PrewriteRequest, &str); 5] = [
+        (
+            prewrite(&|it| (it.for_update_ts, it.pessimistic_actions) = (10, vec![99])),
+            "pessimistic action 99",
+        ),
+        (prewrite(&|it| it.txn_file_chunks = vec![1]), "transaction file"),
+        (prewrite(&|it| it.mutations[0].op = Op::SharedLock as i32), "SharedLock"),
         (prewrite(&|it| it.mutations[0].op = Op::PessimisticLock as i32), "PessimisticLock"),
         (prewrite(&|it| it.mutations[0].op = 99), "op 99"),
     ];
@@ -39,7 +44,7 @@ fn unsupported_features_name_themselves() {
         ..Default::default()
     };
     let v2 = Context { api_version: ApiVersion::V2 as i32, ..context.clone() };
-    let rc = Context { isolation_level: IsolationLevel::Rc as i32, ..context.clone() };
+    let rc = Context { isolation_level: IsolationLevel::RcCheckTs as i32, ..context.clone() };
     for (request, name) in [(get(v2), "api_version"), (get(rc), "isolation level")] {
         let answer = wire.ask(tikv.kv_get(request)).unwrap().into_inner();
         let abort = &answer.error.as_ref().expect("a refusal").abort;

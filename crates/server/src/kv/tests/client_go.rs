@@ -44,32 +44,34 @@ async fn commit(node: &Node, start_ms: u64, key: &'static str, commit_version: u
         commit_version,
         ..Default::default()
     };
-    assert_eq!(node.call(request).await.error, None);
+    assert_eq!(node.call_as_tikv(request).await.error, None);
 }
 
 async fn read(node: &Node, key: &'static str, at_ms: u64) -> GetResponse {
     let (context, version) = (context(node, key), ts(at_ms));
-    node.call(GetRequest { context, key: key.into(), version, ..Default::default() }).await
+    node.call_as_tikv(GetRequest { context, key: key.into(), version, ..Default::default() }).await
 }
 
 async fn locks(node: &Node, key: &str) -> Vec<LockInfo> {
     let context = context(node, key);
-    node.call(ScanLockRequest { context, max_version: u64::MAX, ..Default::default() }).await.locks
+    node.call_as_tikv(ScanLockRequest { context, max_version: u64::MAX, ..Default::default() })
+        .await
+        .locks
 }
 
 #[tokio::test]
 async fn an_optimistic_prewrite_is_checked_whatever_actions_it_lists() {
     let node = Node::single().await;
-    assert_eq!(node.call(prewrite(&node, 10, Op::Put, "a")).await.errors, []);
+    assert_eq!(node.call_as_tikv(prewrite(&node, 10, Op::Put, "a")).await.errors, []);
     commit(&node, 10, "a", ts(30)).await;
     for action in [PessimisticAction::SkipPessimisticCheck, PessimisticAction::DoPessimisticCheck] {
         let pessimistic_actions = vec![action.into()];
         let late = PrewriteRequest { pessimistic_actions, ..prewrite(&node, 20, Op::Put, "a") };
-        let conflict = node.call(late).await.errors.remove(0).conflict.unwrap();
+        let conflict = node.call_as_tikv(late).await.errors.remove(0).conflict.unwrap();
         assert_eq!(conflict.conflict_commit_ts, ts(30));
     }
     for op in [Op::Insert, Op::CheckNotExists] {
-        let error = node.call(prewrite(&node, 40, op, "a")).await.errors.remove(0);
+        let error = node.call_as_tikv(prewrite(&node, 40, op, "a")).await.errors.remove(0);
         assert!(error.already_exist.is_some(), "{op:?}: {error:?}");
     }
 }
@@ -78,12 +80,12 @@ async fn an_optimistic_prewrite_is_checked_whatever_actions_it_lists() {
 async fn a_repeat_after_max_commit_ts_reports_its_async_lock() {
     let node = Node::single().await;
     let request = async_prewrite(&node, Op::Put, "b");
-    let first = node.call(request.clone()).await;
+    let first = node.call_as_tikv(request.clone()).await;
     assert_eq!(first.min_commit_ts, ts(2000) + 1);
     read(&node, "other", 5000).await;
-    assert_eq!(node.call(request).await, first);
+    assert_eq!(node.call_as_tikv(request).await, first);
 
-    let late = node.call(async_prewrite(&node, Op::Put, "c")).await;
+    let late = node.call_as_tikv(async_prewrite(&node, Op::Put, "c")).await;
     assert_eq!(late, PrewriteResponse::default(), "a new lock falls back");
     let is_async: Vec<bool> =
         locks(&node, "b").await.iter().map(|it| it.use_async_commit).collect();
@@ -95,10 +97,10 @@ async fn a_repeat_of_a_prewrite_that_fell_back_falls_back_too() {
     let node = Node::single().await;
     read(&node, "other", 5000).await;
     let request = PrewriteRequest { try_one_pc: true, ..async_prewrite(&node, Op::Put, "a") };
-    assert_eq!(node.call(request.clone()).await, PrewriteResponse::default());
+    assert_eq!(node.call_as_tikv(request.clone()).await, PrewriteResponse::default());
     for try_one_pc in [true, false] {
         let in_time = PrewriteRequest { try_one_pc, max_commit_ts: ts(9000), ..request.clone() };
-        assert_eq!(node.call(in_time).await, PrewriteResponse::default());
+        assert_eq!(node.call_as_tikv(in_time).await, PrewriteResponse::default());
     }
     assert_eq!(locks(&node, "a").await.len(), 1, "the client has yet to commit it");
 }
@@ -108,7 +110,7 @@ async fn a_checked_key_gets_no_lock_and_does_not_move_the_commit() {
     let node = Node::single().await;
     for read_at_ms in [3000, 5000] {
         read(&node, "y", read_at_ms).await;
-        let answer = node.call(async_prewrite(&node, Op::CheckNotExists, "z")).await;
+        let answer = node.call_as_tikv(async_prewrite(&node, Op::CheckNotExists, "z")).await;
         assert_eq!((answer.errors, answer.min_commit_ts), (vec![], ts(2000) + 1));
         assert_eq!(locks(&node, "z").await, []);
     }
@@ -121,14 +123,14 @@ async fn a_lock_on_a_checked_key_is_resolved_below_its_minimum() {
     // Without a limit the key is locked, as every checked key of an async commit was in the first release.
     let check =
         PrewriteRequest { max_commit_ts: 0, ..async_prewrite(&node, Op::CheckNotExists, "z") };
-    assert_eq!(node.call(check).await.min_commit_ts, ts(3000) + 1);
+    assert_eq!(node.call_as_tikv(check).await.min_commit_ts, ts(3000) + 1);
     let resolve = ResolveLockRequest {
         context: context(&node, "z"),
         start_version: ts(2000),
         commit_version: ts(2000) + 1,
         ..Default::default()
     };
-    assert_eq!(node.call(resolve).await, ResolveLockResponse::default());
+    assert_eq!(node.call_as_tikv(resolve).await, ResolveLockResponse::default());
     assert_eq!(locks(&node, "z").await, []);
     assert!(read(&node, "z", 9000).await.not_found);
 }
@@ -150,13 +152,13 @@ async fn a_pessimistic_rollback_without_keys_releases_the_range() {
             for_update_ts: ts(for_update_ms),
             ..Default::default()
         };
-        assert_eq!(node.call(request).await.errors, []);
+        assert_eq!(node.call_as_tikv(request).await.errors, []);
     };
     lock(10, 20, (0..600).map(|number| format!("b{number}")).collect()).await;
     lock(10, 30, vec!["c/newer".into()]).await;
     lock(11, 20, vec!["d/foreign".into()]).await;
     let prewritten = PrewriteRequest { for_update_ts: ts(20), ..prewrite(&node, 10, Op::Put, "a") };
-    assert_eq!(node.call(prewritten).await.errors, []);
+    assert_eq!(node.call_as_tikv(prewritten).await.errors, []);
 
     let rollback = PessimisticRollbackRequest {
         context: node.context(LOW),
@@ -164,7 +166,151 @@ async fn a_pessimistic_rollback_without_keys_releases_the_range() {
         for_update_ts: ts(20),
         keys: Vec::new(),
     };
-    assert_eq!(node.call(rollback).await, PessimisticRollbackResponse::default());
+    assert_eq!(node.call_as_tikv(rollback).await, PessimisticRollbackResponse::default());
     let left: Vec<_> = locks(&node, "a").await.into_iter().map(|lock| lock.key).collect();
     assert_eq!(left, ["a", "c/newer", "d/foreign"]);
+}
+
+/// A request for one pessimistic lock that does not wait.
+fn lock(
+    node: &Node,
+    start_ms: u64,
+    key: &'static str,
+    primary: &'static str,
+) -> PessimisticLockRequest {
+    let mutation =
+        Mutation { op: Op::PessimisticLock.into(), key: key.into(), ..Default::default() };
+    PessimisticLockRequest {
+        context: context(node, key),
+        mutations: vec![mutation],
+        primary_lock: primary.into(),
+        start_version: ts(start_ms),
+        for_update_ts: ts(start_ms),
+        lock_ttl: 3000,
+        wait_timeout: -1,
+        ..Default::default()
+    }
+}
+
+#[tokio::test]
+async fn fair_locking_gets_the_answers_of_tikv() {
+    let node = Node::single().await;
+    for (key, op) in [("a", Op::Put), ("b", Op::Del)] {
+        assert_eq!(node.call_as_tikv(prewrite(&node, 10, op, key)).await.errors, []);
+        commit(&node, 10, key, ts(30)).await;
+    }
+    let forced = |start_ms, key| PessimisticLockRequest {
+        wake_up_mode: PessimisticLockWakeUpMode::WakeUpModeForceLock.into(),
+        ..lock(&node, start_ms, key, key)
+    };
+    let failure = async |request| {
+        let mut answer: PessimisticLockResponse =
+            node.call_as_tikv::<PessimisticLockRequest>(request).await;
+        assert_eq!(answer.results[0].r#type(), PessimisticLockKeyResultType::LockResultFailed);
+        answer.errors.remove(0)
+    };
+    let deleted = PessimisticLockRequest {
+        lock_only_if_exists: true,
+        return_values: true,
+        ..forced(20, "b")
+    };
+    assert!(failure(deleted).await.conflict.is_some());
+    for (start_ms, is_conflict) in [(20, true), (40, false)] {
+        let mut insert = forced(start_ms, "a");
+        insert.mutations[0].assertion = Assertion::NotExist.into();
+        let error = failure(insert).await;
+        assert_eq!(
+            (error.conflict.is_some(), error.already_exist.is_some()),
+            (is_conflict, !is_conflict)
+        );
+    }
+    let taken = node.call_as_tikv(forced(20, "a")).await.results.remove(0);
+    assert_eq!((taken.locked_with_conflict_ts, &taken.value[..]), (ts(30), &b"v"[..]));
+    assert_eq!(failure(forced(50, "a")).await.locked.unwrap().lock_version, ts(20));
+}
+
+#[tokio::test]
+async fn a_left_over_pessimistic_lock_on_the_final_primary_counts_as_no_lock() {
+    let node = Node::single().await;
+    assert_eq!(node.call_as_tikv(lock(&node, 10, "a", "given up")).await.errors, []);
+    let status = |resolving_pessimistic_lock, rollback_if_not_exist| CheckTxnStatusRequest {
+        context: node.context(LOW),
+        primary_key: "a".into(),
+        lock_ts: ts(10),
+        // What client-java sends for "now".
+        current_ts: i64::MAX as u64,
+        verify_is_primary: true,
+        resolving_pessimistic_lock,
+        rollback_if_not_exist,
+        ..Default::default()
+    };
+    assert!(node.call_as_tikv(status(true, true)).await.error.unwrap().primary_mismatch.is_some());
+    assert!(node.call_as_tikv(status(false, false)).await.error.unwrap().txn_not_found.is_some());
+    assert_eq!(locks(&node, "a").await.len(), 1);
+    assert_eq!(node.call_as_tikv(status(false, true)).await.action(), Action::LockNotExistRollback);
+    assert_eq!(locks(&node, "a").await, []);
+}
+
+#[tokio::test]
+async fn a_pessimistic_prewrite_does_not_wait_for_a_key_that_it_has_not_locked() {
+    let node = Node::single().await;
+    assert_eq!(node.call_as_tikv(prewrite(&node, 10, Op::Put, "a")).await.errors, []);
+    for (for_update_ts, lock_ttl) in [(0, 3000), (ts(20), 0)] {
+        let request = PrewriteRequest { for_update_ts, ..prewrite(&node, 20, Op::Put, "a") };
+        let met = node.call_as_tikv(request).await.errors.remove(0).locked.unwrap();
+        assert_eq!(met.lock_ttl, lock_ttl);
+    }
+}
+
+#[tokio::test]
+async fn read_committed_ignores_locks() {
+    let node = Node::single().await;
+    assert_eq!(node.call_as_tikv(prewrite(&node, 10, Op::Put, "a")).await.errors, []);
+    commit(&node, 10, "a", ts(11)).await;
+    for (op, key) in [(Op::Del, "a"), (Op::Put, "b")] {
+        assert_eq!(node.call_as_tikv(prewrite(&node, 20, op, key)).await.errors, []);
+    }
+    let at = |level: IsolationLevel| {
+        Some(Context { isolation_level: level.into(), ..node.context(LOW).unwrap() })
+    };
+    let (context, version) = (at(IsolationLevel::Rc), ts(30));
+    let committed = [KvPair { key: "a".into(), value: "v".into(), ..Default::default() }];
+    let get =
+        GetRequest { context: context.clone(), key: "a".into(), version, ..Default::default() };
+    assert_eq!(node.call_as_tikv(get.clone()).await.value, "v");
+    let keys = vec!["a".into(), "b".into()];
+    let batch = BatchGetRequest { context: context.clone(), keys, version, ..Default::default() };
+    assert_eq!(node.call_as_tikv(batch).await.pairs, committed);
+    for reverse in [false, true] {
+        let scan = ScanRequest {
+            context: context.clone(),
+            limit: 9,
+            version,
+            reverse,
+            ..Default::default()
+        };
+        assert_eq!(node.call_as_tikv(scan).await.pairs, committed);
+    }
+    assert!(read(&node, "a", 30).await.error.unwrap().locked.is_some());
+    let checked = GetRequest { context: at(IsolationLevel::RcCheckTs), ..get };
+    assert!(node.call_as_tikv(checked).await.error.unwrap().abort.contains("RCCheckTS"));
+}
+
+#[tokio::test]
+async fn a_split_is_done_whole_or_asked_for_again() {
+    let (nodes, wire) = Node::three(std::time::Duration::from_secs(5)).await;
+    let split = |keys: &[&'static str]| SplitRegionRequest {
+        context: nodes[0].context(LOW),
+        split_keys: keys.iter().map(|key| (*key).into()).collect(),
+        is_raw_kv: true,
+        ..Default::default()
+    };
+    *wire.unsplittable.lock() = cribwork_types::key::encode(b"b").into();
+    let is_partial = async || {
+        let error = nodes[0].call_as_tikv(split(&["b", "c"])).await.region_error;
+        error.expect("one split is missing").epoch_not_match
+    };
+    crate::kv::testing::eventually("a split", is_partial).await;
+    let repeat = nodes[0].call_as_tikv(split(&["c"])).await;
+    assert_eq!((repeat.region_error, repeat.regions.len()), (None, 1));
 }

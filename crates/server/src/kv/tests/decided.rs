@@ -11,6 +11,7 @@ use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
 use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use cribwork_types::{BoxFuture, Cf};
 
+use crate::dialect::Dialect;
 use crate::kv::latches::slot;
 use crate::kv::outwait::WAIT_MAX;
 use crate::kv::testing::{LOW, Node, eventually};
@@ -43,7 +44,7 @@ fn commit(node: &Node, start: u64, key: &'static str) -> CommitRequest {
 async fn waiting(node: &Node, request: CommitRequest) -> BoxFuture<CommitResponse> {
     let core = node.service.core.clone();
     let mut commit: BoxFuture<CommitResponse> =
-        Box::pin(async move { core.serve(request).await.unwrap() });
+        Box::pin(async move { core.serve(request, Dialect::Cribwork).await.unwrap() });
     assert!(futures::poll!(commit.as_mut()).is_pending());
     commit
 }
@@ -159,9 +160,9 @@ async fn who_has_come_before_the_commit_was_queued_is_not_overlooked() {
     assert_eq!(node.call(prewrite(&node, 10, "a", "z")).await.errors, []);
     let core = &node.service.core;
     let held = core.latches.acquire(vec![slot(Cf::Lock, b"a")], || ()).await.unwrap();
-    let mut commit = pin!(core.serve(commit(&node, 10, "a")));
+    let mut commit = pin!(core.serve(commit(&node, 10, "a"), Dialect::Cribwork));
     assert!(futures::poll!(commit.as_mut()).is_pending());
-    let mut next = pin!(core.serve(prewrite(&node, 20, "a", "a")));
+    let mut next = pin!(core.serve(prewrite(&node, 20, "a", "a"), Dialect::Cribwork));
     assert!(futures::poll!(next.as_mut()).is_pending());
     drop(held);
     let (commit, next) = soon(futures::future::join(commit, next)).await;
@@ -201,7 +202,7 @@ async fn who_deletes_an_interval_does_not_wait_for_commits_that_are_yet_to_be_qu
     let (start_key, end_key) = ("b".into(), "c".into());
     let delete =
         DeleteRangeRequest { context: node.context(LOW), start_key, end_key, notify_only: false };
-    let mut deletion = pin!(core.serve(delete));
+    let mut deletion = pin!(core.serve(delete, Dialect::Cribwork));
     assert!(futures::poll!(deletion.as_mut()).is_pending());
     drop(held);
     assert_eq!(beside(commit, deletion).await.unwrap(), DeleteRangeResponse::default());

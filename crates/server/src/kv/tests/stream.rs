@@ -11,14 +11,16 @@ use cribwork_proto::tikvpb::{
 use cribwork_types::RuntimeExt;
 use cribwork_types::limits::VALUE_BYTES_MAX;
 use futures::StreamExt;
+use futures::stream::BoxStream;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use crate::dialect::Dialect;
 use crate::kv::KvLimits;
-use crate::kv::testing::{LOW, Node, eventually};
+use crate::kv::testing::{EVERYBODY, LOW, Node, eventually};
 
-type Answers = ReceiverStream<Result<BatchCommandsResponse, Status>>;
+type Answers = BoxStream<'static, Result<BatchCommandsResponse, Status>>;
 
 struct Client {
     requests: mpsc::Sender<Result<BatchCommandsRequest, Status>>,
@@ -27,9 +29,14 @@ struct Client {
 
 impl Client {
     fn connect(node: &Node) -> Self {
+        Self::speaking(node, Dialect::Cribwork)
+    }
+
+    fn speaking(node: &Node, dialect: Dialect) -> Self {
         let (requests, input) = mpsc::channel(4);
-        let answers = node.service.pump(ReceiverStream::new(input));
-        Self { requests, answers }
+        let answers = node.service.pump(ReceiverStream::new(input), dialect, Box::new(|| ()));
+        let answers = ReceiverStream::new(answers).map(|next| next.map(|(message, _)| message));
+        Self { requests, answers: answers.boxed() }
     }
 
     async fn send(&self, cmds: Vec<(u64, Option<Cmd>)>) {
@@ -191,13 +198,13 @@ async fn what_a_cancelled_command_held_is_free_again() {
     let node = Node::single().await;
     let core = &node.service.core;
     let held = core.latch_for_test(b"large").await;
-    let mut dropped = Box::pin(core.serve(large_put(&node, 1000)));
+    let mut dropped = Box::pin(core.serve(large_put(&node, 1000), Dialect::Cribwork));
     assert!(futures::poll!(dropped.as_mut()).is_pending());
     assert_eq!(core.bytes_in_flight(), 1000 + "large".len());
     drop(dropped);
     assert_eq!(core.bytes_in_flight(), 0);
     // One that goes on without its caller holds what it has until its end.
-    let mut left = Box::pin(core.serve_detached(large_put(&node, 1000)));
+    let mut left = Box::pin(core.serve_detached(large_put(&node, 1000), Dialect::Cribwork));
     assert!(futures::poll!(left.as_mut()).is_pending());
     drop(left);
     eventually("it waits", async || (core.bytes_in_flight() > 0).then_some(())).await;
@@ -214,4 +221,86 @@ async fn commands_run_in_process() {
         panic!("another answer")
     };
     assert_eq!(answer.value, "a");
+}
+
+#[tokio::test]
+async fn client_go_gets_no_key_error_for_a_commit_whose_outcome_is_unknown() {
+    let (nodes, wire) = Node::three(Duration::from_millis(250)).await;
+    let (node, context) = (&nodes[0], nodes[0].context(LOW));
+    let prewrite = PrewriteRequest {
+        context: context.clone(),
+        mutations: vec![Mutation { key: "k".into(), ..Default::default() }],
+        primary_lock: "k".into(),
+        start_version: 10,
+        ..Default::default()
+    };
+    let is_locked = async || node.call(prewrite.clone()).await == PrewriteResponse::default();
+    eventually("a lock", async || is_locked().await.then_some(())).await;
+    // The followers keep the leader's lease alive, but take no entries.
+    wire.lagging.store(EVERYBODY, std::sync::atomic::Ordering::SeqCst);
+    let mut client = Client::speaking(node, Dialect::Tikv);
+    let commit =
+        CommitRequest { context, start_version: 10, keys: vec!["k".into()], commit_version: 11 };
+    client.send(vec![(1, Some(Cmd::Commit(commit)))]).await;
+    assert_eq!(client.next().await, [(1, None)]);
+    assert_eq!(node.service.core.metrics.undetermined.get(), 1);
+}
+
+#[tokio::test]
+async fn a_failed_input_ends_the_stream_with_its_status_after_the_answers() {
+    let node = Node::single().await;
+    let mut client = Client::connect(&node);
+    client.send(vec![(1, put(&node, "a", false))]).await;
+    client.requests.send(Err(Status::out_of_range("too large"))).await.unwrap();
+    assert_eq!(client.next().await, [(1, Some(Reply::RawPut(RawPutResponse::default())))]);
+    assert_eq!(client.answers.next().await.unwrap().unwrap_err().message(), "too large");
+}
+
+#[tokio::test]
+async fn large_scans_take_turns_within_the_answer_budget() {
+    const MIB: usize = 1 << 20;
+    let limits =
+        KvLimits { answer_bytes_max: 24 * MIB, answer_memory_max: 48 * MIB, ..Default::default() };
+    let node = Node::single_with(limits).await;
+    let keys: Vec<bytes::Bytes> = (10..30).map(|number| format!("k{number}").into()).collect();
+    for key in &keys {
+        let put = RawPutRequest { key: key.clone(), ..large_put(&node, MIB) };
+        assert_eq!(node.call(put).await, RawPutResponse::default());
+    }
+    let context = node.context(LOW);
+    let scan =
+        Cmd::RawScan(RawScanRequest { context: context.clone(), limit: 100, ..Default::default() });
+    let batch =
+        Cmd::RawBatchGet(RawBatchGetRequest { context, keys: keys.clone(), ..Default::default() });
+    let mut client = Client::speaking(&node, Dialect::Tikv);
+    client
+        .send(
+            (0..).zip([&scan, &batch].repeat(3)).map(|(id, cmd)| (id, Some(cmd.clone()))).collect(),
+        )
+        .await;
+    let core = &node.service.core;
+    eventually("reads that wait", async || (core.metrics.answer_waits.get() > 0).then_some(()))
+        .await;
+    let Some(Cmd::RawGet(point)) = get(&node, "absent") else { unreachable!() };
+    assert!(node.call(point).await.not_found, "a point read does not wait");
+    for _ in 0..6 {
+        assert!(core.answers.used() <= 48 * MIB);
+        let rows = match client.next().await.remove(0).1 {
+            Some(Reply::RawScan(answer)) => answer.kvs,
+            Some(Reply::RawBatchGet(answer)) => answer.pairs,
+            _ => panic!("another answer"),
+        };
+        assert!(
+            rows.iter().map(|row| &row.key).eq(&keys)
+                && rows.iter().all(|row| row.value.len() == MIB)
+        );
+    }
+    assert_eq!(core.answers.used(), 0);
+
+    let Reply::RawScan(ours) = node.service.execute(scan).await else { panic!("another answer") };
+    let refusal = &ours.kvs[0].error.as_ref().unwrap().abort;
+    assert!(
+        refusal.starts_with("refused: the answer would exceed "),
+        "our client pages: {refusal}"
+    );
 }

@@ -255,7 +255,10 @@ async fn features_that_are_missing_name_themselves() {
     };
     for (request, word) in [
         (with(|it| it.for_update_ts = 5), "fewer pessimistic_actions"),
-        (with(|it| it.pessimistic_actions = vec![9]), "pessimistic action 9"),
+        (
+            with(|it| (it.for_update_ts, it.pessimistic_actions) = (5, vec![9])),
+            "pessimistic action 9",
+        ),
         (with(|it| it.mutations[0].op = Op::PessimisticLock.into()), "PessimisticLock"),
         (with(|it| it.mutations[0].op = 4711), "4711"),
         (with(|it| it.mutations.push(it.mutations[0].clone())), "twice"),
@@ -265,7 +268,7 @@ async fn features_that_are_missing_name_themselves() {
         assert!(answer.errors[0].abort.contains(word), "{answer:?}");
     }
     let mut read = get(&node, "a", ts(20));
-    read.context.as_mut().unwrap().isolation_level = IsolationLevel::Rc.into();
+    read.context.as_mut().unwrap().isolation_level = IsolationLevel::RcCheckTs.into();
     let refused = node.call(read).await.error.unwrap();
     assert!(refused.abort.contains("isolation level"));
     // None of them left anything behind.

@@ -1,0 +1,62 @@
+//! Which kind of client a request comes from.
+//!
+//! `cribwork-client` and TiKV's clients send the same messages but react differently to errors, and no form of an unknown
+//! outcome is safe for both. The gRPC user agent tells them apart. See `docs/decisions/0036-errors-by-client.md`.
+
+use tonic::metadata::MetadataMap;
+
+/// How a client reads answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Dialect {
+    /// `cribwork-client` and other nodes: they read every error field, and page through large answers. TiKV's Rust client
+    /// has the same user agent. It makes unary calls only, for which this dialect is right for it too.
+    Cribwork,
+    /// client-java and unknown clients: they overlook some error fields, and take a key error for a certain failure.
+    Tikv,
+    /// client-go: as [`Dialect::Tikv`], and it may ignore a leader hint.
+    Go,
+}
+
+impl Dialect {
+    /// The dialect of a client with this user agent. The first release of `cribwork-client` sent tonic's default.
+    pub(crate) fn of(user_agent: &[u8]) -> Self {
+        if user_agent.starts_with(b"cribwork") || user_agent.starts_with(b"tonic/") {
+            Dialect::Cribwork
+        } else if user_agent.split(|byte| *byte == b' ').any(|it| it.starts_with(b"grpc-go/")) {
+            Dialect::Go
+        } else {
+            Dialect::Tikv
+        }
+    }
+
+    /// The dialect of a call with this metadata. A call in process has no user agent.
+    pub(crate) fn of_call(metadata: &MetadataMap) -> Self {
+        match metadata.get("user-agent") {
+            Some(user_agent) => Self::of(user_agent.as_encoded_bytes()),
+            None if metadata.contains_key("content-type") => Dialect::Tikv,
+            None => Dialect::Cribwork,
+        }
+    }
+
+    /// True if the client expects TiKV's own behaviour.
+    pub(crate) fn is_tikv(self) -> bool {
+        self != Dialect::Cribwork
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_product_in_the_user_agent_decides() {
+        for ours in ["tonic/0.14.9", "cribwork-client/0.1.0 tonic/0.14.9"] {
+            assert_eq!(Dialect::of(ours.as_bytes()), Dialect::Cribwork, "{ours}");
+        }
+        // A node that forwards a request appends its own.
+        assert_eq!(Dialect::of(b"grpc-go/1.54.0 tonic/0.14.9"), Dialect::Go);
+        for other in ["grpc-java-netty/1.48.0", ""] {
+            assert_eq!(Dialect::of(other.as_bytes()), Dialect::Tikv, "{other}");
+        }
+    }
+}

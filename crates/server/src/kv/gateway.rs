@@ -1,0 +1,166 @@
+//! `tikvpb.Tikv` as the gRPC port mounts it: the generated server, and what that cannot do.
+//!
+//! * A request with the header `tikv-forwarded-host` is passed on to that store. Clients set it when they cannot reach a
+//!   store themselves.
+//! * `BatchCommands` is read by [`BatchMessages`] and answered by [`AnswerBody`].
+//! * A unary answer that is not tiny is sent by [`AnswerBody`] too, so that it counts against the answer budget.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use cribwork_proto::tikvpb::tikv_server::TikvServer;
+use cribwork_transport::Connector;
+use cribwork_types::limits::MESSAGE_BYTES_MAX;
+use cribwork_types::{BoxFuture, Runtime};
+use http::header::{CONTENT_TYPE, USER_AGENT};
+use http::{HeaderValue, Request, Response};
+use parking_lot::Mutex;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codec::CompressionEncoding;
+use tonic::server::NamedService;
+use tower::{Service, ServiceExt};
+
+use crate::dialect::Dialect;
+use crate::guests::Guest;
+use crate::kv::KvService;
+use crate::kv::budget::Disconnect;
+use crate::kv::inbound::BatchMessages;
+use crate::kv::outgoing::{AnswerBody, Outgoing};
+use crate::{AddressBook, PeerClients};
+
+/// The path of the batch stream.
+pub(crate) const BATCH_PATH: &str = "/tikvpb.Tikv/BatchCommands";
+/// Names the store that a request is meant for, by its advertised address.
+const FORWARDED_HOST: &str = "tikv-forwarded-host";
+
+/// A request extension that says that the request came through the gateway, and on which connection.
+#[derive(Clone)]
+pub(crate) struct Via(Option<Arc<Guest>>);
+
+impl Via {
+    /// Closes that connection.
+    pub(crate) fn disconnect(self) -> Disconnect {
+        Box::new(move || {
+            if let Some(connection) = &self.0 {
+                connection.close("it does not read its answers");
+            }
+        })
+    }
+}
+
+/// A response extension that holds the real answer. The gateway sends it in place of the generated server's empty one.
+#[derive(Clone)]
+pub(crate) struct Prepared(Arc<Mutex<Option<Outgoing>>>);
+
+impl Prepared {
+    pub(crate) fn new(answer: Outgoing) -> Self {
+        Self(Arc::new(Mutex::new(Some(answer))))
+    }
+}
+
+/// Passes requests on to other stores of the cluster, and to no other address.
+pub(crate) struct Forwarder {
+    addresses: Arc<AddressBook>,
+    /// Not shared with the node's own calls: a client that reads slowly uses up a connection's flow-control window.
+    peers: PeerClients,
+}
+
+impl Forwarder {
+    pub(crate) fn new(
+        addresses: Arc<AddressBook>,
+        connector: Arc<dyn Connector>,
+        runtime: Arc<dyn Runtime>,
+    ) -> Self {
+        Self { addresses, peers: PeerClients::new(connector, runtime) }
+    }
+
+    async fn forward(
+        &self,
+        host: &HeaderValue,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Status> {
+        let mut stores = self.addresses.all().into_iter();
+        let Some(address) = stores.find(|store| *host == store.address).map(|store| store.address)
+        else {
+            let why = format!("{FORWARDED_HOST} names {host:?}, which is no store of this cluster");
+            return Err(Status::invalid_argument(why));
+        };
+        let unreachable = |error: &dyn std::error::Error| {
+            self.peers.forget(&address);
+            Status::unavailable(format!("cannot forward to {address}: {error}"))
+        };
+        let channel = self.peers.channel(&address).await.map_err(|error| unreachable(&error))?;
+        channel.oneshot(request).await.map_err(|error| unreachable(&error))
+    }
+}
+
+/// The service. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Gateway {
+    kv: KvService,
+    unary: TikvServer<KvService>,
+    forwarder: Arc<Forwarder>,
+}
+
+impl Gateway {
+    pub(crate) fn new(kv: KvService, forwarder: Forwarder) -> Self {
+        let unary = TikvServer::new(kv.clone())
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .accept_compressed(CompressionEncoding::Gzip);
+        Self { kv, unary, forwarder: Arc::new(forwarder) }
+    }
+
+    fn batch_commands(&self, request: Request<Body>, via: Via) -> Response<Body> {
+        let header =
+            |name: &str| request.headers().get(name).map_or(&[][..], HeaderValue::as_bytes);
+        let (dialect, gzip) =
+            (Dialect::of(header(USER_AGENT.as_str())), header("grpc-encoding") == b"gzip");
+        let input =
+            BatchMessages::new(request.into_body(), self.kv.core.limits.batch_bytes_max, gzip);
+        let answers = self.kv.pump(input, dialect, via.disconnect());
+        let mut response = Response::new(Body::new(AnswerBody::stream(answers)));
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        response
+    }
+}
+
+impl NamedService for Gateway {
+    const NAME: &'static str = <TikvServer<KvService> as NamedService>::NAME;
+}
+
+impl Service<Request<Body>> for Gateway {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<Result<Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        // Without the header the next store serves the request itself, so it makes one hop at most.
+        if let Some(host) = request.headers_mut().remove(FORWARDED_HOST).filter(|it| !it.is_empty())
+        {
+            let forwarder = self.forwarder.clone();
+            return Box::pin(async move {
+                Ok(forwarder.forward(&host, request).await.unwrap_or_else(Status::into_http))
+            });
+        }
+        let via = Via(request.extensions_mut().remove::<Arc<Guest>>());
+        if request.uri().path() == BATCH_PATH {
+            return Box::pin(std::future::ready(Ok(self.batch_commands(request, via))));
+        }
+        request.extensions_mut().insert(via);
+        let served = self.unary.call(request);
+        Box::pin(async move {
+            let mut response = served.await?;
+            let prepared = response.extensions_mut().remove::<Prepared>();
+            if let Some(answer) = prepared.and_then(|prepared| prepared.0.lock().take()) {
+                *response.body_mut() = Body::new(AnswerBody::unary(answer));
+            }
+            Ok(response)
+        })
+    }
+}

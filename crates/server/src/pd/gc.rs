@@ -1,0 +1,104 @@
+//! PD's GC state calls, over the cluster's one safe point.
+//!
+//! PD's *transaction safe point* is that safe point. Its *GC safe point* is how far all ranges have resolved their locks,
+//! and follows by itself. Both also move with time, so a target below the current point is no error here, as it is in PD.
+
+use cribwork_proto::pdpb;
+
+use super::answers::{error_header, header};
+use crate::ServerError;
+use crate::place::Place;
+
+/// The keyspace id that stands for "no keyspace".
+const NULL_KEYSPACE: u32 = u32::MAX;
+
+pub(super) fn all_states(
+    place: &Place,
+    exclude_barriers: bool,
+) -> Result<pdpb::GetAllKeyspacesGcStatesResponse, ServerError> {
+    let mut state = place.gc_state()?;
+    state.keyspace_scope = Some(pdpb::KeyspaceScope { keyspace_id: NULL_KEYSPACE });
+    if exclude_barriers {
+        state.gc_barriers.clear();
+    }
+    Ok(pdpb::GetAllKeyspacesGcStatesResponse { header: header(place), gc_states: vec![state] })
+}
+
+pub(super) async fn advance_txn_safe_point(
+    place: &Place,
+    target: u64,
+) -> Result<pdpb::AdvanceTxnSafePointResponse, ServerError> {
+    let before = place.gc_state()?;
+    let new_txn_safe_point = place.advance_for_client(target).await?;
+    let lowest = before.gc_barriers.iter().min_by_key(|barrier| barrier.barrier_ts);
+    let blocker_description = match lowest.filter(|barrier| barrier.barrier_ts < target) {
+        _ if new_txn_safe_point >= target => String::new(),
+        Some(barrier) => format!("GC barrier {:?} at {}", barrier.barrier_id, barrier.barrier_ts),
+        None => "the target is above the newest timestamp".to_owned(),
+    };
+    Ok(pdpb::AdvanceTxnSafePointResponse {
+        header: header(place),
+        old_txn_safe_point: before.txn_safe_point,
+        new_txn_safe_point,
+        blocker_description,
+    })
+}
+
+/// Changes nothing: versions up to the transaction safe point go as soon as their locks are resolved.
+pub(super) fn advance_gc_safe_point(
+    place: &Place,
+    target: u64,
+) -> Result<pdpb::AdvanceGcSafePointResponse, ServerError> {
+    let pdpb::GcState { txn_safe_point, gc_safe_point, .. } = place.gc_state()?;
+    if target > txn_safe_point {
+        let why = format!(
+            "[PD:gc:ErrGCSafePointExceedsTxnSafePoint] the target {target} is above the transaction safe point {txn_safe_point}"
+        );
+        return Ok(pdpb::AdvanceGcSafePointResponse {
+            header: error_header(place, why),
+            ..Default::default()
+        });
+    }
+    Ok(pdpb::AdvanceGcSafePointResponse {
+        header: header(place),
+        old_gc_safe_point: gc_safe_point,
+        new_gc_safe_point: gc_safe_point.max(target),
+    })
+}
+
+pub(super) async fn set_barrier(
+    place: &Place,
+    barrier_id: String,
+    barrier_ts: u64,
+    ttl_seconds: i64,
+) -> Result<pdpb::SetGcBarrierResponse, ServerError> {
+    if ttl_seconds <= 0 {
+        return Err(ServerError::Invalid(format!(
+            "a GC barrier's TTL of {ttl_seconds} s: it must be positive"
+        )));
+    }
+    // The lowest barrier is above this one only if this one came too late to be noted.
+    let lowest =
+        place.service_safe_point(barrier_id.clone().into(), ttl_seconds, barrier_ts).await?;
+    if lowest > barrier_ts {
+        let why = format!(
+            "[PD:gc:ErrGCBarrierTSBehindTxnSafePoint] the barrier {barrier_ts} is below the transaction safe point {lowest}"
+        );
+        return Ok(pdpb::SetGcBarrierResponse {
+            header: error_header(place, why),
+            new_barrier_info: None,
+        });
+    }
+    let new_barrier_info = Some(pdpb::GcBarrierInfo { barrier_id, barrier_ts, ttl_seconds });
+    Ok(pdpb::SetGcBarrierResponse { header: header(place), new_barrier_info })
+}
+
+pub(super) async fn delete_barrier(
+    place: &Place,
+    barrier_id: String,
+) -> Result<pdpb::DeleteGcBarrierResponse, ServerError> {
+    let mut barriers = place.gc_state()?.gc_barriers.into_iter();
+    let deleted_barrier_info = barriers.find(|barrier| barrier.barrier_id == barrier_id);
+    place.service_safe_point(barrier_id.into(), 0, 0).await?;
+    Ok(pdpb::DeleteGcBarrierResponse { header: header(place), deleted_barrier_info })
+}

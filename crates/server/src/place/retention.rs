@@ -1,0 +1,113 @@
+//! How long old versions are kept.
+//!
+//! TiKV collects nothing until a client moves the safe point, and its applications count on that: JuiceFS keeps three hours
+//! of history, and reads a whole dump from one snapshot. So while `gc_life_time` is not set, it grows for such clients:
+//!
+//! * to [`CLIENT_GO_LIFE`] while a transactional client-go is connected, which polls the safe point every 10 s;
+//! * to the age of the last safe point that a client has set, for [`MANAGED_FOR`] after that call.
+
+use std::time::Duration;
+
+use cribwork_types::Timestamp;
+
+use super::Place;
+use super::lead::Lead;
+use super::rows;
+use super::settings::ClientRetention;
+use crate::ServerError;
+
+/// What JuiceFS keeps by default. It first moves the safe point an hour after it has started.
+const CLIENT_GO_LIFE: Duration = Duration::from_secs(3 * 3600);
+/// A client that has not polled for this long is gone. client-go stops reading after 100 s without an answer.
+const POLL_TIMEOUT: Duration = Duration::from_secs(120);
+/// A new placement leader waits this long for a poll before it concludes that there is no such client.
+const FIRST_POLL_WAIT: Duration = Duration::from_secs(30);
+/// A client that has not moved the safe point for this long has stopped managing it.
+const MANAGED_FOR: Duration = Duration::from_secs(24 * 3600);
+
+impl Lead {
+    /// How long versions that were overwritten stay; zero keeps all. `now` is the runtime clock, `now_ms` the cluster's.
+    pub(super) fn life_time(&self, now: Duration, now_ms: u64) -> Duration {
+        let life = self.settings.gc_life_time();
+        if self.settings.has_gc_life_time() {
+            return life;
+        }
+        let is_polled = match self.gc_polled_at {
+            Some(at) => now < at + POLL_TIMEOUT,
+            None => now < self.since + FIRST_POLL_WAIT,
+        };
+        let managed = self.settings.client_retention().filter(|it| now_ms < it.until_ms);
+        match managed {
+            Some(managed) => life.max(Duration::from_millis(managed.age_ms)),
+            None if is_polled => life.max(CLIENT_GO_LIFE),
+            None => life,
+        }
+    }
+}
+
+impl Place {
+    /// A client has asked for the safe point, as client-go does periodically.
+    pub(crate) fn note_gc_poll(&self) -> Result<(), ServerError> {
+        let now = self.parts().runtime.now();
+        self.with_lead(|lead| lead.gc_polled_at = Some(now))
+    }
+
+    /// Moves the safe point up to `to` for a client, and notes how much history that client keeps. Returns the safe point.
+    pub(crate) async fn advance_for_client(&self, to: u64) -> Result<u64, ServerError> {
+        if to != 0 {
+            let now_ms = self.time_ms();
+            let age_ms = now_ms.saturating_sub(Timestamp(to).physical_ms());
+            let until_ms = now_ms + MANAGED_FOR.as_millis() as u64;
+            let plan = |lead: &Lead| {
+                let settings =
+                    lead.settings.with_client_retention(ClientRetention { age_ms, until_ms });
+                Ok((vec![rows::settings(settings.stored())], settings))
+            };
+            self.change(plan, |lead, settings| lead.settings = settings.clone()).await?;
+        }
+        self.raise_safe_point(to).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::place::tests::harness::Life;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+    const DEFAULT: Duration = Duration::from_secs(600);
+
+    /// The life time `later` from now.
+    fn life_time(life: &Life, later: Duration) -> Duration {
+        let (now, now_ms) = (life.place.parts().runtime.now(), life.place.time_ms());
+        let at = |lead: &mut Lead| lead.life_time(now + later, now_ms + later.as_millis() as u64);
+        life.place.with_lead(at).unwrap()
+    }
+
+    #[test]
+    fn history_is_kept_for_client_go_while_it_polls() {
+        let life = Life::first(1);
+        life.wait(life.place.tso(1)).unwrap();
+        assert_eq!(life_time(&life, Duration::ZERO), 3 * HOUR, "a poll may be on its way");
+        assert_eq!(life_time(&life, FIRST_POLL_WAIT), DEFAULT);
+        life.place.note_gc_poll().unwrap();
+        assert_eq!(life_time(&life, FIRST_POLL_WAIT), 3 * HOUR);
+        assert_eq!(life_time(&life, POLL_TIMEOUT), DEFAULT);
+        let set =
+            |lead: &mut Lead| lead.settings = lead.settings.with("gc_life_time", "1m").unwrap();
+        life.place.with_lead(set).unwrap();
+        assert_eq!(life_time(&life, Duration::ZERO), Duration::from_secs(60), "the setting wins");
+    }
+
+    #[test]
+    fn a_client_that_moves_the_safe_point_is_not_overtaken_after_a_restart() {
+        let life = Life::first(1);
+        let now_ms = life.wait(life.place.tso(1)).unwrap().physical_ms();
+        let to = Timestamp::new(now_ms - 8 * HOUR.as_millis() as u64, 0);
+        life.wait(life.place.advance_for_client(to.get())).unwrap();
+        let life = life.crash();
+        life.wait(life.place.tso(1)).unwrap();
+        assert!((8 * HOUR..9 * HOUR).contains(&life_time(&life, 23 * HOUR)));
+        assert_eq!(life_time(&life, MANAGED_FOR), DEFAULT);
+    }
+}
