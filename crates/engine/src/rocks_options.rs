@@ -14,6 +14,9 @@ const TEXT_OPTIONS: &str = "track_and_verify_wals=true";
 /// the memtable from the last one that begins like it, beside which it nearly always belongs. That takes some 250
 /// bytes for each such beginning. Where RocksDB writes the batches of several threads at once, it does without.
 const NEIGHBOURS: &str = "memtable_insert_with_hint_prefix_extractor=fixed:9";
+/// For families of user data. After each range deletion, the next read fragments all of them in the memtable again, at a cost
+/// that grows with the square of the overlapping ones. So the memtable is flushed at this many.
+const RANGE_DELETIONS: &str = "memtable_max_range_deletions=256";
 /// Bits a key in the bloom filters: 1 % false positives.
 const BLOOM_BITS: f64 = 10.0;
 /// Part of a memtable that its own filter takes, if it has one: over 10 bits a row.
@@ -89,12 +92,13 @@ pub(crate) fn families(
     let cache = Cache::new_lru_cache(options.block_cache_bytes);
     let mut families = Vec::with_capacity(Cf::ALL.len() + 1);
     for cf in Cf::ALL {
-        let base = match cf {
-            Cf::Raft | Cf::State => Options::default()
-                .get_options_from_string(NEIGHBOURS)
-                .map_err(|error| EngineError::from_rocks("set options", error))?,
-            _ => Options::default(),
+        let text = match cf {
+            Cf::Raft | Cf::State => NEIGHBOURS,
+            _ => RANGE_DELETIONS,
         };
+        let base = Options::default()
+            .get_options_from_string(text)
+            .map_err(|error| EngineError::from_rocks("set options", error))?;
         let family = family(cf, base, options, &cache);
         families.push(ColumnFamilyDescriptor::new(cf.name(), family));
     }
@@ -139,7 +143,7 @@ fn family(cf: Cf, mut family: Options, options: &EngineOptions, cache: &Cache) -
 
 #[cfg(test)]
 mod tests {
-    use cribwork_types::WriteBatch;
+    use cribwork_types::{KeyRange, WriteBatch};
     use rocksdb::perf::{PerfContext, PerfMetric};
 
     use super::*;
@@ -172,5 +176,23 @@ mod tests {
         // Without a hint they are 20 or more.
         let (raft, state) = (keys_looked_at(Cf::Raft, entry), keys_looked_at(Cf::State, applied));
         assert!(raft < 8 && state < 14, "{raft}, {state}");
+    }
+
+    #[test]
+    fn overlapping_range_deletions_do_not_pile_up_in_a_memtable() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(dir.path(), EngineOptions::default()).unwrap();
+        let trim = |number: u32| {
+            let mut batch = WriteBatch::new();
+            batch.delete_range(Cf::Raw, KeyRange::new("q", format!("q{number:08}")));
+            engine.write(&batch).unwrap();
+        };
+        (0..2000).for_each(trim);
+        // A full memtable is switched for a new one, and each switch starts a write-ahead log file.
+        let log = std::fs::read_to_string(dir.path().join("db/LOG")).unwrap();
+        assert!(
+            log.contains("[raw] New memtable created"),
+            "2,000 deletions take only some kilobytes"
+        );
     }
 }
