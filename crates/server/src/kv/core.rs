@@ -46,6 +46,8 @@ const DRAIN_WAIT: Duration = Duration::from_millis(50);
 const TS_AHEAD_MAX: Duration = Duration::from_secs(600);
 /// How far ahead of the cluster's clock a snapshot may lie without a look at what placement hands out.
 const AHEAD_UNPROVEN: Duration = Duration::from_secs(1);
+/// How long a lock may outlive the last request of its transaction. Until it ends, garbage collection stops everywhere.
+const LOCK_LIFE_MAX: Duration = Duration::from_secs(3600);
 /// Pause before asking again what became of a write.
 const SETTLE_PAUSE: Duration = Duration::from_millis(50);
 
@@ -384,12 +386,30 @@ impl Core {
     /// Notes a read at `ts`, before its snapshot is taken: commits that are decided here are above it. One in the
     /// future would carry them along, out of sight of whoever begins before then.
     pub(crate) async fn note_read(&self, ts: Timestamp) -> Result<(), Failure> {
+        self.check_issued(ts).await?;
+        self.max_ts.raise(ts);
+        Ok(())
+    }
+
+    /// Refuses a timestamp whose time has not come. Asks placement only about one that is ahead of the local clock.
+    async fn check_issued(&self, ts: Timestamp) -> Result<(), Failure> {
         self.check_ts(ts)?;
         if !self.is_current(ts) && self.ranges.tso(1).await? < ts {
             return Err(Failure::Refused(format!("timestamp {ts} lies in the future")));
         }
-        self.max_ts.raise(ts);
         Ok(())
+    }
+
+    /// Refuses a commit in the future: until then, every other write of its keys would conflict with it.
+    pub(crate) async fn check_commit_ts(&self, ts: Timestamp) -> Result<(), Failure> {
+        self.check_written_ts(ts)?;
+        self.check_issued(ts).await
+    }
+
+    /// The TTL that a lock of `start_ts` gets if its client asks for `ttl_ms`: it ends within [`LOCK_LIFE_MAX`].
+    pub(crate) fn capped_ttl_ms(&self, start_ts: Timestamp, ttl_ms: u64) -> u64 {
+        let latest_ms = self.clock.now_ms() + LOCK_LIFE_MAX.as_millis() as u64;
+        ttl_ms.min(latest_ms.saturating_sub(start_ts.physical_ms()))
     }
 
     /// Sees to it that commits that are decided here from now on are above what earlier leaders of the range have

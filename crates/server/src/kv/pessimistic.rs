@@ -318,7 +318,8 @@ impl Command for PessimisticLockRequest {
     ) -> Result<PessimisticLockResponse, Failure> {
         let until = core.runtime.now() + wait_limit(self.wait_timeout);
         let context = self.context.take();
-        let params = lock_params(self)?;
+        let mut params = lock_params(self)?;
+        params.lock_ttl_ms = core.capped_ttl_ms(params.start_ts, params.lock_ttl_ms);
         for ts in [params.start_ts, params.for_update_ts, params.min_commit_ts] {
             core.check_written_ts(ts)?;
         }

@@ -48,6 +48,9 @@ impl Command for ResolveLockRequest {
         checks::keys(&self.keys)?;
         checks::count(self.txn_infos.len())?;
         let (txns, context) = (txns(&self), self.context.as_ref());
+        if let Some(newest) = txns.values().flatten().max() {
+            core.check_commit_ts(*newest).await?;
+        }
         for keys in self.keys.chunks(LOCKS_PER_PROPOSAL) {
             finish(core, context, &txns, keys).await?;
         }

@@ -178,6 +178,7 @@ impl Command for PrewriteRequest {
         core.check_written_ts(params.start_ts)?;
         core.check_written_ts(params.min_commit_ts)?;
         core.check_written_ts(params.for_update_ts)?;
+        params.lock_ttl_ms = core.capped_ttl_ms(params.start_ts, params.lock_ttl_ms);
         // A check is a read, and may leave no lock behind.
         core.note_read(params.start_ts).await?;
         let keys = params.mutations.iter().map(|mutation| &mutation.key);
@@ -231,7 +232,7 @@ impl Command for CommitRequest {
     async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<CommitResponse, Failure> {
         checks::keys(&self.keys)?;
         let (start_ts, commit_ts) = (Timestamp(self.start_version), Timestamp(self.commit_version));
-        core.check_written_ts(commit_ts)?;
+        core.check_commit_ts(commit_ts).await?;
         let mut wrote = false;
         let write = core.write_when(self.context.as_ref(), txn_keys(self.keys.iter()), |at| {
             all_inside(at.range, &self.keys)?;
@@ -381,10 +382,11 @@ impl Command for TxnHeartBeatRequest {
     async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<TxnHeartBeatResponse, Failure> {
         checks::key(&self.primary_lock)?;
         let start_ts = Timestamp(self.start_version);
+        let ttl_ms = core.capped_ttl_ms(start_ts, self.advise_lock_ttl);
         let locking = txn_keys(std::iter::once(&self.primary_lock));
         let write = core.write(self.context.as_ref(), locking, |at| {
             txn_key(at.range, &self.primary_lock)?;
-            let outcome = heartbeat(&at.view, &self.primary_lock, start_ts, self.advise_lock_ttl)?;
+            let outcome = heartbeat(&at.view, &self.primary_lock, start_ts, ttl_ms)?;
             let lock_ttl = outcome.ttl_ms;
             Ok((outcome.batch, TxnHeartBeatResponse { lock_ttl, ..Default::default() }))
         });

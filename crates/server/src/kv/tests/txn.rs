@@ -352,3 +352,58 @@ async fn an_answer_that_would_be_too_large_is_refused_and_not_cut_short() {
     assert_eq!(node.call(scan(3, true)).await.pairs.len(), 3);
     assert_eq!(node.call(get(&["b", "c"])).await.pairs.len(), 2);
 }
+
+#[tokio::test]
+async fn no_request_commits_in_the_future() {
+    let node = Node::single().await;
+    let locked = node.call(prewrite(&node, ts(10), vec![mutation(Op::Put, "a", "x")])).await;
+    assert_eq!(locked, PrewriteResponse::default());
+    for commit_version in [ts(node.clock.now_ms() + 300_000), u64::MAX - 1, u64::MAX] {
+        let (context, start_version) = (node.context(LOW), ts(10));
+        let one =
+            ResolveLockRequest { context, start_version, commit_version, ..Default::default() };
+        let txn_infos = vec![TxnInfo { txn: start_version, status: commit_version }];
+        let listed = ResolveLockRequest { txn_infos, commit_version: 0, ..one.clone() };
+        let committed = node.call(commit(&node, start_version, commit_version, &["a"])).await;
+        for error in [committed.error, node.call(one).await.error, node.call(listed).await.error] {
+            assert!(error.unwrap().abort.starts_with(REFUSED), "{commit_version}");
+        }
+    }
+    assert_eq!(node.call(commit(&node, ts(10), ts(11), &["a"])).await.error, None);
+}
+
+#[tokio::test]
+async fn a_lock_ends_within_an_hour_of_the_last_request() {
+    let node = Node::single().await;
+    let (context, start_ms) = (node.context(LOW), node.clock.now_ms());
+    let start_version = ts(start_ms);
+    let put = prewrite(&node, start_version, vec![mutation(Op::Put, "a", "x")]);
+    assert_eq!(node.call(PrewriteRequest { lock_ttl: u64::MAX, ..put }).await.errors, []);
+    let lock = PessimisticLockRequest {
+        context: context.clone(),
+        mutations: vec![mutation(Op::PessimisticLock, "b", "")],
+        primary_lock: "a".into(),
+        start_version,
+        for_update_ts: start_version,
+        lock_ttl: u64::MAX,
+        ..Default::default()
+    };
+    assert_eq!(node.call(lock).await.errors, []);
+    let heartbeat = TxnHeartBeatRequest {
+        context: context.clone(),
+        primary_lock: "a".into(),
+        start_version,
+        advise_lock_ttl: u64::MAX,
+        ..Default::default()
+    };
+    assert_eq!(node.call(heartbeat).await.error, None);
+    let locks = node
+        .call(ScanLockRequest { context, max_version: u64::MAX, ..Default::default() })
+        .await
+        .locks;
+    let allowed = 3_600_000..=3_600_000 + node.clock.now_ms() - start_ms;
+    assert!(
+        locks.len() == 2 && locks.iter().all(|lock| allowed.contains(&lock.lock_ttl)),
+        "{locks:?}"
+    );
+}
