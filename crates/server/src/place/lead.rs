@@ -38,6 +38,11 @@ pub(super) struct Heard {
     pub(super) full: bool,
 }
 
+/// From this count on, a request for timestamps is paced. Smaller ones would need 256,000 requests a second to outrun the clock.
+const LARGE_COUNT: u32 = 1024;
+/// The pause before each such request: twice the time that it may use up.
+const LARGE_COUNT_PAUSE: Duration = Duration::from_millis(2);
+
 /// Decisions that are remembered for those who ask why.
 const HISTORY_MAX: usize = 512;
 
@@ -346,6 +351,9 @@ impl Place {
     /// The last of `count` new timestamps, all in one millisecond.
     pub(super) async fn take_timestamps(&self, count: u32) -> Result<Timestamp, ServerError> {
         use cribwork_placement::{PlacementError, TsoError};
+        if count >= LARGE_COUNT {
+            self.pace_large_count().await?;
+        }
         let wall = self.time_ms();
         let (term, taken) = self.with_lead(|lead| (lead.term, lead.tso.take(count, wall)))?;
         let batch = match taken {
@@ -362,6 +370,16 @@ impl Place {
         metrics.timestamps.inc_by(u64::from(count));
         self.parts().clock.observe(batch.last());
         Ok(batch.last())
+    }
+
+    /// Lets large requests through one at a time while the oracle is ahead of the clock. Each may use up a millisecond, so
+    /// a fast caller could otherwise drive cluster time ahead, and with it expiry and garbage collection.
+    async fn pace_large_count(&self) -> Result<(), ServerError> {
+        if self.with_lead(|lead| lead.tso.physical_ms())? > self.time_ms() {
+            let _turn = self.inner.large_counts.lock().await;
+            self.parts().runtime.sleep(LARGE_COUNT_PAUSE).await;
+        }
+        Ok(())
     }
 
     /// This node still leads in `term`, by a clock read that comes after this call began.

@@ -87,6 +87,8 @@ struct Inner {
     clock: Mutex<PlaceClock>,
     /// Held while rows are changed: one change at a time.
     writing: tokio::sync::Mutex<()>,
+    /// Held by the large request for timestamps whose turn it is.
+    large_counts: tokio::sync::Mutex<()>,
     news: Notify,
     /// Members of group 0 as its leader last told.
     members: Mutex<Vec<StoreId>>,
@@ -116,6 +118,7 @@ impl Place {
                 lead: Mutex::new(None),
                 clock,
                 writing: tokio::sync::Mutex::new(()),
+                large_counts: tokio::sync::Mutex::new(()),
                 news: Notify::new(),
                 members,
                 heard_leader: AtomicU64::new(0),

@@ -171,3 +171,15 @@ fn who_does_not_lead_refuses_what_was_passed_on() {
     assert!(matches!(refused, ServerError::NotPlacementLeader { .. }), "{refused}");
     assert_eq!(refused.grpc_code(), Code::Unavailable);
 }
+
+#[test]
+fn large_requests_for_timestamps_do_not_drive_time_ahead() {
+    let life = Life::first(1);
+    let ahead_ms =
+        |ts: Timestamp| ts.physical_ms().saturating_sub(life.place.parts().runtime.wall_ms());
+    let before = ahead_ms(life.wait(life.place.tso(1)).unwrap());
+    let whole_millisecond = || life.place.tso(Timestamp::LOGICAL_LIMIT as u32);
+    let taken = life.wait(futures::future::try_join_all((0..300).map(|_| whole_millisecond())));
+    let after = ahead_ms(taken.unwrap().into_iter().max().unwrap());
+    assert!(after <= before + 10, "{before} ms ahead before, {after} ms after");
+}
