@@ -12,6 +12,7 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::{ErrorKind, Write};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use crate::EngineError;
@@ -41,7 +42,7 @@ pub(crate) struct DataDir {
 impl DataDir {
     /// Takes `dir`, making it if there is none.
     pub(crate) fn open(dir: &Path) -> Result<Self, EngineError> {
-        fs::create_dir_all(dir).map_err(|e| EngineError::from_io("create directory", dir, &e))?;
+        create_private(dir).map_err(|e| EngineError::from_io("create directory", dir, &e))?;
         check_not_foreign(dir)?;
         let lock = lock(dir)?;
         // Only now is nobody else changing the directory.
@@ -195,6 +196,12 @@ fn locked(dir: &Path, taken: Result<(), TryLockError>) -> Result<(), EngineError
     })
 }
 
+/// Creates `dir` for its owner alone, unless it exists. Its parents get the usual mode.
+fn create_private(dir: &Path) -> std::io::Result<()> {
+    dir.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)
+}
+
 /// Makes what was renamed or made in `dir` durable.
 pub(crate) fn sync_dir(dir: &Path) -> std::io::Result<()> {
     File::open(dir)?.sync_all()
@@ -269,5 +276,18 @@ mod tests {
         assert_eq!(error, EngineError::Locked { dir: dir.path().to_owned() });
         drop(held);
         DataDir::open(dir.path()).unwrap();
+    }
+
+    #[test]
+    fn a_new_directory_is_private_and_an_existing_one_keeps_its_mode() {
+        use std::os::unix::fs::PermissionsExt;
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("nodes/one");
+        let mode = || fs::metadata(&dir).unwrap().permissions().mode() & 0o777;
+        drop(created(&dir));
+        assert_eq!(mode(), 0o700);
+        fs::set_permissions(&dir, fs::Permissions::from_mode(0o750)).unwrap();
+        DataDir::open(&dir).unwrap();
+        assert_eq!(mode(), 0o750);
     }
 }
