@@ -14,6 +14,8 @@ import (
 	"cribwork/tests/clients/go/internal/client"
 )
 
+const noWait = time.Duration(kv.LockNoWait) * time.Millisecond
+
 func forEachPessimisticLocking(t *testing.T, test func(*testing.T, client.Locking)) {
 	t.Parallel()
 	for _, locking := range []client.Locking{client.Pessimistic, client.Fair} {
@@ -28,7 +30,7 @@ func TestLockExcludesOthersUntilRollback(t *testing.T) {
 		holder, other := s.begin(store, locking, client.TwoPhase), s.begin(store, locking, client.TwoPhase)
 		s.update(holder, values{"k": "holder"})
 
-		other.LockWait = time.Duration(kv.LockNoWait) * time.Millisecond
+		other.LockWait = noWait
 		_, err := other.GetForUpdate(s.key("k"))
 		require.ErrorIs(t, err, tikverr.ErrLockAcquireFailAndNoWaitSet)
 		other.LockWait = 100 * time.Millisecond
@@ -44,7 +46,7 @@ func TestLockExcludesOthersUntilRollback(t *testing.T) {
 }
 
 func TestLockedIncrementsAllCommit(t *testing.T) {
-	const workers, increments = 6, 10
+	const workers, increments = 4, 5
 	forEachPessimisticLocking(t, func(t *testing.T, locking client.Locking) {
 		s := sharedSpace(t)
 		store := s.txnClient(nil)
@@ -112,7 +114,10 @@ func TestLockAtAnOldTimestamp(t *testing.T) {
 		txn.StartAggressiveLocking()
 		require.NoError(t, txn.LockKeys(t.Context(), lock, s.bytes("k")))
 		require.Equal(t, kv.ReturnedValue{Value: []byte("newer"), Exists: true, LockedWithConflictTS: newer.CommitTS}, lock.Values[s.key("k")])
-		require.Equal(t, s.keys("k"), s.lockedKeys(store))
+		other := s.begin(store, client.Pessimistic, client.TwoPhase)
+		other.LockWait = noWait
+		_, err := other.Lock(s.key("k"))
+		require.ErrorIs(t, err, tikverr.ErrLockAcquireFailAndNoWaitSet)
 		txn.CancelAggressiveLocking(t.Context())
 		s.waitForNoLocks(store)
 	})

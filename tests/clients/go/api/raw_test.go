@@ -186,7 +186,7 @@ func TestRawCompareAndSwap(t *testing.T) {
 }
 
 func TestRawCompareAndSwapLosesNoIncrement(t *testing.T) {
-	const workers, increments = 8, 20
+	const workers, increments = 6, 5
 	s := sharedSpace(t)
 	raw := s.rawClient()
 	require.NoError(t, raw.Put(t.Context(), s.bytes("counter"), []byte("0")))

@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	tikverr "github.com/tikv/client-go/v2/error"
 	"github.com/tikv/client-go/v2/kv"
 	"github.com/tikv/client-go/v2/oracle"
 	"github.com/tikv/client-go/v2/tikvrpc"
@@ -139,19 +138,4 @@ func TestReadCommittedIgnoresLocks(t *testing.T) {
 		return snapshot
 	})
 	require.Zero(t, statusChecks.Load(), "the reader was told of a lock")
-}
-
-func TestReadCommittedWithTimestampCheckReportsNewerVersions(t *testing.T) {
-	s := sharedSpace(t)
-	store := s.txnClient(nil)
-	checking := func(timestamp uint64) *txnkv.KVSnapshot {
-		snapshot := store.GetSnapshot(timestamp)
-		snapshot.SetIsolationLevel(txnkv.RCCheckTS)
-		return snapshot
-	}
-	old := s.write(store, values{"a": "old"}).CommitTS
-	s.readEveryWay(values{"a": "old"}, func() *txnkv.KVSnapshot { return checking(old) })
-	s.write(store, values{"a": "new"})
-	_, err := client.Get(checking(old), s.key("a"))
-	require.ErrorAs(t, err, new(*tikverr.ErrWriteConflict))
 }

@@ -1,11 +1,13 @@
 package api_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"github.com/tikv/client-go/v2/rawkv"
+	"github.com/tikv/client-go/v2/txnkv"
 
 	"cribwork/tests/clients/go/internal/client"
 )
@@ -41,7 +43,7 @@ func TestRefusedRawRequestsReturnAnError(t *testing.T) {
 			s := sharedSpace(t)
 			raw := s.rawClient()
 			require.NoError(t, raw.Put(t.Context(), s.bytes("k"), []byte("stays")))
-			require.Error(t, request(s, raw))
+			require.ErrorContains(t, request(s, raw), "unknown cf")
 			require.Equal(t, "stays", string(s.rawGet(raw, "k")))
 		})
 	}
@@ -60,4 +62,27 @@ func TestOversizedValueIsRefusedByName(t *testing.T) {
 		require.ErrorContains(t, txn.Commit(t.Context()), "value", "%d bytes", size)
 		require.Empty(t, s.newest(store))
 	}
+}
+
+// The batch names one key many times, which makes an answer over the limit of 320 MiB from little data.
+func TestOversizedAnswerIsRefusedByName(t *testing.T) {
+	s := sharedSpace(t)
+	raw := s.rawClient()
+	require.NoError(t, raw.Put(t.Context(), s.bytes("k"), make([]byte, mebibyte)))
+	_, err := raw.BatchGet(t.Context(), slices.Repeat([][]byte{s.bytes("k")}, 400))
+	require.ErrorContains(t, err, "the answer would exceed")
+}
+
+// Cribwork lacks this isolation level. Serving it as another one would hide the conflicts that it reports.
+func TestRCCheckTSIsRefusedByName(t *testing.T) {
+	s := sharedSpace(t)
+	store := s.txnClient(nil)
+	snapshot := store.GetSnapshot(s.write(store, values{"k": "v"}).CommitTS)
+	snapshot.SetIsolationLevel(txnkv.RCCheckTS)
+	_, err := client.Get(snapshot, s.key("k"))
+	require.ErrorContains(t, err, "RCCheckTS")
+	_, err = client.BatchGet(snapshot, s.key("k"))
+	require.ErrorContains(t, err, "RCCheckTS")
+	_, err = client.Scan(snapshot, s.prefix, s.end())
+	require.ErrorContains(t, err, "RCCheckTS")
 }

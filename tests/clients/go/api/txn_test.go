@@ -202,7 +202,11 @@ func TestClientSplitsAndScattersRanges(t *testing.T) {
 	for _, region := range regions {
 		require.NoError(t, store.WaitScatterRegionFinish(t.Context(), region, 0))
 	}
-	region, err := store.GetPDClient().GetRegion(t.Context(), s.bytes("k"))
-	require.NoError(t, err)
-	require.Equal(t, s.keys("h", "p"), []string{string(region.Meta.StartKey), string(region.Meta.EndKey)})
+	s.waitUntil("placement knows the new range", func() error {
+		region, err := store.GetPDClient().GetRegion(t.Context(), s.bytes("k"))
+		if err == nil && (string(region.Meta.StartKey) != s.key("h") || string(region.Meta.EndKey) != s.key("p")) {
+			return fmt.Errorf("the key lies in %v", region.Meta)
+		}
+		return err
+	})
 }

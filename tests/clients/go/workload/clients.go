@@ -13,10 +13,9 @@ import (
 	"syscall"
 
 	"cribwork/tests/clients/go/internal/cluster"
-	"cribwork/tests/clients/go/internal/history"
 )
 
-// clients starts the client processes of one run and reads their journals.
+// clients starts the client processes of one run.
 type clients struct {
 	cluster   *cluster.Cluster
 	processes atomic.Int64
@@ -56,23 +55,4 @@ func (c *clients) run(ctx context.Context, spec childSpec) (crashed bool, err er
 	default:
 		return false, fmt.Errorf("%s crashed, or hung in an operation: %w\n%s", spec.Path, err, output.Bytes())
 	}
-}
-
-// entries returns what all clients have recorded so far, by workload.
-func (c *clients) entries() (map[string][]history.Entry, error) {
-	paths, err := filepath.Glob(filepath.Join(c.cluster.Dir, "*.journal"))
-	if err != nil {
-		return nil, err
-	}
-	byWorkload := make(map[string][]history.Entry)
-	for _, path := range paths {
-		entries, err := history.ReadJournal(path)
-		if err != nil {
-			return nil, err
-		}
-		for _, entry := range entries {
-			byWorkload[entry.Workload] = append(byWorkload[entry.Workload], entry)
-		}
-	}
-	return byWorkload, nil
 }

@@ -14,9 +14,12 @@ import (
 
 // injector injects faults and counts them. Each of its loops runs until ctx ends, and leaves all nodes up.
 type injector struct {
-	cluster *cluster.Cluster
-	clients *clients
-	mode    mode
+	cluster  *cluster.Cluster
+	clients  *clients
+	journals *journals
+	mode     mode
+	// After the deadline it injects only the kinds of fault that are still missing.
+	deadline time.Time
 
 	mutex  sync.Mutex
 	counts map[string]int
@@ -32,6 +35,27 @@ func (in *injector) injected() map[string]int {
 	in.mutex.Lock()
 	defer in.mutex.Unlock()
 	return maps.Clone(in.counts)
+}
+
+func (in *injector) isDue(fault string) bool {
+	return time.Now().Before(in.deadline) || in.injected()[fault] == 0
+}
+
+// awaitProgress waits for more acknowledged writes. So the clients must recover from every fault, and
+// faults meet running transactions on a slow machine, too.
+func (in *injector) awaitProgress(ctx context.Context) error {
+	const writes = 30
+	before, err := in.journals.acknowledgedWrites()
+	if err != nil {
+		return err
+	}
+	return cluster.WaitUntil("the clients make progress", func() error {
+		now, err := in.journals.acknowledgedWrites()
+		if err == nil && now < before+writes && ctx.Err() == nil {
+			return fmt.Errorf("only %d acknowledged writes", now-before)
+		}
+		return err
+	})
 }
 
 // missing names the kinds of fault that have not been injected yet.
@@ -64,11 +88,17 @@ func pace(ctx context.Context, period time.Duration) bool {
 func (in *injector) failNodes(ctx context.Context) error {
 	const outage = 700 * time.Millisecond
 	kinds := []string{"kill", "pause", "pause-majority"}
-	for turn := rand.N(len(kinds)); pace(ctx, 800*time.Millisecond); turn++ {
+	for turn := rand.N(len(kinds)); pace(ctx, 600*time.Millisecond); turn++ {
 		order := rand.Perm(len(in.cluster.Nodes))
 		node, second := in.cluster.Nodes[order[0]], in.cluster.Nodes[order[1]]
 		kind := kinds[turn%len(kinds)]
-		var err error
+		if !in.isDue(kind) {
+			continue
+		}
+		err := in.awaitProgress(ctx)
+		if err != nil || ctx.Err() != nil {
+			return err
+		}
 		switch kind {
 		case "kill":
 			err = node.Kill()
@@ -97,10 +127,12 @@ func (in *injector) failNodes(ctx context.Context) error {
 // because a key is a bound already; only those that succeed count.
 func (in *injector) reshapeRanges(ctx context.Context) error {
 	for pace(ctx, 300*time.Millisecond) {
-		if in.cluster.Split(pick(keyNames(pick(in.mode.Workloads)))) == nil {
+		if in.isDue("split") && in.cluster.Split(pick(keyNames(pick(in.mode.Workloads)))) == nil {
 			in.count("split")
 		}
-		pace(ctx, 300*time.Millisecond)
+		if !pace(ctx, 300*time.Millisecond) || !in.isDue("merge") {
+			continue
+		}
 		// The last two ranges have no neighbour that they may take.
 		ranges, err := in.cluster.Ranges()
 		if err == nil && len(ranges) > 2+len(in.mode.Workloads) && in.cluster.Merge(pick(ranges[:len(ranges)-2])) == nil {
@@ -115,6 +147,9 @@ func (in *injector) reshapeRanges(ctx context.Context) error {
 func (in *injector) killClients(ctx context.Context) error {
 	for turn := 0; pace(ctx, 1200*time.Millisecond); turn++ {
 		name := in.mode.Workloads[turn%len(in.mode.Workloads)]
+		if !in.isDue("kill-client-" + name) {
+			continue
+		}
 		spec := childSpec{Mode: in.mode, Writers: 2, Crashes: true}
 		spec.Mode.Workloads = []string{name}
 		crashed, err := in.clients.run(ctx, spec)

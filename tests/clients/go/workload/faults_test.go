@@ -65,8 +65,8 @@ func prepare(t *testing.T, c *cluster.Cluster, m mode) history.Entry {
 // load runs clients and faults for the duration, and then until every kind of fault has been injected and
 // every workload has done enough. So a slow machine runs longer, and a run without progress fails.
 func load(t *testing.T, c *cluster.Cluster, m mode, duration time.Duration) map[string][]history.Entry {
-	processes := &clients{cluster: c}
-	faults := &injector{cluster: c, clients: processes, mode: m, counts: make(map[string]int)}
+	processes, records := &clients{cluster: c}, newJournals(c.Dir)
+	faults := &injector{cluster: c, clients: processes, journals: records, mode: m, deadline: time.Now().Add(duration), counts: make(map[string]int)}
 	survivor := childSpec{Mode: m, Writers: 3, Readers: 1}
 	if m.Reads == fromStaleReplica {
 		survivor.Readers = 4
@@ -92,7 +92,7 @@ func load(t *testing.T, c *cluster.Cluster, m mode, duration time.Duration) map[
 		if err := faults.missing(); err != nil {
 			return err
 		}
-		entries, err := processes.entries()
+		entries, err := records.entries()
 		for _, name := range m.Workloads {
 			if lack := tallyOf(entries[name]).shortfall(m); lack != nil {
 				err = errors.Join(err, fmt.Errorf("%s: %w", name, lack))
@@ -103,7 +103,7 @@ func load(t *testing.T, c *cluster.Cluster, m mode, duration time.Duration) map[
 	stop()
 	failure := group.Wait()
 
-	entries, err := processes.entries()
+	entries, err := records.entries()
 	t.Logf("faults: %v", faults.injected())
 	for _, name := range m.Workloads {
 		t.Logf("%s: %+v", name, tallyOf(entries[name]))

@@ -26,7 +26,11 @@ type tally struct {
 	Errors map[string]int
 }
 
-var errorDetail = regexp.MustCompile(`[0-9]+| ?\{.*`)
+var errorDetail = regexp.MustCompile(`^\[.*?\) |rpc error: code = |[0-9]+| ?\{.*`)
+
+func isAcknowledgedWrite(entry history.Entry) bool {
+	return entry.Outcome == history.OK && (entry.Receipt != "" || entry.Workload == "raw" && entry.Op.Kind != "get")
+}
 
 func tallyOf(entries []history.Entry) tally {
 	t := tally{Protocols: make(map[string]int), Errors: make(map[string]int)}
@@ -37,7 +41,7 @@ func tallyOf(entries []history.Entry) tally {
 			t.Failed++
 		case entry.Outcome == history.Unknown:
 			t.Unknown++
-		case entry.Receipt != "" || entry.Workload == "raw" && entry.Op.Kind != "get":
+		case isAcknowledgedWrite(entry):
 			t.Writes++
 			acknowledged = append(acknowledged, entry.Complete)
 		default:

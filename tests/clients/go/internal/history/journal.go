@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"io"
+	"math"
 	"os"
 	"sync/atomic"
 )
@@ -50,26 +52,44 @@ func (j *Journal) Record(entry *Entry) {
 	}
 }
 
-// ReadJournal returns the last entry of each ID. It ignores an unfinished last line: the client had not
-// acted on that entry yet.
-func ReadJournal(path string) ([]Entry, error) {
-	text, err := os.ReadFile(path)
+// Follower reads a journal while its client writes it.
+type Follower struct {
+	Path string
+	// Entries holds the last entry of each ID.
+	Entries []Entry
+
+	offset    int64
+	positions map[uint64]int
+}
+
+// Read takes in and returns the entries that have been added. It leaves an unfinished last line for later;
+// if the client died there, it had not acted on that entry.
+func (f *Follower) Read() (added []Entry, err error) {
+	file, err := os.Open(f.Path)
 	if err != nil {
 		return nil, err
 	}
-	var entries []Entry
-	positions := make(map[uint64]int)
+	defer file.Close()
+	text, err := io.ReadAll(io.NewSectionReader(file, f.offset, math.MaxInt64-f.offset))
+	if err != nil {
+		return nil, err
+	}
+	if f.positions == nil {
+		f.positions = make(map[uint64]int)
+	}
 	for line := range bytes.Lines(text[:bytes.LastIndexByte(text, '\n')+1]) {
 		var entry Entry
 		if err := json.Unmarshal(line, &entry); err != nil {
-			return nil, fmt.Errorf("%s: %w", path, err)
+			return nil, fmt.Errorf("%s: %w", f.Path, err)
 		}
-		if position, seen := positions[entry.ID]; seen {
-			entries[position] = entry
+		if position, seen := f.positions[entry.ID]; seen {
+			f.Entries[position] = entry
 		} else {
-			positions[entry.ID] = len(entries)
-			entries = append(entries, entry)
+			f.positions[entry.ID] = len(f.Entries)
+			f.Entries = append(f.Entries, entry)
 		}
+		f.offset += int64(len(line))
+		added = append(added, entry)
 	}
-	return entries, nil
+	return added, nil
 }

@@ -18,14 +18,18 @@ func TestJournalOfAKilledClientKeepsItsLastIntent(t *testing.T) {
 	pending := Entry{Operation: Operation{Invoke: 2, Outcome: Unknown, Op: Op{Kind: "cas", Key: "k", Value: "b"}}}
 	journal.Record(&answered)
 	journal.Record(&pending)
+	follower := Follower{Path: path}
+	_, err = follower.Read()
+	require.NoError(t, err)
 	answered.Outcome, answered.Complete = OK, 3
 	journal.Record(&answered)
 	_, err = journal.file.WriteString(`{"id":2,"outcome":"o`)
 	require.NoError(t, err)
 
-	entries, err := ReadJournal(path)
+	added, err := follower.Read()
 	require.NoError(t, err)
-	require.Equal(t, []Entry{answered, pending}, entries)
+	require.Equal(t, []Entry{answered}, added)
+	require.Equal(t, []Entry{answered, pending}, follower.Entries)
 }
 
 func TestOnlyAnUndeterminedCommitIsUnknown(t *testing.T) {
