@@ -1,6 +1,7 @@
 """The package tikv-client 0.0.4 (the Rust client behind Python) against a running cluster."""
 
 import asyncio
+import os
 import sys
 import warnings
 
@@ -93,3 +94,4 @@ if __name__ == "__main__":
     asyncio.set_event_loop(asyncio.new_event_loop())
     raw(sys.argv[1].split(","))
     transactions(sys.argv[1].split(","))
+    os._exit(0)

@@ -1,0 +1,14 @@
+# shellcheck shell=bash
+# Sourced by the scripts that use what install.sh installs: sets the paths and puts the installed tools on PATH.
+
+clients=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+export CLIENTS_CACHE=${CLIENTS_CACHE:-$HOME/.cache/cribwork/client-tests}
+export PATH=$CLIENTS_CACHE/venv/bin:$CLIENTS_CACHE/go/bin:$CLIENTS_CACHE/java/bin:$CLIENTS_CACHE/shellcheck/bin:$PATH
+export PYTHONPATH=$clients PYTHONDONTWRITEBYTECODE=1
+export RUFF_CACHE_DIR=$CLIENTS_CACHE/ruff MYPY_CACHE_DIR=$CLIENTS_CACHE/mypy
+
+# gRPC's C library sends even loopback connections through a configured proxy.
+export no_proxy=127.0.0.1${no_proxy:+,$no_proxy}
+
+# The Makefile sets these for RocksDB. cgo would use them too, and `make clients BIN=...` must work without ccache.
+unset CC CXX

@@ -1,0 +1,119 @@
+"""A cluster of three `cribwork start` processes on loopback."""
+
+import http.client
+import json
+import os
+import signal
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+from harness.ports import free_address
+from harness.process import Process, environment
+from harness.wait import PATIENCE, wait_for
+
+STORES = (1, 2, 3)
+
+
+class CommandFailed(RuntimeError):
+    """A `cribwork` command exited with a status other than 0."""
+
+    def __init__(self, result: subprocess.CompletedProcess[str]) -> None:
+        super().__init__(f"{result.args} exited with {result.returncode}: {result.stdout}{result.stderr}")
+        self.status = result.returncode
+
+
+class Cluster:
+    """The nodes, by store id. The environment variable CRIBWORK names the binary."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.addresses = {store: free_address() for store in STORES}
+        self.endpoints = ",".join(self.addresses.values())
+        self.nodes: dict[int, Process] = {}
+        self._http = {store: free_address() for store in STORES}
+        self._binary = os.environ["CRIBWORK"]
+
+    def start(self, store: int) -> None:
+        """Start a node, for the first time or again."""
+        command = [self._binary, "start", "--data-dir", str(self.directory / f"node{store}"), "--join", self.endpoints]
+        command += ["--listen", self.addresses[store], "--http", self._http[store]]
+        self.nodes[store] = Process(command, self.directory / f"node{store}.log")
+        self.nodes[store].wait_until_listening(self.addresses[store])
+
+    def stop(self, store: int, number: signal.Signals = signal.SIGKILL) -> None:
+        self.nodes[store].stop(number)
+        del self.nodes[store]
+
+    def ask(self, *arguments: str | int) -> Any:
+        """Run a `cribwork` command and return its JSON answer."""
+        command = [self._binary, "--endpoints", self.endpoints, "--output", "json", "--timeout", f"{PATIENCE:.0f}s"]
+        command += map(str, arguments)
+        result = subprocess.run(command, capture_output=True, text=True, env=environment(), check=False)
+        if result.returncode != 0:
+            raise CommandFailed(result)
+        return json.loads(result.stdout or "null")
+
+    def split(self, *keys: bytes) -> None:
+        for key in keys:
+            self.ask("split", f"0x{key.hex()}")
+
+    def range_of(self, key: bytes) -> Any:
+        """Return the range that holds a raw key, or a transactional key of at most 8 bytes."""
+        return [found for found in self.ask("ranges") if bytes.fromhex(found["start_hex"]) <= key][-1]
+
+    def leader_of(self, key: bytes) -> int:
+        while not (store := int(self.range_of(key)["leader_store"])):
+            self.wait_until_ready()
+        return store
+
+    def placement_leader(self) -> int:
+        return int(self.ask("status")["placement_leader"])
+
+    def wait_until_ready(self) -> None:
+        wait_for("the nodes to be ready", lambda: all(map(self._is_ready, self.nodes)))
+        wait_for("every range to have a leader", lambda: self.ask("status")["leaderless"] == 0)
+
+    def verify_replicas(self) -> None:
+        """Fail if the replicas of a range differ."""
+
+        def compared() -> bool:
+            try:
+                return bool(self.ask("verify")["ok"])
+            except CommandFailed as error:
+                # Status 1 means that a replica is still catching up.
+                if error.status == 1:
+                    return False
+                raise
+
+        wait_for("all replicas to be compared", compared, interval=0.5)
+
+    def _is_ready(self, store: int) -> bool:
+        self.nodes[store].check_running()
+        with closing(http.client.HTTPConnection(self._http[store], timeout=PATIENCE)) as connection:
+            try:
+                connection.request("GET", "/ready")
+                return connection.getresponse().status == 200
+            except OSError:
+                return False
+
+
+@contextmanager
+def running_cluster(directory: Path, ranges: int = 1) -> Iterator[Cluster]:
+    """Start and initialise a cluster. Fail at the end if a node has exited by itself or has panicked."""
+    cluster = Cluster(directory)
+    try:
+        for store in STORES:
+            cluster.start(store)
+        cluster.ask("init", "--ranges", ranges)
+        cluster.wait_until_ready()
+        yield cluster
+        for node in cluster.nodes.values():
+            node.check_running()
+            if "panicked" in node.log.read_text(errors="replace"):
+                raise RuntimeError(f"a node has panicked, see {node.log}")
+    finally:
+        for store in list(cluster.nodes):
+            cluster.stop(store)

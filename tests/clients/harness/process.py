@@ -1,0 +1,86 @@
+"""Child processes whose output goes to a log file."""
+
+import os
+import signal
+import subprocess
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Self
+
+from harness.ports import is_listening
+from harness.wait import PATIENCE, wait_for
+
+
+def installed(name: str) -> Path:
+    """Return the path of a file that install.sh has installed."""
+    return Path(os.environ["CLIENTS_CACHE"]) / name
+
+
+def environment() -> dict[str, str]:
+    """Return this process's environment without the user's own Cribwork settings."""
+    return {name: value for name, value in os.environ.items() if not name.startswith("CRIBWORK_")}
+
+
+def tail(log: Path, lines: int = 20) -> str:
+    return "\n".join(line[:400] for line in log.read_text(errors="replace").splitlines()[-lines:])
+
+
+class Process:
+    """A running program. Leaving its `with` block kills it."""
+
+    def __init__(self, command: Sequence[str | Path], log: Path, env: Mapping[str, str] | None = None) -> None:
+        self.log = log
+        with log.open("ab") as output:
+            self._start = output.tell()
+            self._child = subprocess.Popen(
+                command, stdin=subprocess.PIPE, stdout=output, stderr=output, env=environment() | dict(env or {})
+            )
+        self.pid = self._child.pid
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop(signal.SIGKILL)
+
+    def output(self) -> str:
+        return self.log.read_bytes()[self._start :].decode(errors="replace")
+
+    def check_running(self) -> None:
+        if self._child.poll() is not None:
+            raise RuntimeError(f"{self.log.stem} exited with status {self._child.returncode}:\n{tail(self.log)}")
+
+    def wait_until_listening(self, address: str) -> None:
+        def listens() -> bool:
+            self.check_running()
+            return is_listening(address)
+
+        wait_for(f"{self.log.stem} to listen on {address}", listens)
+
+    def send(self, number: signal.Signals) -> None:
+        self._child.send_signal(number)
+
+    def stop(self, number: signal.Signals) -> None:
+        self.send(number)
+        self._wait()
+
+    def finish(self, status: int = 0) -> str:
+        """Close the program's input, wait until it exits with `status`, and return its output."""
+        try:
+            self._wait()
+        except subprocess.TimeoutExpired:
+            raise TimeoutError(f"{self.log.stem} still runs after {PATIENCE:.0f} s:\n{tail(self.log)}") from None
+        if self._child.returncode != status:
+            raise RuntimeError(f"{self.log.stem} exited with {self._child.returncode}, not {status}:\n{tail(self.log)}")
+        return self.output()
+
+    def _wait(self) -> None:
+        if self._child.stdin:
+            self._child.stdin.close()
+        self._child.wait(PATIENCE)
+
+
+def run(command: Sequence[str | Path], log: Path, env: Mapping[str, str] | None = None, status: int = 0) -> str:
+    """Run a program to its end, check its exit status, and return its output."""
+    with Process(command, log, env) as process:
+        return process.finish(status)

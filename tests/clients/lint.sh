@@ -1,0 +1,27 @@
+#!/usr/bin/env bash
+# Lints the shell, Python, Go and Java code of the client tests. Changes nothing in the repository.
+set -euo pipefail
+# shellcheck source=tests/clients/env.sh
+. "$(dirname "$0")/env.sh"
+
+# Installing the Java suite compiles it with -Xlint:all -Werror.
+"$clients/install.sh" lint java
+
+cd "$clients/../.."
+# python/check.sh and the other figure scripts are older than this check.
+mapfile -t scripts < <(find tests/clients -name '*.sh' -not -path tests/clients/python/check.sh)
+shellcheck --external-sources "${scripts[@]}" tests/figures/{stall,scans}.sh
+
+cd "$clients"
+ruff check --quiet
+ruff format --quiet --diff
+mypy
+
+for module in */go.mod; do
+  go -C "${module%/*}" vet ./...
+  unformatted=$(gofmt -l "${module%/*}")
+  if [[ -n $unformatted ]]; then
+    echo "lint: run gofmt on $unformatted" >&2
+    exit 1
+  fi
+done

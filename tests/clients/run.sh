@@ -1,0 +1,50 @@
+#!/usr/bin/env bash
+# Installs TiKV's clients and applications and runs them against clusters of the given binary (see README.md).
+#   run.sh BINARY [SUITE...]
+# A suite is a directory beside this script. A file or a test in it works too: juicefs/test_large.py.
+set -euo pipefail
+# shellcheck source=tests/clients/env.sh
+. "$(dirname "$0")/env.sh"
+
+readonly all_suites=(go juicefs ycsb java python docs)
+
+usage() {
+  echo "run.sh: $1" >&2
+  echo "usage: $0 BINARY [SUITE...], where the suites are: ${all_suites[*]}" >&2
+  exit 64
+}
+
+[[ -f ${1:-} && -x $1 ]] || usage "'${1:-}' is not an executable file"
+CRIBWORK=$(realpath "$1")
+export CRIBWORK
+shift
+(($#)) || set -- "${all_suites[@]}"
+for suite in "${@%%/*}"; do
+  [[ " ${all_suites[*]} " == *" $suite "* ]] || usage "there is no suite '$suite'"
+done
+
+"$clients/install.sh" "${@%%/*}"
+cd "$clients"
+output=$(mktemp)
+trap 'rm -f "$output"' EXIT
+
+run_suite() {
+  if [[ $1 == go ]]; then go/run.sh "$CRIBWORK"; else python -m pytest "$1"; fi
+}
+
+passed=0 failed=0
+for suite in "$@"; do
+  echo "== $suite"
+  status=0
+  run_suite "$suite" | tee "$output" || status=$?
+  # A suite that reports no counts, or that fails without naming a test, counts as one test.
+  suite_passed=$((status == 0)) suite_failed=0
+  if [[ $(tail -n 1 "$output") =~ ([0-9]+)\ passed,\ ([0-9]+)\ failed ]]; then
+    suite_passed=${BASH_REMATCH[1]} suite_failed=${BASH_REMATCH[2]}
+  fi
+  ((status == 0 || suite_failed > 0)) || suite_failed=1
+  passed=$((passed + suite_passed)) failed=$((failed + suite_failed))
+done
+echo "== all suites"
+echo "$passed passed, $failed failed"
+((failed == 0))
