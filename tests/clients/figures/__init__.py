@@ -1,0 +1,1 @@
+"""The measurements behind tests/figures/stall.sh and tests/figures/scans.sh."""
