@@ -1,6 +1,7 @@
 package api_test
 
 import (
+	"context"
 	"errors"
 	"strconv"
 	"sync"
@@ -44,6 +45,10 @@ func TestRepeatedCommitStillSucceeds(t *testing.T) {
 		other := s.txnClient(nil)
 		var lost atomic.Bool
 		store := s.txnClient(func(call client.Call) (*tikvrpc.Response, error) {
+			if call.Request.Type == tikvrpc.CmdTxnHeartBeat {
+				// The other client can finish an async commit only after its locks have expired.
+				return nil, context.Canceled
+			}
 			response, err := call.Send()
 			if call.Request.Type != decisiveCommand(protocol) || !served(response, err) || lost.Swap(true) {
 				return response, err

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 )
@@ -35,9 +36,14 @@ func Start() (*Cluster, error) {
 	return c, nil
 }
 
-// ForTest starts a cluster that stops when the test ends.
+// slots bounds the clusters of parallel tests to one a core. With more, nodes miss their heartbeats.
+var slots = make(chan struct{}, runtime.GOMAXPROCS(0))
+
+// ForTest waits for a slot and starts a cluster that stops when the test ends.
 func ForTest(t *testing.T) *Cluster {
 	t.Helper()
+	slots <- struct{}{}
+	t.Cleanup(func() { <-slots })
 	c, err := Start()
 	if err != nil {
 		t.Fatal(err)
@@ -72,7 +78,14 @@ func (c *Cluster) start() error {
 			return err
 		}
 	}
-	if err := c.Command(nil, "init"); err != nil {
+	// On a busy machine init may lose its connection, before or after it has taken effect.
+	err := WaitUntil("the cluster is initialised", func() error {
+		if err := c.Command(nil, "init"); err != nil && c.Command(nil, "status") != nil {
+			return err
+		}
+		return nil
+	})
+	if err != nil {
 		return err
 	}
 	for _, node := range c.Nodes {
