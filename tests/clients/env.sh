@@ -10,5 +10,5 @@ export RUFF_CACHE_DIR=$CLIENTS_CACHE/ruff MYPY_CACHE_DIR=$CLIENTS_CACHE/mypy
 # gRPC's C library sends even loopback connections through a configured proxy.
 export no_proxy=127.0.0.1${no_proxy:+,$no_proxy}
 
-# The Makefile sets these for RocksDB. cgo would use them too, and `make clients BIN=...` must work without ccache.
-unset CC CXX
+# As in go/run.sh, so that all Go builds share compiled packages and need no C compiler.
+export CGO_ENABLED=0

@@ -40,6 +40,7 @@ impl NodeFlags {
     /// Starts a process with these flags; it may end at once.
     pub fn start(&self) -> Process {
         let beside = |ending: &str| self.data.with_extension(ending);
+        let file = beside("toml");
         let args = [
             ["--data-dir", self.data.to_str().unwrap()],
             ["--listen", &self.listen],
@@ -48,7 +49,6 @@ impl NodeFlags {
         ];
         let rebuild = self.rebuild_damaged.then_some("--rebuild-damaged");
         let zone = ["--zone", &self.zone].into_iter().filter(|_| !self.zone.is_empty());
-        let file = beside("toml");
         let config = ["--config", file.to_str().unwrap()].into_iter().filter(|_| file.exists());
         let args = args.into_iter().flatten().chain(rebuild).chain(zone).chain(config);
         let args: Vec<&str> = ["start"].into_iter().chain(args).collect();

@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn a_checker_that_gives_up_proves_nothing() {
         let options = Options { steps_max: 1, ..Options::default() };
-        let failure = checked(&[PUT, GET, GET, GET], &options).unwrap_err();
+        let failure = checked(&[PUT, PUT, GET], &options).unwrap_err();
         assert_eq!(failure.message, "nothing is proved: linearizable gave up");
     }
 

@@ -66,7 +66,7 @@ mod tests {
         for (text, bytes) in [("16B", 16), ("1024", 1024), ("64MiB", 64 << 20), ("2 kB", 2000)] {
             assert_eq!(size(text), Ok(bytes), "{text}");
         }
-        for text in ["", "MiB", "-1", "+1", "1.5MiB", "1 MiBs", "5GiB", "99999999999TiB"] {
+        for text in ["", "MiB", "-1", "+1", "1,5MiB", "1 MiBs", "5GiB", "99999999999TiB"] {
             assert!(size(text).is_err(), "{text}");
         }
     }

@@ -132,7 +132,7 @@ fn golden_etcd() {
 /// The numbers of TiKV's batch stream; both directions use the same.
 #[test]
 fn every_command_of_the_batch_stream_has_its_number() {
-    const NUMBERS: [(u32, &str); 27] = [
+    const NUMBERS: [(u32, &str); 31] = [
         (1, "Get"),
         (2, "Scan"),
         (3, "Prewrite"),
@@ -159,6 +159,10 @@ fn every_command_of_the_batch_stream_has_its_number() {
         (26, "TxnHeartBeat"),
         (33, "CheckSecondaryLocks"),
         (34, "RawCoprocessor"),
+        (37, "Flush"),
+        (38, "BufferBatchGet"),
+        (39, "GetHealthFeedback"),
+        (40, "BroadcastTxnStatus"),
         (255, "Empty"),
     ];
     let text = include_str!("../../../proto/tikvpb.proto");

@@ -143,12 +143,7 @@ pub(crate) async fn start(
         limits: node.config.limits.options(),
         metrics: KvMetrics::register(&mut node.registry.lock()),
     });
-    node.gates.open(
-        kv.clone(),
-        Forwarder::new(node.addresses.clone(), node.connector.clone(), node.runtime.clone()),
-        PdService::new(place.clone()),
-        AdminService::new(place.clone(), Arc::new(InitOnly::new(Arc::downgrade(node)))),
-    );
+    open_gates(node, &kv, &place);
     let parts = Started { multi, place, ranges, queue, kv: kv.clone(), writer };
     let reporter = start_reporter(node, &identity, &parts);
     let verifier = start_verifier(node, &identity, &parts);
@@ -168,6 +163,16 @@ pub(crate) async fn start(
     node.set_member(member).await;
     tracing::info!(cluster = %identity.cluster, %store, "member of the cluster");
     Ok(())
+}
+
+/// Lets clients in.
+fn open_gates(node: &Arc<NodeState>, kv: &KvService, place: &Place) {
+    node.gates.open(
+        kv.clone(),
+        Forwarder::new(node.addresses.clone(), node.connector.clone(), node.runtime.clone()),
+        PdService::new(place.clone()),
+        AdminService::new(place.clone(), Arc::new(InitOnly::new(Arc::downgrade(node)))),
+    );
 }
 
 /// What the tasks that run beside the services are built on.

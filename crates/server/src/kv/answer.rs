@@ -220,7 +220,7 @@ mod tests {
         assert_eq!(kvrpcpb::PrewriteResponse::of(refused()).errors[0].abort, "refused: no");
         let pairs = kvrpcpb::RawScanResponse::of(refused()).kvs;
         assert_eq!(pairs[0].error.as_ref().unwrap().abort, "refused: no");
-        let region = kvrpcpb::GetResponse::of(crate::kv::failure::busy("full", 1));
+        let region = kvrpcpb::GetResponse::of(failure::busy("full", 1));
         assert!(region.region_error.is_some() && region.error.is_none());
     }
 

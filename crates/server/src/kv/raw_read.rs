@@ -1,5 +1,6 @@
 //! Reads of the raw API: plain keys, no versions. Values whose time is up are absent.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -181,8 +182,11 @@ impl Read for RawBatchScanRequest {
         let scan = Scan { cf, key_only, reverse, now_ms: core.clock.now_ms() };
         let mut kvs = Vec::new();
         for (at_range, range) in self.ranges.iter().enumerate() {
-            // As in TiKV, an interval without an end ends where the next one starts.
-            let next = self.ranges.get(at_range + 1).filter(|_| range.end_key.is_empty());
+            // As in TiKV, an interval without an end ends where the next one starts, if that is further on.
+            let onwards = if reverse { Ordering::Less } else { Ordering::Greater };
+            let next = self.ranges.get(at_range + 1).filter(|next| {
+                range.end_key.is_empty() && next.start_key.cmp(&range.start_key) == onwards
+            });
             let end = next.map_or(&range.end_key, |next| &next.start_key);
             let keys = scanned(range.start_key.clone(), end.clone(), reverse);
             scan.run(&at, &keys, limit, allowance, &mut kvs).await?;

@@ -93,8 +93,12 @@ async fn batches_deletes_and_scans_are_clipped_to_the_range() {
         each_limit: 1,
         ..Default::default()
     };
-    let keys: Vec<_> = node.call(several).await.kvs.into_iter().map(|pair| pair.key).collect();
-    assert_eq!(keys, ["c", "a"]);
+    let keys = async |request: RawBatchScanRequest| -> Vec<_> {
+        node.call(request).await.kvs.into_iter().map(|pair| pair.key).collect()
+    };
+    assert_eq!(keys(several.clone()).await, ["c", "a"]);
+    let ranges = vec![range("bb", ""), range("c", "d")];
+    assert_eq!(keys(RawBatchScanRequest { ranges, ..several }).await, ["c"], "no row comes twice");
     let delete = RawDeleteRangeRequest {
         context: node.context(LOW),
         start_key: "b".into(),
@@ -239,9 +243,8 @@ async fn limits_are_named() {
     assert_eq!(node.call(ttls).await.error, "2 ttls for 3 pairs");
     let long = RawScanRequest { limit: SCAN_LIMIT_MAX + 1, ..scan(&node, "", "", false) };
     let unary = node.service.raw_scan(Request::new(long.clone())).await.unwrap().into_inner();
-    for answer in [unary, node.call(long).await] {
-        assert!(answer.kvs[0].error.as_ref().unwrap().abort.contains("10240"), "{answer:?}");
-    }
+    assert!(unary.kvs.is_empty() && unary.region_error.unwrap().message.contains("10240"));
+    assert!(node.call(long).await.kvs[0].error.as_ref().unwrap().abort.contains("10240"));
     // Three values that are allowed, and an entry that is not.
     let pair = |key: &'static str| KvPair {
         key: key.into(),
