@@ -37,13 +37,7 @@ fn async_prewrite(node: &Node, op: Op, key: &'static str) -> PrewriteRequest {
 
 async fn commit(node: &Node, start_ms: u64, key: &'static str, commit_version: u64) {
     let (context, keys) = (context(node, key), vec![key.into()]);
-    let request = CommitRequest {
-        context,
-        keys,
-        start_version: ts(start_ms),
-        commit_version,
-        ..Default::default()
-    };
+    let request = CommitRequest { context, keys, start_version: ts(start_ms), commit_version };
     assert_eq!(node.call_as_tikv(request).await.error, None);
 }
 
