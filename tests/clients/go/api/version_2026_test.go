@@ -3,6 +3,8 @@
 package api_test
 
 import (
+	"bytes"
+	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -21,15 +23,22 @@ func TestRouterClientFindsRegions(t *testing.T) {
 	defer raw.Close()
 	placement := raw.GetPDClient()
 
-	middle, err := placement.GetRegion(t.Context(), s.bytes("0015"))
-	require.NoError(t, err)
-	require.NotZero(t, middle.Leader.GetStoreId())
-	previous, err := placement.GetPrevRegion(t.Context(), s.bytes("0015"))
-	require.NoError(t, err)
-	require.Equal(t, middle.Meta.StartKey, previous.Meta.EndKey)
-	byID, err := placement.GetRegionByID(t.Context(), middle.Meta.Id)
-	require.NoError(t, err)
-	require.Equal(t, middle.Meta.StartKey, byID.Meta.StartKey)
+	s.waitUntil("placement knows both splits", func() error {
+		middle, err := placement.GetRegion(t.Context(), s.bytes("0015"))
+		require.NoError(t, err)
+		previous, err := placement.GetPrevRegion(t.Context(), s.bytes("0015"))
+		require.NoError(t, err)
+		// A raw client sees the bounds in their encoded form, which begins with eight bytes of the key.
+		if middle == nil || previous == nil || !bytes.HasPrefix(middle.Meta.StartKey, s.bytes("0010")) || !bytes.Equal(previous.Meta.EndKey, middle.Meta.StartKey) {
+			return fmt.Errorf("the key lies in %v, behind %v", middle, previous)
+		}
+		byID, err := placement.GetRegionByID(t.Context(), middle.Meta.Id)
+		require.NoError(t, err)
+		require.NotNil(t, byID)
+		require.Equal(t, middle.Meta.StartKey, byID.Meta.StartKey)
+		require.NotZero(t, byID.Leader.GetStoreId())
+		return nil
+	})
 
 	keys, values := s.fillRaw(raw, 30)
 	_, found, err := raw.Scan(t.Context(), keys[0], []byte(s.end()), 100)

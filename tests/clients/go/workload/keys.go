@@ -14,7 +14,8 @@ const (
 	keyCount     = groupCount * keysPerGroup
 )
 
-func groupPrefix(workload string, group int) string { return fmt.Sprintf("%s/g%d/", workload, group) }
+// groupPrefix keeps raw keys within eight bytes: a split cannot separate raw keys that share their first eight.
+func groupPrefix(workload string, group int) string { return fmt.Sprintf("%s/%d/", workload, group) }
 
 func keyName(workload string, key int) string {
 	return fmt.Sprintf("%sk%d", groupPrefix(workload, key/keysPerGroup), key%keysPerGroup)
