@@ -194,7 +194,7 @@ func TestTransactionalDeleteRange(t *testing.T) {
 }
 
 func TestClientSplitsAndScattersRanges(t *testing.T) {
-	s := sharedSpace(t)
+	s := ownCluster(t)
 	store := s.txnClient(nil)
 	regions, err := store.SplitRegions(t.Context(), client.Bytes(s.keys("h", "p")...), true, nil)
 	require.NoError(t, err)
