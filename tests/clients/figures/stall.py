@@ -50,10 +50,12 @@ def wait_for_files(writers: list[Writer]) -> None:
     wait_for("more files", lambda: all(len(writer.done_at) >= target for writer, target in targets.items()))
 
 
-def restart(cluster: Cluster, volume: Volume, number: signal.Signals) -> int:
+def restart(cluster: Cluster, volume: Volume, writers: list[Writer], number: signal.Signals) -> int:
     """Restart the placement leader, and wait until it leads a range of the load again: a stall shows only then."""
     store = cluster.placement_leader()
     cluster.stop(store, number)
+    # The clients must have tried the node, and have found it unreachable, before it returns.
+    wait_for_files(writers)
     cluster.start(store)
     cluster.wait_until_ready()
 
@@ -74,14 +76,15 @@ def measure(directory: Path) -> Outcome:
         volume.split_metadata(inode_ranges=16)
         stalls: list[float] = []
         stop = Event()
-        with volume.client() as first, volume.client() as second, ThreadPoolExecutor(2 * WRITERS_PER_CLIENT) as pool:
+        # The pool comes first, so that after an interrupt it waits for writers whose clients are already gone.
+        with ThreadPoolExecutor(2 * WRITERS_PER_CLIENT) as pool, volume.client() as first, volume.client() as second:
             writers = [Writer(client, f"/w{n}") for n, client in enumerate([first, second] * WRITERS_PER_CLIENT)]
             running = [pool.submit(writer.run, stop) for writer in writers]
             try:
                 wait_for_files(writers)
                 for number in itertools.islice(itertools.cycle([signal.SIGTERM, signal.SIGKILL]), RESTARTS):
                     begun = time.monotonic()
-                    store = restart(cluster, volume, number)
+                    store = restart(cluster, volume, writers, number)
                     led_after = time.monotonic() - begun
                     wait_for_files(writers)
                     stalls.append(round(max(writer.longest_gap(begun) for writer in writers), 2))
