@@ -46,6 +46,8 @@ pub(crate) struct AnswerBudget {
     /// Held by the first of them. The lock is fair.
     line: tokio::sync::Mutex<()>,
     freed: Notify,
+    /// Held by the long read that takes the next step.
+    turn: tokio::sync::Mutex<()>,
     recipients: Mutex<Recipients>,
 }
 
@@ -75,6 +77,7 @@ impl AnswerBudget {
             waiting: AtomicUsize::new(0),
             line: tokio::sync::Mutex::default(),
             freed: Notify::new(),
+            turn: tokio::sync::Mutex::default(),
             recipients: Mutex::default(),
         })
     }
@@ -254,6 +257,13 @@ impl Allowance<'_> {
         Ok(())
     }
 
+    /// Lets other tasks run between two steps of a read. Long reads take turns, so that a point read waits for one step
+    /// however many of them there are.
+    pub(crate) async fn next_step(&self) {
+        let _turn = self.budget.turn.lock().await;
+        tokio::task::yield_now().await;
+    }
+
     /// The read has dropped its rows and starts again. The memory stays held for it.
     pub(crate) fn restart(&mut self) {
         (self.weight, self.rows) = (0, 0);
@@ -424,5 +434,18 @@ mod tests {
         assert_eq!(*closed.lock(), ["stalled"]);
         // The test's connection never closes, so the wait times out.
         assert!(matches!(outcome, Err(Failure::Region(error)) if error.server_is_busy.is_some()));
+    }
+
+    #[tokio::test]
+    async fn one_long_read_at_a_time_gets_its_next_step() {
+        let budget = budget();
+        let (one, other) = (budget.allowance(Dialect::Tikv), budget.allowance(Dialect::Tikv));
+        let (mut first, mut second) = (pin!(one.next_step()), pin!(other.next_step()));
+        assert!(futures::poll!(first.as_mut()).is_pending());
+        for _ in 0..3 {
+            assert!(futures::poll!(second.as_mut()).is_pending());
+        }
+        first.await;
+        second.await;
     }
 }

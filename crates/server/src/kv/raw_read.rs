@@ -138,7 +138,7 @@ impl Scan {
             walk.advance(&rows);
             found.extend(rows);
             if walk.step().is_some() {
-                yield_now().await;
+                allowance.next_step().await;
             }
         }
         Ok(())

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use cribwork_proto::kvrpcpb;
-use tokio::task::yield_now;
 
 use crate::dialect::Dialect;
 use crate::kv::answer::Answer;
@@ -85,7 +84,7 @@ async fn read_keys<R: PointRead>(
         }
         let Some(next) = step.next else { return Ok(step.answer) };
         from = next;
-        yield_now().await;
+        allowance.next_step().await;
     }
 }
 

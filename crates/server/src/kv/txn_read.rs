@@ -1,14 +1,13 @@
 //! Snapshot reads of transactions.
 
 use bytes::Bytes;
-use cribwork_mvcc::{KeySpan, MvccError, ReadItem, ReadOptions, Reader, ScanOptions};
+use cribwork_mvcc::{KeySpan, MvccError, ReadItem, ReadOptions, Reader, ScanOptions, scan_locks};
 use cribwork_proto::kvrpcpb::{
     BatchGetRequest, BatchGetResponse, Context, GetRequest, GetResponse, IsolationLevel, KeyError,
     KvPair, ScanLockRequest, ScanLockResponse, ScanRequest, ScanResponse,
 };
 use cribwork_router::LoadSample;
 use cribwork_types::{KeyRange, Timestamp};
-use tokio::task::yield_now;
 
 use crate::kv::answer::{Answer, pairs_bytes};
 use crate::kv::budget::Allowance;
@@ -190,13 +189,19 @@ async fn scan(
     let handle = core.read_at(target, Reading::Spans(&[KeySpan::of(&keys)]), ts).await?;
     let at = core.open(target, &handle)?;
     at.check_read(ts)?;
-    let view = isolated(&at, request.context())?;
+    let mut view = isolated(&at, request.context())?;
     // One row of so many is wanted, the first one first.
     let sample = (request.sample_step as usize).max(1);
     let mut walk = Walk::new(keys, reverse, (request.limit as usize).saturating_mul(sample));
     let (mut pairs, mut count) = (Vec::new(), 0_usize);
+    let mut steps = 0;
     while let Some((rest, limit)) = walk.step() {
         let span = txn_span(at.range, rest);
+        steps += 1;
+        // Each step seeks the next lock, past all deleted ones. If there is none, one such search is enough.
+        if steps == 2 && view.sees_locks {
+            view.sees_locks = !scan_locks(&at.view, &span, Timestamp::MAX, 1)?.is_empty();
+        }
         let scan = ScanOptions { ts, limit, key_only, reverse };
         let items = Reader::new(&view).scan_within(&span, &scan, &options, STEP_BYTES)?;
         let mut rows: Vec<KvPair> = items.into_iter().map(pair).collect();
@@ -208,7 +213,7 @@ async fn scan(
         allowance.take(pairs_bytes(&rows), rows.len())?;
         pairs.extend(rows);
         if walk.step().is_some() {
-            yield_now().await;
+            allowance.next_step().await;
         }
     }
     Ok(pairs)
@@ -251,7 +256,7 @@ impl Read for ScanLockRequest {
         let handle = core.read_at(&target, Reading::Spans(&[KeySpan::of(&keys)]), max_ts).await?;
         let at = core.open(&target, &handle)?;
         let span = txn_span(at.range, &keys);
-        let locks = cribwork_mvcc::scan_locks(&at.view, &span, max_ts, limit)
+        let locks = scan_locks(&at.view, &span, max_ts, limit)
             .map_err(|error: MvccError| Failure::from(error))?;
         if locks.len() > LOCKS_MAX {
             return too_many_locks();

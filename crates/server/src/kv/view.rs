@@ -23,7 +23,7 @@ impl ReadView for View<'_> {
     }
 }
 
-/// A snapshot at an isolation level. Read committed sees no locks.
+/// A snapshot whose locks may be hidden: for read committed, or because there are none.
 pub(crate) struct Isolated<'s> {
     pub(crate) view: View<'s>,
     pub(crate) sees_locks: bool,

@@ -308,3 +308,23 @@ async fn a_split_is_done_whole_or_asked_for_again() {
     let repeat = nodes[0].call_as_tikv(split(&["c"])).await;
     assert_eq!((repeat.region_error, repeat.regions.len()), (None, 1));
 }
+
+#[tokio::test]
+async fn a_scan_of_several_steps_meets_a_lock_at_its_end() {
+    let node = Node::single().await;
+    for key in ["a", "b", "c", "d"] {
+        let mut put = prewrite(&node, 10, Op::Put, key);
+        put.mutations[0].value = vec![7; 300_000].into();
+        assert_eq!(node.call_as_tikv(put).await.errors, []);
+    }
+    let scan =
+        ScanRequest { context: node.context(LOW), limit: 9, version: ts(20), ..Default::default() };
+    for (keys, last_is_locked) in [(&["a", "b", "c"][..], true), (&["d"], false)] {
+        for key in keys {
+            commit(&node, 10, key, ts(11)).await;
+        }
+        let rows = node.call_as_tikv(scan.clone()).await.pairs;
+        let locked: Vec<bool> = rows.iter().map(|row| row.error.is_some()).collect();
+        assert_eq!(locked, [false, false, false, last_is_locked]);
+    }
+}
