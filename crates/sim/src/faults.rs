@@ -210,6 +210,7 @@ impl Faults {
                 self.trap = Some(Trap { until: now + TRAP_MAX, installed: installed(cluster) });
             }
             FaultKind::Halves => self.halve(cluster, now),
+            FaultKind::Deaf => self.deafen(cluster, now),
             FaultKind::RestartStorm => self.restart_all(cluster, now),
             FaultKind::IsolatePlacement => self.cut_off_placement(cluster, now),
             FaultKind::Amnesia => self.cut_off_and_restart(cluster, now),
@@ -370,6 +371,16 @@ impl Faults {
             self.mends.push((at, Mend::Stop(host)));
             self.mends.push((at + self.random.millis(5..150), Mend::Restart(host)));
         }
+    }
+
+    /// One node gets no packet from the others until it has given up on its open proposals.
+    fn deafen(&mut self, cluster: &Cluster<'_>, now: Duration) {
+        let mut links = links_of(cluster, self.host(cluster));
+        links.retain(|(_, other)| !CLIENTS.contains(&other.as_str()));
+        for (deaf, other) in &links {
+            cluster.sim.partition_oneway(other.as_str(), deaf.as_str());
+        }
+        self.mends.push((now + self.random.millis(3500..4000), Mend::Links(links)));
     }
 
     /// The old leader of placement goes on answering one client while the other one finds a new leader.

@@ -18,6 +18,7 @@
     reason = "the clock, the tasks and the timers that it reaches for are the simulated ones"
 )]
 
+mod client_go;
 mod clock;
 mod cluster;
 mod disk;

@@ -83,20 +83,24 @@ pub enum FaultKind {
     /// A machine loses its disk for good, at a moment when the others can do without it, and comes back with
     /// an empty one.
     LoseDisk,
+    /// One node is heard but hears no other node, for longer than it waits for the outcome of a proposal. Clients still
+    /// reach it, so its last writes commit without its knowledge.
+    Deaf,
 }
 
 /// What few runs have, or little of. It is drawn apart from the others.
-const RARE: [FaultKind; 5] = [
+const RARE: [FaultKind; 6] = [
     FaultKind::Drain,
     FaultKind::Scatter,
     FaultKind::JoinStore,
     FaultKind::LeaveStore,
     FaultKind::LoseDisk,
+    FaultKind::Deaf,
 ];
 
 impl FaultKind {
     /// All of them.
-    pub const ALL: [FaultKind; 33] = [
+    pub const ALL: [FaultKind; 34] = [
         FaultKind::Crash,
         FaultKind::PowerLoss,
         FaultKind::PowerLossMajority,
@@ -130,6 +134,7 @@ impl FaultKind {
         FaultKind::JoinStore,
         FaultKind::LeaveStore,
         FaultKind::LoseDisk,
+        FaultKind::Deaf,
     ];
 }
 
@@ -145,7 +150,7 @@ const OTHERS_WEIGHT_MAX: u64 = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Theme {
-    /// None: seeds 4n.
+    /// None: seeds 8n and 16n + 12.
     Everything,
     /// Members come and go, on five nodes whose halves lose each other: seeds 8n + 1.
     Members,
@@ -164,6 +169,8 @@ pub enum Theme {
     Coordinators,
     /// Garbage collection is on the heels of slow transactions, and of locks that are left: seeds 16n + 10.
     Garbage,
+    /// Most transactions are client-go's, and leaders are cut off while they commit: seeds 16n + 4.
+    ClientGo,
 }
 
 impl Theme {
@@ -174,6 +181,7 @@ impl Theme {
             2 if seed % 16 == 2 => Theme::Coordinators,
             2 => Theme::Garbage,
             3 => Theme::Snapshots,
+            4 if seed % 16 == 4 => Theme::ClientGo,
             5 => Theme::Splits,
             7 => Theme::Transfers,
             6 if seed % 16 == 6 => Theme::Leases,
@@ -218,13 +226,14 @@ impl Theme {
                 (FaultKind::Crash, 4),
             ],
             Theme::Transfers => &[(FaultKind::TransferLeader, 24), (FaultKind::Crash, 4)],
+            Theme::ClientGo => &[(FaultKind::Deaf, 24), (FaultKind::Split, 12)],
         }
     }
 
     /// Quirks that are at work for certain.
     fn quirks(self) -> &'static [Quirk] {
         match self {
-            Theme::Everything | Theme::Stores => &[],
+            Theme::Everything | Theme::Stores | Theme::ClientGo => &[],
             Theme::Members => &[Quirk::LeaveJoint, Quirk::HeldRead],
             Theme::Snapshots => &[Quirk::LosePart, Quirk::EmptyEntries],
             Theme::Splits => &[Quirk::SlowLog],
@@ -255,6 +264,12 @@ impl Theme {
                 (plan.workers.bank, plan.workers.append, plan.workers.straggler) = (6, 6, 1);
             }
             Theme::Garbage => plan.workers.straggler = 3,
+            Theme::ClientGo => {
+                (plan.workers.bank, plan.workers.append, plan.workers.register) = (1, 1, 1);
+                plan.workers.client_go = 10;
+                // Commits have to be under way when the next node goes deaf.
+                plan.pause = random.millis(1500..2500);
+            }
             Theme::Transfers => plan.workers.straggler = 1,
             Theme::Stores => {
                 plan.faults.retain(|(kind, _)| *kind != FaultKind::ChangeMembers);
@@ -322,6 +337,8 @@ pub struct Workers {
     pub mortal: u64,
     /// Transactions that take their time.
     pub straggler: u64,
+    /// Transactions of every kind, through the model of client-go.
+    pub client_go: u64,
 }
 
 /// How many of 100 transactions are what.
@@ -393,6 +410,7 @@ impl Plan {
                 sweep: 0,
                 mortal: 0,
                 straggler: 0,
+                client_go: 0,
             },
             modes: Modes::of(seed),
             faults,
@@ -419,6 +437,9 @@ impl Plan {
             if comes && self.theme != Theme::Stores {
                 self.faults.push((kind, weight));
             }
+        }
+        if random.chance(50) {
+            self.workers.client_go = self.workers.client_go.max(2);
         }
     }
 
@@ -477,6 +498,7 @@ mod tests {
             runs(&|plan| plan.has(FaultKind::Scatter)),
             runs(&|plan| plan.workers.sweep > 0),
             runs(&|plan| plan.workers.mortal > 0),
+            runs(&|plan| plan.workers.client_go > 0),
         ] {
             assert!((12..52).contains(&some), "{some} of 64");
         }

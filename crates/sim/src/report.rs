@@ -46,7 +46,7 @@ pub struct Report {
     pub elections: u64,
     /// Ranges at the end.
     pub ranges: u64,
-    /// Which paths the nodes took: their own counters, summed up.
+    /// Which paths the nodes and the model of client-go took: their own counters, summed up.
     pub coverage: BTreeMap<String, u64>,
     /// What each checker looked at.
     pub checked: BTreeMap<String, u64>,

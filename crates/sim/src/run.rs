@@ -173,12 +173,13 @@ impl Run<'_> {
         }
     }
 
-    /// What the counters of all nodes add up to.
+    /// What the counters of all nodes add up to, and those of the model of client-go.
     fn coverage(&self) -> BTreeMap<String, u64> {
         let mut coverage = BTreeMap::new();
         for (name, count) in self.cluster.hosts.iter().flat_map(|host| host.counters()) {
             *coverage.entry(name).or_default() += count;
         }
+        coverage.extend(self.shared.go_findings.coverage());
         coverage
     }
 
@@ -205,6 +206,8 @@ impl Run<'_> {
         checked.insert("expiry".to_owned(), answers);
         violations.extend(wrong.into_iter().map(|what| Found { checker: "expiry".into(), what }));
         violations.extend(flaws.into_iter().map(|what| Found { checker: "recorder".into(), what }));
+        let broken = self.shared.go_findings.violations().into_iter();
+        violations.extend(broken.map(|what| Found { checker: "client-go".into(), what }));
         let is_client = |op: &Op| !matches!(op, Op::Watermark { .. } | Op::Fingerprint { .. });
         let clients = history.operations().iter().filter(|operation| is_client(&operation.op));
         let unknown = clients.filter(|operation| operation.outcome == Outcome::Unknown).count();

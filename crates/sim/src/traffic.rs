@@ -1,8 +1,9 @@
-//! What clients do: the real client library, over the simulated network.
+//! What clients do: the real client library and a model of client-go, over the simulated network.
 
 mod append;
 mod bank;
 mod finals;
+mod go;
 mod mortal;
 mod raw;
 mod register;
@@ -13,6 +14,7 @@ mod sweep;
 mod terms;
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -24,6 +26,7 @@ use cribwork_client::{Client, ClientError, ClientOptions, GrpcConnector};
 use cribwork_types::StoreId;
 use parking_lot::Mutex;
 
+use crate::client_go::{Findings, GoClient};
 use crate::clock::{HostClock, SimRuntime, SimTime};
 use crate::cluster::CLIENTS;
 use crate::faults::Order;
@@ -42,6 +45,8 @@ use terms::Terms;
 const THINK_MAX: Duration = Duration::from_millis(160);
 /// Successes in a row that a worker needs once everything is whole again.
 const CALM_SUCCESSES: u32 = 3;
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How far the run is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,6 +78,8 @@ pub(crate) struct Shared {
     pub(crate) last_error: Mutex<String>,
     /// What came of the raw values with an end.
     pub(crate) judged: Mutex<Judged>,
+    /// What the model of client-go has counted and found.
+    pub(crate) go_findings: Arc<Findings>,
     /// The store that is out of service, or may be.
     drained: Mutex<Option<StoreId>>,
     /// [`Plan::wall_off_max_ms`].
@@ -93,6 +100,7 @@ impl Shared {
             orders: Mutex::default(),
             last_error: Mutex::default(),
             judged: Mutex::default(),
+            go_findings: Arc::default(),
             drained: Mutex::default(),
             wall_off_max_ms: plan.wall_off_max_ms(),
             seed: plan.seed,
@@ -122,16 +130,11 @@ impl Shared {
         let runtime = self.runtime(client);
         let mut options = ClientOptions::new((1..=self.nodes).map(address));
         options.timeout = Duration::from_secs(5);
-        options.attempt_timeout = Duration::from_secs(1);
-        options.connect_timeout = Duration::from_millis(500);
+        options.attempt_timeout = ATTEMPT_TIMEOUT;
+        options.connect_timeout = CONNECT_TIMEOUT;
         options.lock_ttl = Duration::from_secs(1);
         loop {
-            let connector = GrpcConnector::new(
-                runtime.clone(),
-                options.connect_timeout,
-                options.attempt_timeout,
-            )
-            .with_dial(Arc::new(SimNetwork));
+            let connector = connector(runtime.clone());
             let connected =
                 Client::connect_with(options.clone(), Arc::new(connector), runtime.clone()).await;
             match connected {
@@ -142,9 +145,14 @@ impl Shared {
         }
     }
 
-    fn failed(&self, error: &ClientError) {
+    fn failed(&self, error: &impl Display) {
         *self.last_error.lock() = error.to_string();
     }
+}
+
+/// Opens channels over the simulated network.
+fn connector(runtime: Arc<SimRuntime>) -> GrpcConnector {
+    GrpcConnector::new(runtime, CONNECT_TIMEOUT, ATTEMPT_TIMEOUT).with_dial(Arc::new(SimNetwork))
 }
 
 /// One worker: its client, its choices, its record.
@@ -160,6 +168,8 @@ struct Worker {
     /// Keys that nobody else writes.
     mortals: Vec<Mortal>,
     is_final: bool,
+    /// The model of client-go, if the worker uses that.
+    go: Option<Arc<GoClient>>,
 }
 
 impl Worker {
@@ -173,6 +183,7 @@ impl Worker {
             known: BTreeMap::new(),
             mortals: Vec::new(),
             is_final: false,
+            go: None,
         }
     }
 
@@ -240,7 +251,7 @@ async fn insist<T, Fut: Future<Output = Result<T, ClientError>>>(
 pub(crate) fn start(sim: &mut turmoil::Sim<'_>, plan: &Plan, shared: &Arc<Shared>) {
     let workers = plan.workers;
     let always = workers.raw + workers.append + workers.register + workers.bank + 3;
-    let rare = workers.sweep + workers.mortal + workers.straggler;
+    let rare = workers.sweep + workers.mortal + workers.straggler + workers.client_go;
     shared.struggling.store(always + rare, Ordering::Relaxed);
     for (number, name) in CLIENTS.into_iter().enumerate() {
         let shared = shared.clone();
@@ -264,6 +275,10 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
     }
     wait_for(&shared, Phase::Load).await;
     let client = shared.connect(number).await;
+    let go = match workers.client_go {
+        0 => None,
+        _ => Some(go::connect(&shared, number).await),
+    };
     let mut process = number as u64;
     let mut tasks = Vec::new();
     // Every other worker of each kind runs here.
@@ -303,6 +318,9 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
     for worker in here(0, workers.straggler) {
         tasks.push(tokio::spawn(worker.run(straggler::once)));
     }
+    for worker in here(0, workers.client_go) {
+        tasks.push(tokio::spawn(Worker { go: go.clone(), ..worker }.run(go::once)));
+    }
     let administrator = tokio::spawn(administrate(shared.clone(), client.clone(), number));
     for task in tasks {
         // A worker that panics ends the simulation by itself.
@@ -321,9 +339,7 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
 
 async fn set_up(shared: &Arc<Shared>, workers: crate::plan::Workers) {
     let runtime = shared.runtime(100);
-    let connector =
-        GrpcConnector::new(runtime.clone(), Duration::from_millis(500), Duration::from_secs(1))
-            .with_dial(Arc::new(SimNetwork));
+    let connector = connector(runtime.clone());
     let admin = cribwork_client::AdminClient::with_connector(
         ClientOptions::new([address(1)]),
         Arc::new(connector),

@@ -72,6 +72,17 @@ fn clean_seeds_are_clean_and_every_checker_had_something_to_judge() {
     for path in ["snapshots_installed", "read_index", "log_cuts", "campaigns"] {
         assert!(sum(&format!("cribwork_raft_{path}")) > 0, "no run came by {path}");
     }
+    for path in [
+        "two_phase_commits",
+        "async_commits",
+        "one_phase_commits",
+        "fallbacks",
+        "prewrite_rpc_errors",
+        "async_recoveries",
+        "deaths",
+    ] {
+        assert!(sum(&format!("client_go_{path}")) > 0, "the model of client-go counted no {path}");
+    }
 }
 
 /// Seeds whose theme this is.
@@ -111,6 +122,24 @@ fn mutants_tells_how_many_seeds_each_took() {
     let mutants = mutants.as_array().unwrap();
     assert_eq!(mutants.len(), 2);
     assert!(mutants.iter().all(|mutant| mutant["caught"] == true), "{mutants:?}");
+}
+
+/// Any of the first seeds of the theme may find a bug: which one does changes with every change of the server.
+#[test]
+fn the_model_of_client_go_finds_the_bugs_that_our_client_cannot() {
+    for bug in [
+        "optimistic-unchecked",
+        "undetermined-as-abort",
+        "async-repeat-falls-back",
+        "checked-key-locked",
+    ] {
+        let finds = |seed: u64| {
+            let (_, code) =
+                report(&["--seed", &seed.to_string(), "--duration", "20s", "--bug", bug]);
+            code == Some(2)
+        };
+        assert!((4..).step_by(16).take(24).any(finds), "no run finds {bug}");
+    }
 }
 
 #[test]

@@ -10,6 +10,7 @@ use cribwork_types::Timestamp;
 
 use super::terms::{Terms, commit, read};
 use super::{Worker, insist};
+use crate::random::Random;
 
 const ACCOUNTS: Range<u64> = 0..8;
 const OPENING: i64 = 100;
@@ -47,13 +48,18 @@ pub(super) async fn open(worker: &mut Worker) {
     done.await;
 }
 
+/// Two different accounts and an amount.
+pub(super) fn draw_transfer(random: &mut Random) -> (Bytes, Bytes, i64) {
+    let from = random.below(ACCOUNTS.end);
+    let to = (from + random.within(1..ACCOUNTS.end)) % ACCOUNTS.end;
+    (key(from), key(to), random.within(1..20) as i64)
+}
+
 /// Moves some money from one account to another.
 pub(super) async fn transfer(worker: &mut Worker) -> bool {
-    let from = worker.random.below(ACCOUNTS.end);
-    let to = (from + worker.random.within(1..ACCOUNTS.end)) % ACCOUNTS.end;
-    let amount = worker.random.within(1..20) as i64;
+    let (from, to, amount) = draw_transfer(&mut worker.random);
     let terms = worker.terms();
-    let parties = [from, to].map(|number| (key(number), terms.locks(&mut worker.random)));
+    let parties = [from, to].map(|key| (key, terms.locks(&mut worker.random)));
     let begun = worker.begin();
     let mut done = Vec::new();
     let (start_ts, result) = attempt(worker, terms, &parties, amount, &mut done).await;
@@ -98,7 +104,7 @@ async fn balance(
 }
 
 /// A value that is no amount shows up as a total that is wrong.
-fn amount(value: Option<&Bytes>) -> i64 {
+pub(super) fn amount(value: Option<&Bytes>) -> i64 {
     let text = value.and_then(|value| std::str::from_utf8(value).ok());
     text.and_then(|text| text.parse().ok()).unwrap_or(-1_000_000)
 }
@@ -115,19 +121,23 @@ fn set(
     Ok(())
 }
 
+/// The record of a read of all accounts that found `rows`.
+pub(super) fn balances(start_ts: u64, rows: &BTreeMap<Bytes, Bytes>) -> Op {
+    let balances = keys().map(|key| (key.clone().into(), amount(rows.get(&key)))).collect();
+    Op::Bank { start_ts, balances }
+}
+
 /// Reads all balances at one timestamp.
 pub(super) async fn read_all(worker: &mut Worker) -> bool {
     let begun = worker.begin();
     let read = async {
         let ts = worker.client.timestamp().await?;
         let rows = worker.client.snapshot(ts).batch_get(keys()).await?;
-        Ok((ts, rows))
+        Ok::<_, ClientError>((ts, rows))
     };
     match read.await {
         Ok((ts, rows)) => {
-            let rows: BTreeMap<Bytes, Bytes> = rows.into_iter().collect();
-            let balances = keys().map(|key| (key.clone().into(), amount(rows.get(&key)))).collect();
-            worker.record(begun, &Ok(()), Op::Bank { start_ts: ts.get(), balances })
+            worker.record(begun, &Ok(()), balances(ts.get(), &rows.into_iter().collect()))
         }
         Err(error) => {
             worker.shared.failed(&error);

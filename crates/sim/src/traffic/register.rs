@@ -101,7 +101,7 @@ pub(super) async fn get(
 }
 
 /// Some values are too long to lie in the commit record.
-fn value(unique: u64) -> Bytes {
+pub(super) fn value(unique: u64) -> Bytes {
     let width = if unique.is_multiple_of(4) { 300 } else { 1 };
     format!("{unique:0width$}").into()
 }

@@ -13,9 +13,9 @@ const LIMITS: [u32; 4] = [1, 3, 100, 100];
 
 /// A scan to come.
 pub(super) struct Scan {
-    span: KeyRange,
-    limit: u32,
-    reverse: bool,
+    pub(super) span: KeyRange,
+    pub(super) limit: u32,
+    pub(super) reverse: bool,
 }
 
 impl Scan {
@@ -31,11 +31,17 @@ impl Scan {
         transaction: &Transaction,
         done: &mut Vec<Step>,
     ) -> Result<(), ClientError> {
-        let KeyRange { mut start, mut end } = self.span.clone();
         let rows = match self.reverse {
             true => transaction.reverse_scan(self.span.clone(), self.limit).await?,
             false => transaction.scan(self.span.clone(), self.limit).await?,
         };
+        done.push(self.step(rows));
+        Ok(())
+    }
+
+    /// The record of this scan, which found `rows`.
+    pub(super) fn step(&self, rows: Vec<(Bytes, Bytes)>) -> Step {
+        let KeyRange { mut start, mut end } = self.span.clone();
         // Nothing is said of what lies behind the last row.
         let last = rows.last().filter(|_| rows.len() >= self.limit as usize);
         if let Some((last, _)) = last {
@@ -45,7 +51,6 @@ impl Scan {
             }
         }
         let rows = rows.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
-        done.push(Step::Scan { start: start.into(), end: end.into(), rows });
-        Ok(())
+        Step::Scan { start: start.into(), end: end.into(), rows }
     }
 }

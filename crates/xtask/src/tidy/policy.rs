@@ -24,6 +24,7 @@ pub const REGION_ALLOWED: &[(&str, &str)] = &[
     ("crates/server/src/pd", "implements the wire format's placement service"),
     ("crates/client/src/", "speaks the wire format to nodes"),
     ("crates/embedded/src/connector.rs", "speaks the wire format to nodes in the same process"),
+    ("crates/sim/src/client_go", "models a foreign client that speaks the wire format"),
     ("crates/server/src/tests/disk.rs", "speaks the wire format to a node"),
     ("crates/server/src/tests/single.rs", "speaks the wire format to a node"),
     ("crates/server/src/tests/garbage.rs", "speaks the wire format to a node"),

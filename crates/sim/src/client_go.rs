@@ -1,0 +1,111 @@
+//! A model of client-go, TiKV's Go client: the requests that it sends and its reactions to errors.
+//!
+//! Most applications use client-go, and it differs from `cribwork-client` in ways that a server can get wrong
+//! without our own client noticing. The model talks to the stores over its own `BatchCommands` streams. For routes and
+//! timestamps it uses our client's channel to the placement service.
+//!
+//! ```text
+//!  Transaction --> snapshot, pessimistic, commit (prewrite) --> resolver
+//!                              |                                   |
+//!                              +--> sender (routes, call) --> stream
+//! ```
+
+mod call;
+mod commit;
+mod error;
+mod findings;
+mod pessimistic;
+mod prewrite;
+mod resolver;
+mod routes;
+mod rpc;
+mod sender;
+mod snapshot;
+mod stream;
+mod transaction;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cribwork_client::PdChannel;
+use cribwork_types::Timestamp;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::random::Random;
+use call::{Backoff, Call};
+use resolver::Status;
+use routes::Routes;
+
+pub(crate) use error::GoError;
+pub(crate) use findings::Findings;
+pub(crate) use transaction::{Options, Transaction};
+
+/// The age at which the newest known timestamp no longer serves as the current time.
+const CLOCK_REFRESH: Duration = Duration::from_millis(200);
+
+/// The version of client-go that the model follows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Generation {
+    /// v2.0.7, which JuiceFS uses.
+    Old,
+    /// The version of August 2026.
+    Current,
+}
+
+/// One client process. Its transactions share routes, streams and the cache of finished transactions.
+pub(crate) struct GoClient {
+    generation: Generation,
+    pd: Arc<dyn PdChannel>,
+    routes: Mutex<Routes>,
+    /// Transactions whose outcome the resolver knows, by start timestamp.
+    resolved: Mutex<BTreeMap<u64, Status>>,
+    /// The newest timestamp received, and when it came.
+    newest: Mutex<Option<(u64, Instant)>>,
+    random: Mutex<Random>,
+    findings: Arc<Findings>,
+}
+
+impl GoClient {
+    pub(crate) fn new(
+        generation: Generation,
+        pd: Arc<dyn PdChannel>,
+        random: Random,
+        findings: Arc<Findings>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            generation,
+            pd,
+            routes: Mutex::default(),
+            resolved: Mutex::default(),
+            newest: Mutex::default(),
+            random: Mutex::new(random),
+            findings,
+        })
+    }
+
+    /// A new timestamp.
+    async fn timestamp(&self, call: &mut Call) -> Result<u64, GoError> {
+        loop {
+            match self.pd.tso(1).await {
+                Ok(Timestamp(ts)) => {
+                    let mut newest = self.newest.lock();
+                    let known = newest.map_or(0, |(known, _)| known);
+                    *newest = Some((ts.max(known), Instant::now()));
+                    return Ok(ts);
+                }
+                Err(error) => call.back_off(Backoff::Rpc, &error.to_string()).await?,
+            }
+        }
+    }
+
+    /// A timestamp of a moment ago. The client judges the expiry of locks by it, not by its own clock.
+    async fn recent_timestamp(&self, call: &mut Call) -> Result<u64, GoError> {
+        let newest = *self.newest.lock();
+        match newest {
+            Some((ts, at)) if at.elapsed() < CLOCK_REFRESH => Ok(ts),
+            _ => self.timestamp(call).await,
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The cache of ranges, leaders and streams.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use cribwork_client::Placed;
+use cribwork_types::{RangeDescriptor, RangeId, StoreId, key};
+
+use super::call::{Backoff, Call};
+use super::stream::Stream;
+use super::{GoClient, GoError};
+
+#[derive(Default)]
+pub(super) struct Routes {
+    /// No two of them overlap.
+    ranges: Vec<Placed>,
+    addresses: BTreeMap<StoreId, String>,
+    streams: BTreeMap<StoreId, Stream>,
+}
+
+impl Routes {
+    /// Adds a range in the place of those that it overlaps.
+    pub(super) fn learn(&mut self, placed: Placed) {
+        let RangeDescriptor { id, span, .. } = &placed.range;
+        self.ranges.retain(|known| known.range.id != *id && !known.range.span.overlaps(span));
+        self.ranges.push(placed);
+    }
+
+    pub(super) fn forget(&mut self, range: RangeId) {
+        self.ranges.retain(|known| known.range.id != range);
+    }
+
+    /// Notes which store serves a range, if the range is still cached.
+    pub(super) fn set_leader(&mut self, range: RangeId, store: StoreId) {
+        if let Some(known) = self.ranges.iter_mut().find(|known| known.range.id == range) {
+            known.leader = known.range.replica_on(store);
+        }
+    }
+
+    fn find(&self, matches: impl Fn(&RangeDescriptor) -> bool) -> Option<Placed> {
+        self.ranges.iter().find(|known| matches(&known.range)).cloned()
+    }
+}
+
+impl GoClient {
+    /// The range that holds the plain key `plain`.
+    pub(super) async fn locate(&self, call: &mut Call, plain: &[u8]) -> Result<Placed, GoError> {
+        let encoded = Bytes::from(key::encode(plain));
+        loop {
+            if let Some(placed) = self.routes.lock().find(|range| range.span.contains(&encoded)) {
+                return Ok(placed);
+            }
+            match self.pd.get_region(encoded.clone()).await {
+                Ok(Some(placed)) => self.routes.lock().learn(placed),
+                Ok(None) => call.back_off(Backoff::Region, "no range holds the key").await?,
+                Err(error) => call.back_off(Backoff::Rpc, &error.to_string()).await?,
+            }
+        }
+    }
+
+    /// The range that holds the keys just below `plain`, for a reverse scan.
+    pub(super) async fn locate_end(
+        &self,
+        call: &mut Call,
+        plain: &[u8],
+    ) -> Result<Placed, GoError> {
+        let encoded = Bytes::from(key::encode(plain));
+        loop {
+            let holder = self.locate(call, plain).await?;
+            if holder.range.span.start != encoded {
+                return Ok(holder);
+            }
+            if let Some(placed) = self.routes.lock().find(|range| range.span.end == encoded) {
+                return Ok(placed);
+            }
+            match self.pd.get_prev_region(encoded.clone()).await {
+                Ok(Some(placed)) if placed.range.span.end == encoded => {
+                    self.routes.lock().learn(placed);
+                }
+                _ => {
+                    self.routes.lock().forget(holder.range.id);
+                    call.back_off(Backoff::Region, "no range ends at the key").await?;
+                }
+            }
+        }
+    }
+
+    /// Divides `keys` among their ranges.
+    pub(super) async fn group(
+        &self,
+        call: &mut Call,
+        keys: Vec<Bytes>,
+    ) -> Result<Vec<(Placed, Vec<Bytes>)>, GoError> {
+        let mut groups: Vec<(Placed, Vec<Bytes>)> = Vec::new();
+        for plain in keys {
+            let placed = self.locate(call, &plain).await?;
+            match groups.iter_mut().find(|(known, _)| known.range == placed.range) {
+                Some((_, keys)) => keys.push(plain),
+                None => groups.push((placed, vec![plain])),
+            }
+        }
+        Ok(groups)
+    }
+
+    /// The stream to `store`, opened anew if the last one has ended; `None` if its address is unknown.
+    pub(super) async fn stream(&self, store: StoreId) -> Option<Stream> {
+        let known = self.routes.lock().addresses.get(&store).cloned();
+        let address = match known {
+            Some(address) => address,
+            None => self.pd.get_store(store).await.ok()?.address,
+        };
+        let mut routes = self.routes.lock();
+        routes.addresses.insert(store, address.clone());
+        routes.streams.retain(|_, stream| !stream.is_closed());
+        Some(routes.streams.entry(store).or_insert_with(|| Stream::open(address)).clone())
+    }
+}
