@@ -102,7 +102,7 @@ impl GoClient {
         Ok(groups)
     }
 
-    /// The stream to `store`, opened anew if the last one has ended; `None` if its address is unknown.
+    /// The stream to `store`, opened again if the last one has ended; `None` if its address is unknown.
     pub(super) async fn stream(&self, store: StoreId) -> Option<Stream> {
         let known = self.routes.lock().addresses.get(&store).cloned();
         let address = match known {
