@@ -7,26 +7,12 @@ use crate::args::{ConfigCommand, Init};
 use crate::failure::Failure;
 use crate::output::{print, print_fields};
 use crate::run::Context;
-use crate::shapes::{
-    Created, Node, Range, Setting, Split, Status, Transferred, nodes_table, ranges_table,
-    settings_table,
-};
+use crate::shapes::{Created, Range, Setting, Split, Transferred, ranges_table, settings_table};
 
 pub(crate) async fn init(context: &Context, init: Init) -> Result<(), Failure> {
     let admin = context.admin().with_timeout(context.global.init_timeout());
     let made = admin.init(init.ranges).await?;
     print_fields(context.global.output, &Created::from(made))
-}
-
-pub(crate) async fn status(context: &Context) -> Result<(), Failure> {
-    let status = context.admin().status().await?;
-    print_fields(context.global.output, &Status::from(status))
-}
-
-pub(crate) async fn nodes(context: &Context) -> Result<(), Failure> {
-    let nodes = context.admin().nodes().await?;
-    let nodes: Vec<_> = nodes.into_iter().map(Node::from).collect();
-    print(context.global.output, &nodes, nodes_table)
 }
 
 pub(crate) async fn ranges(context: &Context) -> Result<(), Failure> {

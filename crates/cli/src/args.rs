@@ -1,23 +1,23 @@
 //! What can be asked for. Help texts are written for somebody who has never seen a cluster; what is
 //! not built is not here, so that clap refuses it.
 
+mod global;
+mod inspect;
+mod start;
 mod workload;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand};
 
+pub(crate) use self::global::{Format, Global, LogForm};
+pub(crate) use self::inspect::Inspect;
+pub(crate) use self::start::{Serve, Start};
 pub(crate) use self::workload::Workload;
 use crate::parse;
 
-/// How long a command may take if nobody says otherwise.
-const TIMEOUT: Duration = Duration::from_secs(10);
-/// `init` waits up to 30 s for all nodes before it writes anything.
-const INIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait until data has moved.
-const MOVE_TIMEOUT: Duration = Duration::from_secs(300);
 const NODES_MAX: i64 = 16;
 
 /// A transactional key-value store that splits itself into ranges and replicates each with Raft.
@@ -43,69 +43,16 @@ Examples:
 
 Exit status: 0 done, 1 failed, 2 an invariant is violated, 64 wrong usage.";
 
-/// What every command takes.
-#[derive(Clone, Debug, Args)]
-#[command(next_help_heading = "Global options")]
-pub(crate) struct Global {
-    /// gRPC addresses of any nodes of the cluster
-    #[arg(long, global = true, env = "CRIBWORK_ENDPOINTS", value_delimiter = ',')]
-    #[arg(value_name = "HOST:PORT,...", default_value = "127.0.0.1:20160")]
-    pub(crate) endpoints: Vec<String>,
-    /// How long the command may wait, retries included [default: 10s; init: 60s; verify and what
-    /// moves data: 5m]
-    #[arg(long, global = true, value_parser = parse::duration)]
-    pub(crate) timeout: Option<Duration>,
-    /// How data is printed on stdout; json is one document on one line
-    #[arg(long, global = true, value_enum, default_value_t = Format::Table)]
-    pub(crate) output: Format,
-    /// Least severe message on stderr: error, warn, info, debug, trace, or a filter such as
-    /// info,cribwork_client=debug [default: warn, for start info]
-    #[arg(long, global = true, env = "CRIBWORK_LOG_LEVEL", value_name = "LEVEL")]
-    pub(crate) log_level: Option<String>,
-    /// Form of the messages on stderr [default: human]
-    #[arg(long, global = true, env = "CRIBWORK_LOG_FORMAT", value_enum, value_name = "FORM")]
-    pub(crate) log_format: Option<LogForm>,
-}
-
-impl Global {
-    pub(crate) fn timeout(&self) -> Duration {
-        self.timeout.unwrap_or(TIMEOUT)
-    }
-
-    /// For what takes as long as data takes to move.
-    pub(crate) fn move_timeout(&self) -> Duration {
-        self.timeout.unwrap_or(MOVE_TIMEOUT)
-    }
-
-    pub(crate) fn init_timeout(&self) -> Duration {
-        self.timeout.unwrap_or(INIT_TIMEOUT)
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
-    Table,
-    Json,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum LogForm {
-    Human,
-    Json,
-}
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Run a whole cluster in this process and prove it by moving money
     Demo(Demo),
-    /// Run one node in the foreground
-    Start(Box<Start>),
+    #[command(flatten)]
+    Serve(Serve),
     /// Make a cluster out of started nodes; once
     Init(Init),
-    /// Show the cluster in numbers
-    Status,
-    /// List the nodes
-    Nodes,
+    #[command(flatten)]
+    Inspect(Inspect),
     /// List the ranges in key order
     Ranges,
     /// Show one range
@@ -462,49 +409,6 @@ pub(crate) struct Demo {
     /// Keep the cluster running afterwards, until Ctrl-C
     #[arg(long)]
     pub(crate) stay: bool,
-}
-
-#[derive(Clone, Debug, Args)]
-#[command(after_help = "\
-A setting is taken from its flag, else from its environment variable, else from the file, else it has
-its default. A node with an empty directory joins the cluster of its --join list; if there is none yet, it
-waits for `cribwork init`.
-
-Examples:
-  cribwork start --data-dir d1 --listen 127.0.0.1:20160 --http 127.0.0.1:20180 \\
-                 --join 127.0.0.1:20160,127.0.0.1:20161,127.0.0.1:20162
-  cribwork start --config /etc/cribwork.toml --listen 0.0.0.0:20160 --advertise db1.example:20160")]
-pub(crate) struct Start {
-    /// Directory of the store; made if there is none [default: cribwork-data]
-    #[arg(long, env = "CRIBWORK_DATA_DIR", value_name = "DIR")]
-    pub(crate) data_dir: Option<PathBuf>,
-    /// Where clients and nodes reach this one, gRPC [default: 127.0.0.1:20160]
-    #[arg(long, env = "CRIBWORK_LISTEN", value_name = "HOST:PORT")]
-    pub(crate) listen: Option<String>,
-    /// Where health and metrics are [default: 127.0.0.1:20180]
-    #[arg(long, env = "CRIBWORK_HTTP", value_name = "HOST:PORT")]
-    pub(crate) http: Option<String>,
-    /// gRPC addresses of the cluster's nodes, this one included or not; for a new cluster all of
-    /// them, in the order of their store numbers
-    #[arg(long, env = "CRIBWORK_JOIN", value_delimiter = ',', value_name = "HOST:PORT,...")]
-    pub(crate) join: Option<Vec<String>>,
-    /// The address that others use for --listen; needed if that is a wildcard [default: --listen]
-    #[arg(long, env = "CRIBWORK_ADVERTISE", value_name = "HOST:PORT")]
-    pub(crate) advertise: Option<String>,
-    /// Failure domain: replicas of a range are spread over as many zones as there are
-    #[arg(long, env = "CRIBWORK_ZONE")]
-    pub(crate) zone: Option<String>,
-    /// If the store is damaged, set it aside (in damaged/, nothing is deleted) and join as a new,
-    /// empty one, which gets its data from the others
-    #[arg(long, env = "CRIBWORK_REBUILD_DAMAGED", value_name = "BOOL")]
-    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    pub(crate) rebuild_damaged: Option<bool>,
-    /// File with settings, TOML
-    #[arg(long, env = "CRIBWORK_CONFIG", value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
-    /// Threads that serve requests [default: 1]
-    #[arg(long, env = "CRIBWORK_WORKERS")]
-    pub(crate) workers: Option<usize>,
 }
 
 #[derive(Clone, Copy, Debug, Args)]

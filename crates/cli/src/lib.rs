@@ -14,6 +14,7 @@ mod data;
 mod demo;
 mod explain;
 mod failure;
+mod inspect;
 mod logging;
 mod moves;
 mod output;

@@ -11,7 +11,7 @@ use cribwork_types::Runtime;
 
 use crate::args::{Cli, Command, Format, Global, LogForm};
 use crate::failure::{Failure, exit};
-use crate::{admin, data, demo, explain, logging, moves, start, store, verify, workload};
+use crate::{admin, data, demo, explain, inspect, logging, moves, start, store, verify, workload};
 
 /// What a command that talks to a cluster needs.
 pub(crate) struct Context {
@@ -87,7 +87,7 @@ fn execute(words: impl IntoIterator<Item = OsString>) -> Result<(), End> {
 
 fn run(Cli { global, command }: Cli) -> Result<(), Failure> {
     match command {
-        Command::Start(flags) => start::start(&global, *flags),
+        Command::Serve(command) => start::run(&global, command),
         Command::Demo(flags) => {
             log(&global, "warn")?;
             demo::demo(&global, &flags)
@@ -114,8 +114,7 @@ async fn dispatch(context: Context, command: Command) -> Result<(), Failure> {
     let context = &context;
     match command {
         Command::Init(init) => admin::init(context, init).await,
-        Command::Status => admin::status(context).await,
-        Command::Nodes => admin::nodes(context).await,
+        Command::Inspect(command) => inspect::inspect(context, command).await,
         Command::Ranges => admin::ranges(context).await,
         Command::Range { id } => admin::range(context, id).await,
         Command::Split { key } => admin::split(context, key).await,
@@ -131,7 +130,7 @@ async fn dispatch(context: Context, command: Command) -> Result<(), Failure> {
         Command::Kv(data) => data::kv(context, data).await,
         Command::Txn(data) => data::txn(context, data).await,
         Command::Workload(workload) => workload::workload(context, workload).await,
-        Command::Demo(_) | Command::Start(_) | Command::Store(_) => {
+        Command::Demo(_) | Command::Serve(_) | Command::Store(_) => {
             unreachable!("they have runtimes of their own, or need none")
         }
     }

@@ -7,7 +7,7 @@ use cribwork_server::{
     Config, LogFormat, Node, NodeOptions, RunningNode, TokioRuntime, tokio_runtime,
 };
 
-use crate::args::{Global, LogForm, Start};
+use crate::args::{Global, LogForm, Serve, Start};
 use crate::failure::Failure;
 use crate::logging;
 use crate::signals::Signals;
@@ -18,8 +18,14 @@ const INTERRUPTED: i32 = 130;
 /// How long threads of a node that has stopped may take to end: one may still be compacting.
 const WORKERS_END_MAX: Duration = Duration::from_secs(10);
 
+pub(crate) fn run(global: &Global, command: Serve) -> Result<(), Failure> {
+    match command {
+        Serve::Start(flags) => start(global, *flags),
+    }
+}
+
 /// Runs a node until it is told to stop.
-pub(crate) fn start(global: &Global, flags: Start) -> Result<(), Failure> {
+fn start(global: &Global, flags: Start) -> Result<(), Failure> {
     let config = settings(global, flags)?;
     let form = match config.log.format {
         LogFormat::Text => LogForm::Human,
@@ -117,7 +123,7 @@ mod tests {
     fn settings_of(line: &str) -> Result<Config, Failure> {
         let words = ["cribwork", "start"].into_iter().chain(line.split_whitespace());
         let cli = Cli::try_parse_from(words).unwrap();
-        let Command::Start(flags) = cli.command else { panic!("{line}") };
+        let Command::Serve(Serve::Start(flags)) = cli.command else { panic!("{line}") };
         settings(&cli.global, *flags)
     }
 
