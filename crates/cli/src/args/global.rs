@@ -7,9 +7,9 @@ use clap::{Args, ValueEnum};
 use crate::parse;
 
 /// How long a command may take if nobody says otherwise.
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 /// `init` waits up to 30 s for all nodes before it writes anything.
-const INIT_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const INIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait until data has moved.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(300);
 

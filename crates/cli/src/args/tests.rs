@@ -79,7 +79,10 @@ fn global_flags_go_before_or_after_the_command() {
         assert_eq!(cli.global.output, Format::Json, "{line}");
     }
     let cli = parse_args("init").unwrap();
-    assert_eq!((cli.global.timeout(), cli.global.init_timeout()), (TIMEOUT, INIT_TIMEOUT));
+    assert_eq!(
+        (cli.global.timeout(), cli.global.init_timeout()),
+        (global::TIMEOUT, global::INIT_TIMEOUT)
+    );
     let cli = parse_args("init --timeout 2s").unwrap();
     assert_eq!(cli.global.init_timeout(), Duration::from_secs(2));
 }
