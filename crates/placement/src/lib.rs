@@ -21,6 +21,7 @@
 mod balance;
 mod bootstrap;
 mod clock;
+mod cluster_clock;
 mod decision;
 mod directory;
 mod drain;
@@ -49,6 +50,7 @@ mod zones;
 pub use balance::{HOT_RANGES, LEADER_BALANCE, balance_leaders, explain_leader};
 pub use bootstrap::{BootstrapPlan, PlannedStore, REPLICAS_PER_RANGE};
 pub use clock::CheckedClock;
+pub use cluster_clock::{ClusterClock, ClusterTime};
 pub use decision::{Candidate, Decision};
 pub use directory::{Directory, Reported};
 pub use drain::{DRAIN, decommissioned_stores};

@@ -6,8 +6,8 @@
 //! what an earlier leader handed out lies below, whatever the clocks say. (Keeping two leaders from
 //! handing out at the same time is the host's business: it checks its lease after [`Tso::take`].)
 //!
-//! The wall clock only pulls the physical part up. If it stands behind, timestamps count on. One that jumps far ahead
-//! would carry them there for good: [`CheckedClock`](crate::CheckedClock) keeps it away.
+//! The wall clock only pulls the physical part up. While it is behind, [`Tso::advance`] keeps timestamps moving. A clock
+//! that is far ahead would carry them there for good, so the host reads it through a [`ClusterClock`](crate::ClusterClock).
 
 use cribwork_types::Timestamp;
 use cribwork_types::seeded::{Bug, has};
@@ -121,6 +121,22 @@ impl Tso {
         Ok(Batch { physical_ms, logical_last: self.logical - 1, count })
     }
 
+    /// Moves the physical part on after `elapsed_ms` of monotonic time, if it is ahead of the clock. Locks expire by
+    /// timestamps, so these must not stand still. They advance more slowly than real time, so the clock catches up: at half
+    /// speed over the lead that failovers cause, and at nine tenths beyond it.
+    pub fn advance(&mut self, elapsed_ms: u64, now_wall_ms: u64) {
+        let ahead_ms = self.physical_ms.saturating_sub(fitting(now_wall_ms));
+        if ahead_ms == 0 || has(Bug::TimestampsFrozen) {
+            return;
+        }
+        let slower_by_ms = elapsed_ms / if ahead_ms <= 2 * WINDOW_MS { 2 } else { 10 };
+        let wanted_ms = self.physical_ms.saturating_add(elapsed_ms - slower_by_ms);
+        let physical_ms = wanted_ms.min(self.window_ms.saturating_sub(1));
+        if physical_ms > self.physical_ms {
+            (self.physical_ms, self.logical) = (physical_ms, 0);
+        }
+    }
+
     /// Physical part of the newest timestamp, or where the first will start, Unix milliseconds.
     pub fn physical_ms(&self) -> u64 {
         self.physical_ms
@@ -155,6 +171,29 @@ mod tests {
         let mut tso = Tso::recover(None, now);
         tso.window_persisted(tso.window_needed(now).unwrap());
         tso
+    }
+
+    #[test]
+    fn timestamps_ahead_of_the_clock_advance_until_it_catches_up() {
+        let mut tso = serving(NOW + 60_000);
+        let mut last = tso.take(1, NOW).unwrap();
+        let caught_up_after = (100..1_000_000).step_by(100).find(|ms| {
+            tso.advance(100, NOW + ms);
+            tso.window_needed(NOW + ms).into_iter().for_each(|upper| tso.window_persisted(upper));
+            let next = tso.take(1, NOW + ms).unwrap();
+            let is_caught_up = next.physical_ms == NOW + ms;
+            assert!(is_caught_up || next.physical_ms >= last.physical_ms + 50, "after {ms} ms");
+            last = next;
+            is_caught_up
+        });
+        assert!(caught_up_after.is_some_and(|ms| ms < 600_000), "{caught_up_after:?}");
+    }
+
+    #[test]
+    fn timestamps_do_not_advance_beyond_the_window() {
+        let mut tso = serving(NOW + 60_000);
+        tso.advance(u64::MAX, NOW);
+        assert_eq!(tso.take(1, NOW).unwrap().physical_ms, tso.window_ms() - 1);
     }
 
     #[test]

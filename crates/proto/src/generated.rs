@@ -49,6 +49,11 @@ pub mod cribwork {
         tonic::include_proto!("cribwork.admin");
     }
 
+    /// How stores tell an outdated or duplicated data directory from the current one.
+    pub mod lineage {
+        tonic::include_proto!("cribwork.lineage");
+    }
+
     /// The message stream between stores.
     pub mod peer {
         tonic::include_proto!("cribwork.peer");

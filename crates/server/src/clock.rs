@@ -1,22 +1,32 @@
-//! The clock by which raw values expire: the wall clock, but never behind the placement group's
-//! timestamps, so that a node whose clock is slow does not show what other nodes hide.
+//! What time it is on this node: the wall clock, checked against the peers' clocks. Raw values expire by it, but never
+//! later than by placement's timestamps, so that a node whose clock is slow does not show what other nodes hide.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cribwork_types::{Runtime, Timestamp};
+use cribwork_placement::{ClusterClock, ClusterTime};
+use cribwork_types::{Runtime, StoreId, Timestamp};
+use parking_lot::Mutex;
+
+/// How far the wall clock may move against the monotonic clock before it is checked again, milliseconds.
+const DRIFT_MAX_MS: u64 = 100;
 
 /// Unix milliseconds from two sources, the larger one.
 pub struct HybridClock {
     runtime: Arc<dyn Runtime>,
     /// Physical part of the newest timestamp seen.
     tso_ms: AtomicU64,
+    cluster: Mutex<ClusterClock>,
+    /// Wall clock minus monotonic clock (wrapping) when the wall clock last passed the check; 0 if it failed. Lets
+    /// requests read the time without the lock.
+    trusted_offset_ms: AtomicU64,
 }
 
 impl HybridClock {
     /// Over the wall clock of `runtime`; no timestamp seen yet.
     pub fn new(runtime: Arc<dyn Runtime>) -> Self {
-        Self { runtime, tso_ms: AtomicU64::new(0) }
+        let cluster = Mutex::new(ClusterClock::new(runtime.wall_ms(), runtime.now()));
+        Self { runtime, tso_ms: AtomicU64::new(0), cluster, trusted_offset_ms: AtomicU64::new(0) }
     }
 
     /// A timestamp was handed out, here or elsewhere.
@@ -27,9 +37,45 @@ impl HybridClock {
         }
     }
 
-    /// Unix time in milliseconds: the wall clock or the newest timestamp seen, whichever is later.
+    /// Unix time in milliseconds: the checked wall clock or the newest timestamp seen, whichever is later.
     pub fn now_ms(&self) -> u64 {
-        self.runtime.wall_ms().max(self.tso_ms.load(Ordering::Relaxed))
+        self.checked_ms().max(self.tso_ms.load(Ordering::Relaxed))
+    }
+
+    /// As [`Self::now_ms`], but the latest time that it may be while the nodes' clocks are split evenly.
+    pub(crate) fn latest_ms(&self) -> u64 {
+        let latest_ms = self.trusted_wall_ms().unwrap_or_else(|| self.check().latest_ms);
+        latest_ms.max(self.tso_ms.load(Ordering::Relaxed))
+    }
+
+    /// Unix time in milliseconds by the wall clocks alone.
+    pub(crate) fn checked_ms(&self) -> u64 {
+        self.trusted_wall_ms().unwrap_or_else(|| self.check().earliest_ms)
+    }
+
+    /// Takes a reading of a peer's clock, Unix milliseconds.
+    pub(crate) fn hear(&self, peer: StoreId, time_ms: u64) {
+        self.cluster.lock().hear(peer, time_ms, self.runtime.now());
+        self.check();
+    }
+
+    /// Checks the wall clock now.
+    pub(crate) fn check(&self) -> ClusterTime {
+        let mut cluster = self.cluster.lock();
+        let (wall_ms, now) = (self.runtime.wall_ms(), self.runtime.now());
+        let time = cluster.read(wall_ms, now);
+        let offset_ms = wall_ms.wrapping_sub(now.as_millis() as u64);
+        let trusted = if time.own_clock_is_wrong { 0 } else { offset_ms };
+        self.trusted_offset_ms.store(trusted, Ordering::Relaxed);
+        time
+    }
+
+    /// The wall clock, if it passed its last check and has not been set since.
+    fn trusted_wall_ms(&self) -> Option<u64> {
+        let (wall_ms, now) = (self.runtime.wall_ms(), self.runtime.now());
+        let trusted = self.trusted_offset_ms.load(Ordering::Relaxed);
+        let expected_ms = trusted.wrapping_add(now.as_millis() as u64);
+        (trusted != 0 && wall_ms.abs_diff(expected_ms) <= DRIFT_MAX_MS).then_some(wall_ms)
     }
 }
 
@@ -50,5 +96,18 @@ mod tests {
         clock.observe(Timestamp::new(wall + 60_000, 1));
         clock.observe(Timestamp::new(wall, 1));
         assert_eq!(clock.now_ms(), wall + 60_000);
+    }
+
+    #[test]
+    fn a_wall_clock_that_the_peers_contradict_is_not_used() {
+        let tokio = tokio_runtime(1).unwrap();
+        let runtime = Arc::new(TokioRuntime::new(tokio.handle().clone()));
+        let clock = HybridClock::new(runtime.clone());
+        let (own, theirs) = (clock.now_ms(), runtime.wall_ms() - 86_400_000);
+        let near = |time: u64, to: u64| time.abs_diff(to) < 60_000;
+        clock.hear(StoreId(2), theirs);
+        assert!(near(clock.now_ms(), theirs) && near(clock.latest_ms(), own));
+        clock.hear(StoreId(3), theirs);
+        assert!(near(clock.now_ms(), theirs) && near(clock.latest_ms(), theirs));
     }
 }

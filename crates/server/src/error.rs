@@ -12,6 +12,8 @@ use cribwork_types::{ClusterId, CodecError, CodedError, Feature, FeatureLevel, S
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Status};
 
+use crate::lineage::{STALE_CODE, STALE_HINT};
+
 /// Metadata key of the stable code.
 pub const CODE_METADATA: &str = "cribwork-code";
 /// Metadata key of the advice.
@@ -312,6 +314,7 @@ impl CodedError for ServerError {
             ServerError::NotFound(_) => "CW-SERVER-NOT-FOUND",
             ServerError::Busy { .. } => "CW-SERVER-BUSY",
             ServerError::Timeout { .. } => "CW-SERVER-TIMEOUT",
+            ServerError::Remote { code, .. } if code == STALE_CODE => STALE_CODE,
             ServerError::Remote { .. } => "CW-SERVER-REMOTE",
             ServerError::Shutdown => "CW-SERVER-SHUTDOWN",
         }
@@ -376,6 +379,7 @@ impl CodedError for ServerError {
             ServerError::OldBuild { .. } => {
                 "run the build that the other nodes run, or a newer one"
             }
+            ServerError::Remote { code, .. } if code == STALE_CODE => STALE_HINT,
             ServerError::NotPlacementLeader { .. } => "retry: a leader is being elected",
             ServerError::DirectoryGap => "retry: the new ranges are about to be reported",
             ServerError::Invalid(_) => "correct the request",

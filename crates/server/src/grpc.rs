@@ -10,6 +10,7 @@ use std::time::Duration;
 use cribwork_proto::FILE_DESCRIPTOR_SET;
 use cribwork_proto::cribwork::admin::admin_server::AdminServer;
 use cribwork_proto::cribwork::admin::node_server::NodeServer;
+use cribwork_proto::cribwork::lineage::lineage_server::LineageServer;
 use cribwork_proto::cribwork::peer::peer_server::PeerServer;
 use cribwork_proto::cribwork::txn::txn_server::TxnServer;
 use cribwork_proto::etcdserverpb::cluster_server::ClusterServer;
@@ -36,6 +37,7 @@ use crate::incoming::Incoming;
 use crate::intake::Intake;
 use crate::kv::KvService;
 use crate::kv::gateway::{Forwarder, Gateway};
+use crate::lineage::LineageService;
 use crate::node_service::NodeService;
 use crate::pd::PdService;
 use crate::process_metrics;
@@ -141,6 +143,7 @@ impl Service<Request<Body>> for Refuse {
 #[derive(Clone)]
 pub(crate) struct Gates {
     pub(crate) peer: Gate<PeerServer<PeerService>>,
+    pub(crate) lineage: Gate<LineageServer<LineageService>>,
     pub(crate) tikv: Gate<Gateway>,
     pub(crate) txn: Gate<TxnServer<KvService>>,
     pub(crate) pd: Gate<PdServer<PdService>>,
@@ -154,6 +157,7 @@ impl Gates {
     pub(crate) fn new(init: InitOnly) -> Self {
         Self {
             peer: Gate::new(Refuse),
+            lineage: Gate::new(Refuse),
             tikv: Gate::new(Refuse),
             txn: Gate::new(Refuse),
             pd: Gate::new(Refuse),
@@ -163,7 +167,7 @@ impl Gates {
         }
     }
 
-    /// Opens all but the peers' gate.
+    /// Opens the gates for clients.
     pub(crate) fn open(
         &self,
         kv: KvService,
@@ -206,6 +210,7 @@ pub(crate) async fn serve<H: Health>(
         .add_service(gates.tikv)
         .add_service(gates.txn)
         .add_service(gates.peer)
+        .add_service(gates.lineage)
         .add_service(gates.pd)
         .add_service(gates.etcd_kv)
         .add_service(gates.etcd_cluster)

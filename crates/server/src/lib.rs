@@ -30,6 +30,7 @@ mod incoming;
 mod intake;
 mod join;
 pub mod kv;
+mod lineage;
 mod loads;
 mod loadsplit;
 mod member;

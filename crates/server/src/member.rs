@@ -6,6 +6,7 @@ use arc_swap::ArcSwapOption;
 use cribwork_engine::{LogWriter, LogWriterMetrics, LogWriterOptions, StoreIdentity};
 use cribwork_multiraft::{MultiRaft, MultiRaftMetrics, NodeParts, Observer, Sender};
 use cribwork_placement::BootstrapPlan;
+use cribwork_proto::cribwork::lineage::lineage_server::LineageServer;
 use cribwork_transport::{
     Class, Message, PeerIdentity, SendError, Transport, TransportMetrics, TransportOptions,
 };
@@ -19,6 +20,7 @@ use crate::gc::{Collector, CollectorParts, Compaction, GcMetrics};
 use crate::kv::gateway::Forwarder;
 use crate::kv::leaders::Leaders;
 use crate::kv::{KvMetrics, KvParts, KvService, LockWaits};
+use crate::lineage::{Ledger, LedgerParts, LineageService};
 use crate::loadsplit::{LoadSplitMetrics, LoadSplitter};
 use crate::node_state::NodeState;
 use crate::pd::PdService;
@@ -39,6 +41,7 @@ pub(crate) struct Member {
     pub(crate) reporter: Arc<Reporter>,
     pub(crate) verifier: Arc<Verifier>,
     pub(crate) writer: LogWriter,
+    pub(crate) ledger: Arc<Ledger>,
     transport: Transport,
     sender: Arc<DetachableSender>,
 }
@@ -115,10 +118,8 @@ pub(crate) async fn start(
         multi.create_ranges(planned_for(store, &plan)).await?;
         node.records.set_ranges_made()?;
     }
-    let transport = open_transport(node, &identity, &multi);
-    let sender = Arc::new(DetachableSender(ArcSwapOption::from_pointee(transport.clone())));
-    node.gates.peer.open(transport.service());
-    multi.start(sender.clone());
+    let ledger = open_ledger(node, identity, &writer).await?;
+    let (transport, sender) = connect_groups(node, &identity, &multi, &ledger);
 
     let place = Place::new(PlaceParts {
         store,
@@ -157,6 +158,7 @@ pub(crate) async fn start(
         reporter,
         verifier,
         writer,
+        ledger,
         transport,
         sender,
     };
@@ -303,16 +305,51 @@ fn fill_addresses(
     Ok(())
 }
 
-fn open_transport(node: &NodeState, identity: &StoreIdentity, multi: &MultiRaft) -> Transport {
-    Transport::start(
+/// Begins a new run of the store. If a peer proves it stale later on, the node stops.
+async fn open_ledger(
+    node: &NodeState,
+    identity: StoreIdentity,
+    writer: &LogWriter,
+) -> Result<Arc<Ledger>, ServerError> {
+    let (stop, on_fatal) = (node.stop.clone(), node.on_fatal.clone());
+    Ledger::open(LedgerParts {
+        identity,
+        engine: node.engine.clone(),
+        writer: writer.clone(),
+        runtime: node.runtime.clone(),
+        clock: node.clock.clone(),
+        addresses: node.addresses.clone(),
+        on_stale: Box::new(move |error| {
+            stop.cancel();
+            on_fatal(crate::store::stale(&error));
+        }),
+    })
+    .await
+}
+
+/// Lets the groups talk to those of the other stores, through streams that the ledger has checked.
+fn connect_groups(
+    node: &Arc<NodeState>,
+    identity: &StoreIdentity,
+    multi: &MultiRaft,
+    ledger: &Arc<Ledger>,
+) -> (Transport, Arc<DetachableSender>) {
+    let transport = Transport::start(
         PeerIdentity { cluster: identity.cluster, store: identity.store },
         node.addresses.clone(),
-        multi.handler(),
+        ledger.intercept(multi.handler()),
         node.connector.clone(),
         node.runtime.clone(),
         TransportOptions::default(),
         TransportMetrics::new(&mut node.registry.lock()),
     )
+    .with_admission(ledger.clone());
+    let sender = Arc::new(DetachableSender(ArcSwapOption::from_pointee(transport.clone())));
+    node.gates.peer.open(transport.service());
+    node.gates.lineage.open(LineageServer::new(LineageService::new(node)));
+    multi.start(sender.clone());
+    node.runtime.spawn(Box::pin(ledger.clone().run(sender.clone(), node.stop.clone())));
+    (transport, sender)
 }
 
 fn open_groups(

@@ -76,7 +76,7 @@ impl Node {
         let connector = network.connector();
         let peers = Arc::new(PeerClients::new(connector.clone(), runtime.clone()));
         let engine: Arc<dyn Engine> = match options.engine {
-            Some(engine) => engine,
+            Some(engine) => store::checked(engine, &config, &peers, &*runtime).await?,
             None => store::open(&config, &peers, &*runtime).await?,
         };
         let on_fatal = options.on_fatal.unwrap_or_else(|| store::end_process(&config, &runtime));

@@ -371,7 +371,7 @@ impl Reporter {
         let members = response.placement_members.iter().copied().map(StoreId).collect();
         self.parts.place.heard(StoreId(leader), members);
         self.parts.clock.observe(Timestamp::new(response.tso_physical_ms, 0));
-        self.parts.place.hear_time(response.time_ms);
+        self.parts.place.hear_time(StoreId(leader), response.time_ms);
         // Of its own address, a store knows best.
         let others = response.stores.into_iter().filter(|it| it.id != self.parts.store.id.get());
         let news = others.filter(|it| self.parts.addresses.set(it.clone().into())).count();

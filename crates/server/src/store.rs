@@ -10,6 +10,7 @@ use cribwork_engine::{
 use cribwork_types::{CodedError, Runtime};
 
 use crate::config::Config;
+use crate::lineage::{STALE_CODE, STALE_HINT, check_before_start};
 use crate::node_state::FatalHook;
 use crate::process_metrics::open_files_max;
 use crate::{PeerClients, ServerError, spare};
@@ -26,7 +27,22 @@ fn engine_options(config: &Config, files: Option<usize>) -> EngineOptions {
     EngineOptions { open_files_max: options.open_files_max.min(half), ..options }
 }
 
-/// Opens the store of the data directory. One that is damaged is set aside for a new one if the settings
+/// Passes on a store that is neither an older copy nor a duplicate, as far as the peers can tell now.
+pub(crate) async fn checked(
+    engine: Arc<dyn Engine>,
+    config: &Config,
+    peers: &PeerClients,
+    runtime: &dyn Runtime,
+) -> Result<Arc<dyn Engine>, ServerError> {
+    check_before_start(&*engine, config, peers, runtime).await?.map_or(Ok(engine), Err)
+}
+
+/// The refusal of a running store as stale, in the form that a [`FatalHook`] takes.
+pub(crate) fn stale(refusal: &ServerError) -> EngineError {
+    EngineError::Io { what: STALE_CODE, detail: refusal.to_string() }
+}
+
+/// Opens the store of the data directory. One that is damaged or stale is set aside for a new one if the settings
 /// say so, and the others can do without it.
 ///
 /// # Errors
@@ -45,17 +61,26 @@ pub(crate) async fn open(
             let note = note.display();
             tracing::warn!(why, %note, "the store was found damaged: see --rebuild-damaged, or remove the note");
         }
-        return Ok(open()?);
+        return checked(open()?, config, peers, runtime).await;
     }
     finish_set_aside(dir)?;
     let why = match noted {
         Some(noted) if has_database(dir)? => noted,
         _ => match open() {
             Err(error @ EngineError::Corruption { .. }) if has_database(dir)? => error.to_string(),
-            opened => return Ok(opened?),
+            opened => {
+                let engine = opened?;
+                match check_before_start(&*engine, config, peers, runtime).await? {
+                    Some(refusal) => refusal.to_string(),
+                    None => return Ok(engine),
+                }
+            }
         },
     };
-    tracing::error!(why, "the store is damaged: asking the others whether they can do without it");
+    tracing::error!(
+        why,
+        "the store is damaged or stale: asking the others whether they can do without it"
+    );
     spare::wait_for_others(config, peers, runtime).await?;
     let aside = set_aside(dir)?;
     let aside = aside.display();
@@ -68,6 +93,10 @@ pub(crate) async fn open(
 pub(crate) fn end_process(config: &Config, runtime: &Arc<dyn Runtime>) -> FatalHook {
     let (dir, runtime) = (config.data_dir.clone(), runtime.clone());
     Arc::new(move |error: EngineError| {
+        if let EngineError::Io { what: STALE_CODE, detail } = &error {
+            tracing::error!(code = STALE_CODE, hint = STALE_HINT, "stopping: {detail}");
+            std::process::exit(EXIT_DISK_FAILED);
+        }
         let (code, hint) = (error.code(), error.hint());
         tracing::error!(%error, code, hint, "disk error: stopping rather than serving what may be lost");
         if matches!(error, EngineError::Corruption { .. }) {

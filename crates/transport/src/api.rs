@@ -1,7 +1,7 @@
 //! The words of the transport: what is sent, in which class, and who receives it.
 
 use bytes::Bytes;
-use cribwork_types::{ClusterId, RangeId, ReplicaId, StoreId};
+use cribwork_types::{BoxFuture, ClusterId, RangeId, ReplicaId, StoreId};
 
 /// One message of one Raft group. The transport looks at nothing but its size.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,4 +77,27 @@ pub trait MessageHandler: Send + Sync + 'static {
 pub trait AddressResolver: Send + Sync + 'static {
     /// `host:port` of `store`, or `None` if no such store exists. Asked on every attempt to connect.
     fn address(&self, store: StoreId) -> Option<String>;
+}
+
+/// A further check in the handshake, after cluster, store ids and protocol version agree. The transport carries its
+/// bytes and does not look inside.
+pub trait Admission: Send + Sync + 'static {
+    /// What this node sends in the handshake of a stream to `peer`: a few KiB at most.
+    fn greeting(&self, peer: StoreId) -> Bytes;
+
+    /// Decides whether `peer` may open a stream. No message of the stream is delivered before this completes. Nodes
+    /// without an admission check send no `greeting`.
+    fn admit(&self, peer: StoreId, greeting: Option<Bytes>) -> BoxFuture<Result<(), Denial>>;
+
+    /// `peer` denied this node's stream, with these [`Denial::details`].
+    fn denied(&self, peer: StoreId, details: Bytes);
+}
+
+/// Why an [`Admission`] refuses a stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Denial {
+    /// For the logs of both nodes.
+    pub reason: String,
+    /// For the caller's [`Admission::denied`], which is not called if this is empty.
+    pub details: Bytes,
 }

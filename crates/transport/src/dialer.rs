@@ -4,15 +4,17 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use cribwork_proto::cribwork::peer::Ack;
 use cribwork_proto::cribwork::peer::peer_client::PeerClient;
 use cribwork_types::{CodedError, RuntimeExt};
 use tonic::{Code, Request, Status, Streaming};
 
 use crate::backoff::Backoff;
+use crate::handshake::{Hello, write_greeting};
 use crate::link::Link;
 use crate::transport::Shared;
-use crate::{PROTOCOL_VERSION, TransportError, handshake::Hello};
+use crate::{PROTOCOL_VERSION, TransportError};
 
 /// How often an open stream is checked for a stall.
 const STALL_CHECKS_PER_LIMIT: u32 = 4;
@@ -130,11 +132,20 @@ impl Dialer {
             attempt: self.shared.next_attempt(),
         };
         hello.write(request.metadata_mut());
+        let admission = self.shared.admission.get();
+        if let Some(admission) = admission {
+            write_greeting(request.metadata_mut(), &admission.greeting(store));
+        }
         let mut client = PeerClient::new(channel);
         let response = runtime
             .timeout(options.handshake_timeout, client.deliver(request))
             .await
             .map_err(|_| TransportError::Stalled { what: "the handshake" })?;
+        if let (Some(admission), Err(status)) = (admission, &response)
+            && !status.details().is_empty()
+        {
+            admission.denied(store, Bytes::copy_from_slice(status.details()));
+        }
         Ok(response.map_err(refused_or_broken)?.into_inner())
     }
 

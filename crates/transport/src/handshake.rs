@@ -1,8 +1,9 @@
 //! Who calls whom: the metadata with which a stream opens, and its check.
 
+use bytes::Bytes;
 use cribwork_types::{ClusterId, StoreId};
 use tonic::Status;
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{MetadataMap, MetadataValue};
 
 use crate::{PROTOCOL_VERSION, PeerIdentity};
 
@@ -35,6 +36,8 @@ pub(crate) enum Refusal {
     OwnStore { ours: StoreId },
     #[error("a newer stream from store {from} is open")]
     Stale { from: StoreId },
+    #[error("store {from} failed the admission check")]
+    Denied { from: StoreId },
     #[error("too many streams")]
     TooMany,
     #[error("the node is stopping")]
@@ -51,6 +54,7 @@ impl Refusal {
             Refusal::Store { .. } => "store",
             Refusal::OwnStore { .. } => "own_store",
             Refusal::Stale { .. } => "stale",
+            Refusal::Denied { .. } => "denied",
             Refusal::TooMany => "too_many",
             Refusal::Stopping => "stopping",
         }
@@ -74,6 +78,18 @@ const FROM: &str = "cribwork-from";
 const TO: &str = "cribwork-to";
 const INCARNATION: &str = "cribwork-incarnation";
 const ATTEMPT: &str = "cribwork-attempt";
+const GREETING: &str = "cribwork-greeting-bin";
+
+/// Adds the greeting of an [`Admission`](crate::Admission).
+pub(crate) fn write_greeting(metadata: &mut MetadataMap, greeting: &[u8]) {
+    metadata.insert_bin(GREETING, MetadataValue::from_bytes(greeting));
+}
+
+/// The caller's greeting, if it sent one.
+pub(crate) fn read_greeting(metadata: &MetadataMap) -> Result<Option<Bytes>, Refusal> {
+    let decoded = metadata.get_bin(GREETING).map(|value| value.to_bytes());
+    decoded.transpose().map_err(|_| Refusal::Malformed(GREETING))
+}
 
 impl Hello {
     pub(crate) fn write(&self, metadata: &mut MetadataMap) {

@@ -20,7 +20,8 @@
 //!   the same process.
 //! - Nothing queues without a bound: lanes, frames under way and inbound streams are limited, and
 //!   over a limit comes a typed error.
-//! - A stream is accepted only if both ends agree on cluster, store ids and protocol version.
+//! - A stream is accepted only if both ends agree on cluster, store ids and protocol version, and the receiver's
+//!   [`Admission`], if it has one, agrees too.
 //!
 //! What is deliberately absent: retries of messages, and any judgement about which store is alive.
 
@@ -48,7 +49,7 @@ mod window;
 #[cfg(test)]
 mod tests;
 
-pub use api::{AddressResolver, Class, Message, MessageHandler, PeerIdentity};
+pub use api::{AddressResolver, Admission, Class, Denial, Message, MessageHandler, PeerIdentity};
 pub use connector::{Connector, TcpConnector};
 pub use error::{SendError, TransportError};
 pub use metrics::TransportMetrics;

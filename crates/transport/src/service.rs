@@ -12,10 +12,11 @@ use cribwork_proto::cribwork::peer::{Ack, Frame};
 use cribwork_types::BoxFuture;
 use cribwork_types::quirk::{Quirk, strikes};
 use futures::Stream;
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::frame;
-use crate::handshake::{Hello, Refusal};
+use crate::handshake::{Hello, Refusal, read_greeting};
 use crate::inbound::Slot;
 use crate::lanes::cost;
 use crate::transport::Shared;
@@ -35,10 +36,26 @@ impl PeerService {
         Self { shared }
     }
 
-    fn admit(&self, request: &Request<Streaming<Frame>>) -> Result<Arc<Slot>, Refusal> {
-        let hello = Hello::read(request.metadata())?;
-        hello.check(self.shared.identity)?;
-        self.shared.inbound.admit(&hello)
+    async fn admit(
+        &self,
+        metadata: &MetadataMap,
+        address: Option<SocketAddr>,
+    ) -> Result<Arc<Slot>, Status> {
+        let refuse = |refusal: Refusal| {
+            self.shared.note_refusal(refusal, address);
+            refusal.status()
+        };
+        let hello = Hello::read(metadata).map_err(refuse)?;
+        hello.check(self.shared.identity).map_err(refuse)?;
+        if let Some(admission) = self.shared.admission.get() {
+            // Before the stream takes a slot, so that a denied caller does not displace the store's open stream.
+            let greeting = read_greeting(metadata).map_err(refuse)?;
+            admission.admit(hello.from, greeting).await.map_err(|denial| {
+                let code = refuse(Refusal::Denied { from: hello.from }).code();
+                Status::with_details(code, denial.reason, denial.details)
+            })?;
+        }
+        self.shared.inbound.admit(&hello).map_err(refuse)
     }
 }
 
@@ -50,17 +67,16 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<Frame>>,
     ) -> Result<Response<Self::DeliverStream>, Status> {
-        let slot = self.admit(&request).map_err(|refusal| {
-            let address = request.extensions().get::<PeerAddress>().map(|address| address.0);
-            self.shared.note_refusal(refusal, address.or(request.remote_addr()));
-            refusal.status()
-        })?;
+        let address = request.extensions().get::<PeerAddress>().map(|address| address.0);
+        let address = address.or(request.remote_addr());
+        let (metadata, _, frames) = request.into_parts();
+        let slot = self.admit(&metadata, address).await?;
         self.shared.handler.on_accepted(slot.from);
         self.shared.hurry(slot.from);
         let receiver = Receiver {
             shared: Arc::clone(&self.shared),
             slot,
-            frames: request.into_inner(),
+            frames,
             received: 0,
             owed_frames: 0,
             owed_bytes: 0,

@@ -1,5 +1,6 @@
 //! Transports that talk to each other over TCP on loopback.
 
+mod admission;
 mod support;
 
 use std::net::SocketAddr;

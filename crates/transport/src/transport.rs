@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use cribwork_proto::cribwork::peer::peer_server::PeerServer;
 use cribwork_types::{Runtime, StoreId};
@@ -14,8 +14,8 @@ use crate::handshake::Refusal;
 use crate::inbound::Inbound;
 use crate::link::Link;
 use crate::{
-    AddressResolver, Class, Connector, FRAME_BYTES_MAX, Message, MessageHandler, PeerIdentity,
-    PeerService, SendError, TransportMetrics, TransportOptions, dialer,
+    AddressResolver, Admission, Class, Connector, FRAME_BYTES_MAX, Message, MessageHandler,
+    PeerIdentity, PeerService, SendError, TransportMetrics, TransportOptions, dialer,
 };
 
 /// What links, their tasks and the service share.
@@ -25,6 +25,7 @@ pub(crate) struct Shared {
     pub(crate) incarnation: u64,
     pub(crate) resolver: Arc<dyn AddressResolver>,
     pub(crate) handler: Arc<dyn MessageHandler>,
+    pub(crate) admission: OnceLock<Arc<dyn Admission>>,
     pub(crate) connector: Arc<dyn Connector>,
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) options: TransportOptions,
@@ -91,6 +92,7 @@ impl Transport {
             incarnation: runtime.random_u64(),
             resolver,
             handler,
+            admission: OnceLock::new(),
             connector,
             runtime,
             options,
@@ -102,6 +104,14 @@ impl Transport {
             refusal_logged: Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
+    }
+
+    /// Adds a check to every handshake. Call this before the first message is sent and before the service is mounted.
+    /// Only the first call has an effect.
+    #[must_use]
+    pub fn with_admission(self, admission: Arc<dyn Admission>) -> Self {
+        self.shared.admission.get_or_init(|| admission);
+        self
     }
 
     /// Queues a message for `to` and returns at once. `Ok` promises nothing but order within range

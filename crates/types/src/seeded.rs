@@ -273,6 +273,20 @@ bugs! {
     AsyncRepeatFallsBack = "async-repeat-falls-back",
     /// A key that client-go's async commit only checks gets a lock, which the commit cannot resolve.
     CheckedKeyLocked = "checked-key-locked",
+    /// A store's history is checked only at its start, so one that starts while its peers are down gets in.
+    HandshakeUnchecked = "handshake-unchecked",
+    /// A node that restarts forgets how far its peers had come.
+    MarksForgotten = "marks-forgotten",
+    /// A store counts only its starts, so a copy that was taken while it ran passes for current.
+    StepsUncounted = "steps-uncounted",
+    /// Two runs of a store with the same number are taken for the same run.
+    ForkUnnoticed = "fork-unnoticed",
+    /// A starting node does not check whether its store is already running at another address.
+    DuplicateUnnoticed = "duplicate-unnoticed",
+    /// A node trusts the wall clock that it starts with, whatever its peers' clocks show.
+    ClockUnchecked = "clock-unchecked",
+    /// Timestamps that are ahead of the clock stand still until the clock reaches them.
+    TimestampsFrozen = "timestamps-frozen",
 }
 
 #[cfg(feature = "seeded-bugs")]

@@ -1,6 +1,8 @@
 //! A node whose store is damaged or gone comes back under its old address as a new store, with nothing, and
 //! gets its replicas, under new ids, from the others.
 
+mod copies;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;

@@ -328,7 +328,7 @@ impl Core {
     /// Refuses a timestamp that placement cannot have handed out. The newest of all stands for "no
     /// point in time" and passes.
     pub(crate) fn check_ts(&self, ts: Timestamp) -> Result<(), Failure> {
-        let limit_ms = self.clock.now_ms() + TS_AHEAD_MAX.as_millis() as u64;
+        let limit_ms = self.clock.latest_ms() + TS_AHEAD_MAX.as_millis() as u64;
         match ts == Timestamp::MAX || ts.physical_ms() <= limit_ms {
             true => Ok(()),
             false => Err(Failure::Refused(format!(
@@ -508,7 +508,7 @@ impl Core {
 
     /// When a raw value ends that is written now with a time to live of `ttl_s` seconds; zero: never.
     pub(crate) fn expiry_ms(&self, ttl_s: u64) -> Option<u64> {
-        let end_ms = expiry_ms(self.clock.now_ms(), ttl_s)?;
+        let end_ms = expiry_ms(self.clock.latest_ms(), ttl_s)?;
         self.mortal_values.fetch_add(1, Ordering::Relaxed);
         Some(end_ms)
     }

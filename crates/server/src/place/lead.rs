@@ -43,6 +43,9 @@ const LARGE_COUNT: u32 = 1024;
 /// The pause before each such request: twice the time that it may use up.
 const LARGE_COUNT_PAUSE: Duration = Duration::from_millis(2);
 
+/// Least time between two steps of timestamps that are ahead of the clock. A shorter step would be lost to rounding.
+const ADVANCE_PERIOD: Duration = Duration::from_millis(20);
+
 /// Decisions that are remembered for those who ask why.
 const HISTORY_MAX: usize = 512;
 
@@ -94,6 +97,8 @@ pub(super) struct Lead {
     pub(super) term: u64,
     pub(super) ids: IdAllocator,
     pub(super) tso: Tso,
+    /// Runtime clock: up to when the passing of time has been applied to `tso`.
+    tso_advanced: Duration,
     pub(super) safe_point: u64,
     pub(super) services: Vec<ServicePoint>,
     /// When client-go last asked for the safe point, runtime clock.
@@ -156,6 +161,7 @@ impl Lead {
             term,
             ids: stored.ids.unwrap_or_default(),
             tso: Tso::recover(stored.window_ms, now_wall_ms),
+            tso_advanced: now,
             safe_point: stored.safe_point,
             services: stored.services,
             gc_polled_at: None,
@@ -186,6 +192,16 @@ impl Lead {
             scattering: Scattering::default(),
             schedule_at: Duration::ZERO,
         }
+    }
+
+    /// The oracle, moved on by the time that has passed if it is ahead of the clock.
+    fn advanced_tso(&mut self, now: Duration, now_wall_ms: u64) -> &mut Tso {
+        let elapsed = now.saturating_sub(self.tso_advanced);
+        if elapsed >= ADVANCE_PERIOD {
+            self.tso_advanced = now;
+            self.tso.advance(elapsed.as_millis() as u64, now_wall_ms);
+        }
+        &mut self.tso
     }
 
     /// Remembers a decision, or what became of one.
@@ -328,8 +344,9 @@ impl Place {
 
     /// Persists the next window before the present one runs out.
     pub(super) async fn renew_window(&self) -> Result<(), ServerError> {
-        let wall = self.time_ms();
-        let Some(upper) = self.with_lead(|lead| lead.tso.window_needed(wall))? else {
+        let (now, wall) = (self.parts().runtime.now(), self.time_ms());
+        let needed = self.with_lead(|lead| lead.advanced_tso(now, wall).window_needed(wall))?;
+        let Some(upper) = needed else {
             return Ok(());
         };
         if has(Bug::WindowNotPersisted) {
@@ -354,8 +371,9 @@ impl Place {
         if count >= LARGE_COUNT {
             self.pace_large_count().await?;
         }
-        let wall = self.time_ms();
-        let (term, taken) = self.with_lead(|lead| (lead.term, lead.tso.take(count, wall)))?;
+        let (now, wall) = (self.parts().runtime.now(), self.time_ms());
+        let (term, taken) =
+            self.with_lead(|lead| (lead.term, lead.advanced_tso(now, wall).take(count, wall)))?;
         let batch = match taken {
             Err(TsoError::WindowExhausted { .. }) => {
                 self.renew_window().await?;

@@ -7,7 +7,7 @@
 //!
 //! Timestamps: a window of physical time is persisted ahead, timestamps are taken from memory, and
 //! leadership is proven AFTER they are taken, so a leader that was paused hands out nothing. A wall clock
-//! that jumps is not followed (`wall_clock`).
+//! that is wrong is not followed (`wall_clock`).
 
 mod carry;
 mod external;
@@ -49,7 +49,6 @@ pub(crate) use view::RangeRow;
 use crate::{AddressBook, HybridClock, PeerClients};
 use lead::Lead;
 use waits::OpenWaits;
-use wall_clock::PlaceClock;
 
 /// Period of the host's own work while something is under way: transfers, a take-over.
 const TICK: Duration = Duration::from_millis(100);
@@ -83,8 +82,8 @@ struct Inner {
     parts: PlaceParts,
     /// Present while this node leads placement.
     lead: Mutex<Option<Lead>>,
-    /// What time it is.
-    clock: Mutex<PlaceClock>,
+    /// Runtime clock: when a wrong wall clock may be logged again.
+    clock_error_at: Mutex<Duration>,
     /// Held while rows are changed: one change at a time.
     writing: tokio::sync::Mutex<()>,
     /// Held by the large request for timestamps whose turn it is.
@@ -111,12 +110,11 @@ impl Place {
     pub fn new(parts: PlaceParts) -> Self {
         let runtime = parts.runtime.clone();
         let members = Mutex::new(parts.plan.placement_members.clone());
-        let clock = Mutex::new(PlaceClock::new(&*runtime));
         let place = Self {
             inner: Arc::new(Inner {
                 parts,
                 lead: Mutex::new(None),
-                clock,
+                clock_error_at: Mutex::default(),
                 writing: tokio::sync::Mutex::new(()),
                 large_counts: tokio::sync::Mutex::new(()),
                 news: Notify::new(),

@@ -1,70 +1,54 @@
 //! What time it is for placement, on a node whose wall clock may be wrong.
 //!
-//! A clock that jumps far is not believed ([`CheckedClock`]), and timestamps go on without it. Its node tells people, and
-//! placement with its heartbeats, whose answers say what time it is. If it leads placement itself, it hands over to a
-//! member whose clock is right (`cribwork_placement::placement_handover`).
+//! The node's clock ([`HybridClock`](crate::HybridClock)) goes on without a wall clock that is wrong. The node then logs an
+//! error and tells placement in its heartbeats. If it leads placement, it transfers leadership to a member whose clock is
+//! right (`cribwork_placement::placement_handover`).
 
 use std::time::Duration;
 
-use cribwork_placement::CheckedClock;
-use cribwork_types::Runtime;
+use cribwork_types::StoreId;
 
 use super::Place;
 
-/// Time between two complaints in the log.
-const COMPLAINT_PERIOD: Duration = Duration::from_secs(60);
-
-/// The node's wall clock.
-pub(super) struct PlaceClock {
-    checked: CheckedClock,
-    /// Runtime clock: the next complaint comes no sooner.
-    complain_at: Duration,
-}
-
-impl PlaceClock {
-    pub(super) fn new(runtime: &dyn Runtime) -> Self {
-        let checked = CheckedClock::new(runtime.wall_ms(), runtime.now());
-        Self { checked, complain_at: Duration::ZERO }
-    }
-}
+/// Time between two errors in the log.
+const LOG_PERIOD: Duration = Duration::from_secs(60);
 
 impl Place {
-    /// Unix time in milliseconds, also after a jump of the wall clock.
+    /// Unix time in milliseconds, even if the wall clock is wrong.
     pub(super) fn time_ms(&self) -> u64 {
-        let runtime = &self.parts().runtime;
-        let mut clock = self.inner.clock.lock();
-        clock.checked.read(runtime.wall_ms(), runtime.now())
+        self.parts().clock.checked_ms()
     }
 
-    /// The leader of placement says what time it is, Unix milliseconds; 0 if its build does not.
-    pub(crate) fn hear_time(&self, time_ms: u64) {
-        if time_ms > 0 {
-            self.inner.clock.lock().checked.hear(time_ms, self.parts().runtime.now());
+    /// The leader of placement says what time it is, Unix milliseconds; 0 if its build does not. This is all that a
+    /// store without replicas, or among older builds, learns of other clocks.
+    pub(crate) fn hear_time(&self, leader: StoreId, time_ms: u64) {
+        if time_ms > 0 && leader != self.parts().store {
+            self.parts().clock.hear(leader, time_ms);
         }
     }
 
-    /// True if the wall clock has jumped and is not believed, as of the last look.
+    /// True if the wall clock has jumped, or disagrees with the peers' clocks.
     pub(crate) fn has_wrong_clock(&self) -> bool {
-        self.inner.clock.lock().checked.is_refused()
+        self.parts().clock.check().own_clock_is_wrong
     }
 
-    /// Looks at the clock, and complains if it is wrong.
+    /// Checks the wall clock, and logs an error if it is wrong.
     pub(super) fn look_at_clock(&self) {
-        let time_ms = self.time_ms();
-        let (runtime, metrics) = (&self.parts().runtime, &self.parts().metrics);
-        let mut clock = self.inner.clock.lock();
-        if !clock.checked.is_refused() {
+        let time = self.parts().clock.check();
+        if !time.own_clock_is_wrong {
             return;
         }
+        let (runtime, metrics) = (&self.parts().runtime, &self.parts().metrics);
         metrics.clock_refused.inc();
-        let now = runtime.now();
-        if now >= clock.complain_at {
-            clock.complain_at = now + COMPLAINT_PERIOD;
+        let (now, mut log_at) = (runtime.now(), self.inner.clock_error_at.lock());
+        if now >= *log_at {
+            *log_at = now + LOG_PERIOD;
             tracing::error!(
                 wall_ms = runtime.wall_ms(),
-                expected_ms = time_ms,
-                "the wall clock of this node has jumped by more than an hour, and timestamps go on \
-                 without it: set it right; if the new time is the right one, restart this node"
+                earliest_ms = time.earliest_ms,
+                latest_ms = time.latest_ms,
+                "the wall clock of this node disagrees with the other nodes or has jumped, and is not \
+                 used: synchronise the clocks; if all of them are right, restart this node"
             );
         }
     }

@@ -84,8 +84,14 @@ pub(crate) fn free_addresses(count: usize) -> Vec<String> {
 impl TestNode {
     /// Starts a node. The store of an earlier one in this process may still be closing.
     pub(crate) fn start(config: &Config) -> Self {
+        Self::start_ahead(config, Duration::ZERO)
+    }
+
+    /// As [`TestNode::start`], with a wall clock that is `ahead` of the machine's from the beginning.
+    pub(crate) fn start_ahead(config: &Config, ahead: Duration) -> Self {
         let mut started = None;
-        eventually("the store of the node before is closed", || match Self::try_start(config) {
+        let start = || Self::try_start_over(config, None, ahead);
+        eventually("the store of the node before is closed", || match start() {
             Ok(node) => started.insert(node).node.is_some(),
             Err(ServerError::Engine(cribwork_engine::EngineError::Locked { .. })) => false,
             Err(error) => panic!("{error}"),
@@ -102,17 +108,19 @@ impl TestNode {
     }
 
     pub(crate) fn try_start(config: &Config) -> Result<Self, ServerError> {
-        Self::try_start_over(config, None)
+        Self::try_start_over(config, None, Duration::ZERO)
     }
 
     /// Starts a node over a store of its own kind.
     pub(crate) fn start_over(config: &Config, engine: Arc<dyn Engine>) -> Self {
-        Self::try_start_over(config, Some(engine)).unwrap_or_else(|error| panic!("{error}"))
+        Self::try_start_over(config, Some(engine), Duration::ZERO)
+            .unwrap_or_else(|error| panic!("{error}"))
     }
 
     fn try_start_over(
         config: &Config,
         engine: Option<Arc<dyn Engine>>,
+        ahead: Duration,
     ) -> Result<Self, ServerError> {
         // Two threads, so that the node runs while the test does not wait for it.
         let runtime = tokio_runtime(2).unwrap();
@@ -120,7 +128,7 @@ impl TestNode {
         let workers = TokioRuntime::new(runtime.handle().clone());
         let clock = Arc::new(OwnClock {
             machine: workers.clone(),
-            ahead_ms: AtomicU64::new(0),
+            ahead_ms: AtomicU64::new(ahead.as_millis() as u64),
             pauses_end: Arc::default(),
         });
         let options =

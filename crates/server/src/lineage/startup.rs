@@ -1,0 +1,99 @@
+//! The check before a node opens its ports: is its data directory current, and is it the only one in use?
+//!
+//! Peers that do not answer in time check the store in the handshake later. Asking first gives a clear error at once,
+//! lets `--rebuild-damaged` act in the same process, and protects a running original from a copy that is too recent for
+//! marks to tell the two apart.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cribwork_engine::{Engine, StoreIdentity, identity};
+use cribwork_placement::StoreState;
+use cribwork_proto::cribwork::admin::IdentifyRequest;
+use cribwork_proto::cribwork::lineage::lineage_client::LineageClient;
+use cribwork_proto::cribwork::lineage::{Mark, RecallRequest};
+use cribwork_types::seeded::{Bug, has};
+use cribwork_types::{Runtime, RuntimeExt, StoreId};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+
+use super::{history, records, refusal};
+use crate::config::Config;
+use crate::identity::Remembered;
+use crate::{PeerClients, ServerError};
+
+/// How long a start waits for peers that neither answer nor refuse the connection.
+const ANSWER_LIMIT: Duration = Duration::from_millis(500);
+
+/// The refusal of the store in `engine`, if it must not run.
+///
+/// # Errors
+/// If the store cannot be read or written.
+pub(crate) async fn check_before_start(
+    engine: &dyn Engine,
+    config: &Config,
+    peers: &PeerClients,
+    runtime: &dyn Runtime,
+) -> Result<Option<ServerError>, ServerError> {
+    let Some(identity) = identity(engine)? else { return Ok(None) };
+    if let Some(reason) = records::refusal(engine, identity.cluster)? {
+        return Ok(Some(refusal(identity.store, &reason)));
+    }
+    let stores = Remembered::read(&*engine.snapshot())?.stores.into_iter();
+    let stores = stores.filter(|store| store.state != StoreState::Decommissioned);
+    let addresses: BTreeSet<String> =
+        stores.map(|store| store.address).chain(config.join.iter().cloned()).collect();
+    let asker = Asker { identity, history: records::load(engine)?.0, peers };
+    let mut answers: FuturesUnordered<_> = addresses.iter().map(|it| asker.ask(it)).collect();
+    let first_objection = async {
+        while let Some(answer) = answers.next().await {
+            if answer.is_some() {
+                return answer;
+            }
+        }
+        None
+    };
+    let objection = runtime.timeout(ANSWER_LIMIT, first_objection).await.ok().flatten();
+    // Some of these connections lead to nodes that are stopping or not yet up.
+    addresses.iter().for_each(|address| peers.forget(address));
+    let Some(reason) = objection else { return Ok(None) };
+    records::save_refusal(engine, identity.cluster, &reason)?;
+    Ok(Some(refusal(identity.store, &reason)))
+}
+
+struct Asker<'a> {
+    identity: StoreIdentity,
+    history: Vec<Mark>,
+    peers: &'a PeerClients,
+}
+
+impl Asker<'_> {
+    /// Why the store must not run, according to the node at `address`.
+    async fn ask(&self, address: &str) -> Option<String> {
+        let (cluster_id, store) = (self.identity.cluster.get(), self.identity.store.get());
+        let mut client = LineageClient::new(self.peers.channel(address).await.ok()?);
+        let Ok(answer) = client.recall(RecallRequest { cluster_id, store }).await else {
+            // An older build can still say which store it is.
+            return self.find_duplicate(address).await;
+        };
+        let answer = answer.into_inner();
+        if answer.witness == store {
+            return self.find_duplicate(address).await;
+        }
+        match answer.mark.map(|seen| history::check(&self.history, seen)) {
+            Some(Err(gap)) => Some(gap.explain(StoreId(answer.witness))),
+            _ => self.find_duplicate(&answer.address).await,
+        }
+    }
+
+    /// Says so if the node at `address` is this very store. This process does not listen yet.
+    async fn find_duplicate(&self, address: &str) -> Option<String> {
+        let (cluster_id, store) = (self.identity.cluster.get(), self.identity.store.get());
+        let mut client = self.peers.node_client(address).await.ok()?;
+        let answer = client.identify(IdentifyRequest { cluster_id }).await.ok()?.into_inner();
+        let is_same = (answer.cluster_id, answer.store_id) == (cluster_id, store);
+        (is_same && !has(Bug::DuplicateUnnoticed)).then(|| {
+            format!("that store is already running at {address}, so this directory is a copy of it")
+        })
+    }
+}
