@@ -9,6 +9,7 @@ use crate::host::Host;
 use crate::moves::Leaving;
 use crate::plan::{FaultKind, Plan};
 use crate::random::Random;
+use crate::store::Store;
 
 /// Time that one step simulates. Hosts see each other's packets at its bounds.
 const TICK: Duration = Duration::from_millis(2);
@@ -23,6 +24,8 @@ pub(crate) struct Cluster<'s> {
     pub(crate) hosts: Vec<Arc<Host>>,
     /// One that is not there yet.
     newcomer: Option<Arc<Host>>,
+    /// The machine on which duplicates of stores are started, if the plan has such.
+    pub(crate) twin: Option<Arc<Host>>,
     stepped: SimTime,
 }
 
@@ -46,7 +49,13 @@ impl Cluster<'_> {
         let hosts = (1..=plan.nodes).map(host).collect::<anyhow::Result<Vec<_>>>()?;
         let joins = plan.has(FaultKind::JoinStore);
         let newcomer = joins.then(|| host(plan.nodes + 1)).transpose()?;
-        let mut cluster = Self { sim, hosts: Vec::new(), newcomer, stepped };
+        let twin = plan.has(FaultKind::DuplicateStore).then(|| host(plan.nodes + 2)).transpose()?;
+        let mut cluster = Self { sim, hosts: Vec::new(), newcomer, twin, stepped };
+        if let Some(twin) = cluster.twin.clone() {
+            let name = twin.name.clone();
+            cluster.sim.host(name, move || twin.clone().live());
+            cluster.stop_twin();
+        }
         hosts.into_iter().for_each(|host| cluster.add(host));
         Ok(cluster)
     }
@@ -61,6 +70,22 @@ impl Cluster<'_> {
     pub(crate) fn join(&mut self) {
         if let Some(newcomer) = self.newcomer.take() {
             self.add(newcomer);
+        }
+    }
+
+    /// Starts the twin on a copy of another node's disk.
+    pub(crate) fn start_twin(&mut self, copy: Store) {
+        self.stop_twin();
+        if let Some(twin) = &self.twin {
+            twin.disk.restore(copy);
+            self.sim.bounce(twin.name.as_str());
+        }
+    }
+
+    pub(crate) fn stop_twin(&mut self) {
+        if let Some(twin) = &self.twin {
+            self.sim.crash(twin.name.as_str());
+            twin.forget();
         }
     }
 

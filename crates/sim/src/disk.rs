@@ -33,6 +33,7 @@ pub(crate) struct SimDisk {
     store: Mutex<Store>,
     /// It has taken the place of one that was lost, and nobody has asked since.
     is_new: AtomicBool,
+    is_copy: AtomicBool,
     fault: AtomicU8,
     syncs: AtomicU64,
     /// A sync failed: what it should have made durable is gone, and with it whatever comes later, whether
@@ -58,6 +59,7 @@ impl SimDisk {
             kind,
             store: Mutex::new(Store::new(kind)?),
             is_new: AtomicBool::new(false),
+            is_copy: AtomicBool::new(false),
             fault: AtomicU8::new(DiskFault::None as u8),
             syncs: AtomicU64::new(0),
             lost: AtomicBool::new(false),
@@ -81,11 +83,28 @@ impl SimDisk {
 
     /// An empty one takes its place. The process that wrote to it is dead.
     pub(crate) fn exchange(&self) {
-        match Store::new(self.kind) {
-            Ok(empty) => *self.store.lock() = empty,
-            Err(error) => panic!("there is no room for another disk: {error:#}"),
-        }
+        self.replace(Store::new(self.kind).unwrap_or_else(no_room), false);
+    }
+
+    /// A copy of what it holds now.
+    pub(crate) fn copy(&self) -> Store {
+        self.store.lock().copy().unwrap_or_else(no_room)
+    }
+
+    /// A copy takes its place, which no node may run on. The process that wrote to it is dead.
+    pub(crate) fn restore(&self, copy: Store) {
+        self.replace(copy, true);
+    }
+
+    fn replace(&self, store: Store, is_copy: bool) {
+        *self.store.lock() = store;
         self.is_new.store(true, Ordering::Relaxed);
+        self.is_copy.store(is_copy, Ordering::Relaxed);
+    }
+
+    /// Whether it holds a restored copy.
+    pub(crate) fn is_copy(&self) -> bool {
+        self.is_copy.load(Ordering::Relaxed)
     }
 
     /// Whether it was exchanged since this was asked last.
@@ -149,6 +168,10 @@ impl SimDisk {
             _ => Ok(()),
         }
     }
+}
+
+fn no_room(error: anyhow::Error) -> Store {
+    panic!("there is no room for another disk: {error:#}")
 }
 
 /// The disk as one life of the node sees it.

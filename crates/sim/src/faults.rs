@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::cluster::{CLIENTS, Cluster};
 use crate::disk::DiskFault;
+use crate::mishaps::{Mishaps, Restarts};
 use crate::plan::{CLOCK_JUMP_MAX_MS, FaultKind, Plan};
 use crate::random::Random;
 use crate::recorder::Recorder;
@@ -71,6 +72,7 @@ pub(crate) struct Faults {
     trap: Option<Trap>,
     /// Until then, a disk dies as soon as one can be spared.
     disk_dies: Option<Duration>,
+    mishaps: Mishaps,
     /// How many of each kind came.
     pub(crate) counts: BTreeMap<FaultKind, u64>,
     recorder: Recorder,
@@ -86,6 +88,7 @@ impl Faults {
             mends: Vec::new(),
             trap: None,
             disk_dies: None,
+            mishaps: Mishaps::new(plan.seed),
             counts: BTreeMap::new(),
             recorder: recorder.clone(),
         }
@@ -98,14 +101,22 @@ impl Faults {
         self.bury(cluster, now);
         self.spring(cluster, now);
         self.lose_disk(cluster, now);
-        if now < self.next || self.kinds.is_empty() {
+        self.mishaps.clean_up(cluster);
+        if let Some((kind, restarts)) = self.mishaps.use_copy(cluster, self.mends.is_empty()) {
+            self.count(kind);
+            self.recorder.note(&format!("{now:?} copy used {restarts:?}"));
+            tracing::info!(?now, ?kind, ?restarts, "a copy of a disk is used");
+            self.restart_later(restarts, now);
+        }
+        if now < self.next || self.kinds.is_empty() || self.mishaps.needs_quiet(now) {
             return None;
         }
         let spread = self.pause.as_millis() as u64;
         self.next = now + self.random.millis(spread / 2..spread * 3 / 2 + 1);
         let kind = self.choose();
-        // That one has yet to come about.
-        if kind != FaultKind::LoseDisk {
+        // These are counted when they come about.
+        use FaultKind::{BootWrongClock, DuplicateStore, LoseDisk, RestoreCopy};
+        if !matches!(kind, LoseDisk | RestoreCopy | DuplicateStore | BootWrongClock) {
             self.count(kind);
         }
         self.recorder.note(&format!("{now:?} {kind:?}"));
@@ -121,11 +132,17 @@ impl Faults {
         *self.counts.entry(kind).or_default() += 1;
     }
 
+    fn restart_later(&mut self, restarts: Restarts, now: Duration) {
+        let restart = |(host, after)| (now + after, Mend::Restart(host));
+        self.mends.extend(restarts.into_iter().map(restart));
+    }
+
     /// Ends every fault.
     pub(crate) fn mend_all(&mut self, cluster: &mut Cluster<'_>) {
         self.mends.clear();
         self.trap = None;
         self.disk_dies = None;
+        cluster.stop_twin();
         cluster.mend_network();
         for host in 0..cluster.hosts.len() {
             cluster.hosts[host].clock.resume();
@@ -144,6 +161,12 @@ impl Faults {
             };
             self.recorder.note(&format!("{now:?} fatal {host} {why}"));
             tracing::info!(?now, host, why, "a node stopped by itself");
+            if cluster.hosts[host].is_refused() {
+                // As under `--rebuild-damaged`.
+                cluster.lose_disk(host);
+                cluster.restart(host);
+                continue;
+            }
             // After a failed sync nobody knows what the disk holds: the kernel may have dropped it.
             cluster.crash(host, Some(&mut self.random));
             let after = now + self.random.millis(200..3000);
@@ -193,6 +216,9 @@ impl Faults {
         match kind {
             FaultKind::JoinStore => cluster.join(),
             FaultKind::LoseDisk => self.disk_dies = Some(now + TRAP_MAX),
+            FaultKind::RestoreCopy | FaultKind::DuplicateStore | FaultKind::BootWrongClock => {
+                self.begin_mishap(kind, cluster, now);
+            }
             FaultKind::ChangeMembers => {
                 // One a node at most: which of them leads what is theirs to know.
                 for host in &cluster.hosts {
@@ -243,6 +269,16 @@ impl Faults {
             }
             _ => self.disturb(kind, cluster, now),
         }
+    }
+
+    fn begin_mishap(&mut self, kind: FaultKind, cluster: &mut Cluster<'_>, now: Duration) {
+        let restarts = match kind {
+            FaultKind::BootWrongClock => {
+                self.mishaps.set_clocks_wrong(cluster).inspect(|_| self.count(kind))
+            }
+            _ => Some(self.mishaps.take_copy(kind, cluster)),
+        };
+        self.restart_later(restarts.unwrap_or_default(), now);
     }
 
     /// The disk of one node fails or fills up, mostly slowly enough for the node to notice.

@@ -155,6 +155,11 @@ impl Host {
         self.life.lock().fatal.clone()
     }
 
+    /// Whether this life has ended because the node's disk is an outdated copy or a duplicate.
+    pub(crate) fn is_refused(&self) -> bool {
+        self.fatal().is_some_and(|why| why.contains("this data directory cannot run as store"))
+    }
+
     /// The groups, once the node is a member.
     pub(crate) fn multi(&self) -> Option<MultiRaft> {
         self.life.lock().node.as_ref()?.multi()

@@ -27,6 +27,7 @@ mod faults;
 mod host;
 mod judge;
 mod minimize;
+mod mishaps;
 mod moves;
 mod mutants;
 mod network;

@@ -86,21 +86,30 @@ pub enum FaultKind {
     /// One node is heard but hears no other node, for longer than it waits for the outcome of a proposal. Clients still
     /// reach it, so its last writes commit without its knowledge.
     Deaf,
+    /// A node's disk is replaced by an older copy of it. Once the copy is refused, the node joins with an empty disk.
+    RestoreCopy,
+    /// A copy of a node's disk is started on another machine, beside the original.
+    DuplicateStore,
+    /// One node starts with a wall clock that is wrong by days, or all start with clocks that are hours ahead.
+    BootWrongClock,
 }
 
 /// What few runs have, or little of. It is drawn apart from the others.
-const RARE: [FaultKind; 6] = [
+const RARE: [FaultKind; 9] = [
     FaultKind::Drain,
     FaultKind::Scatter,
     FaultKind::JoinStore,
     FaultKind::LeaveStore,
     FaultKind::LoseDisk,
     FaultKind::Deaf,
+    FaultKind::RestoreCopy,
+    FaultKind::DuplicateStore,
+    FaultKind::BootWrongClock,
 ];
 
 impl FaultKind {
     /// All of them.
-    pub const ALL: [FaultKind; 34] = [
+    pub const ALL: [FaultKind; 37] = [
         FaultKind::Crash,
         FaultKind::PowerLoss,
         FaultKind::PowerLossMajority,
@@ -135,6 +144,9 @@ impl FaultKind {
         FaultKind::LeaveStore,
         FaultKind::LoseDisk,
         FaultKind::Deaf,
+        FaultKind::RestoreCopy,
+        FaultKind::DuplicateStore,
+        FaultKind::BootWrongClock,
     ];
 }
 
@@ -150,7 +162,7 @@ const OTHERS_WEIGHT_MAX: u64 = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Theme {
-    /// None: seeds 8n and 16n + 12.
+    /// None: seeds 8n.
     Everything,
     /// Members come and go, on five nodes whose halves lose each other: seeds 8n + 1.
     Members,
@@ -171,6 +183,9 @@ pub enum Theme {
     Garbage,
     /// Most transactions are client-go's, and leaders are cut off while they commit: seeds 16n + 4.
     ClientGo,
+    /// Disks are restored from copies or duplicated, and nodes start with wrong clocks: seeds 16n + 12. Only placement
+    /// changes members then, as in [`Theme::Stores`].
+    Mishaps,
 }
 
 impl Theme {
@@ -182,6 +197,7 @@ impl Theme {
             2 => Theme::Garbage,
             3 => Theme::Snapshots,
             4 if seed % 16 == 4 => Theme::ClientGo,
+            4 => Theme::Mishaps,
             5 => Theme::Splits,
             7 => Theme::Transfers,
             6 if seed % 16 == 6 => Theme::Leases,
@@ -227,6 +243,12 @@ impl Theme {
             ],
             Theme::Transfers => &[(FaultKind::TransferLeader, 24), (FaultKind::Crash, 4)],
             Theme::ClientGo => &[(FaultKind::Deaf, 24), (FaultKind::Split, 12)],
+            Theme::Mishaps => &[
+                (FaultKind::RestoreCopy, 16),
+                (FaultKind::DuplicateStore, 16),
+                (FaultKind::BootWrongClock, 20),
+                (FaultKind::TransferLeader, 6),
+            ],
         }
     }
 
@@ -234,6 +256,7 @@ impl Theme {
     fn quirks(self) -> &'static [Quirk] {
         match self {
             Theme::Everything | Theme::Stores | Theme::ClientGo => &[],
+            Theme::Mishaps => &[Quirk::LeaveLocks],
             Theme::Members => &[Quirk::LeaveJoint, Quirk::HeldRead],
             Theme::Snapshots => &[Quirk::LosePart, Quirk::EmptyEntries],
             Theme::Splits => &[Quirk::SlowLog],
@@ -271,6 +294,7 @@ impl Theme {
                 plan.pause = random.millis(1500..2500);
             }
             Theme::Transfers => plan.workers.straggler = 1,
+            Theme::Mishaps => plan.faults.retain(|(kind, _)| *kind != FaultKind::ChangeMembers),
             Theme::Stores => {
                 plan.faults.retain(|(kind, _)| *kind != FaultKind::ChangeMembers);
                 // To make a whole store anew takes a while.
@@ -368,6 +392,9 @@ const WALL_OFF_MAX_MS: u64 = 5_000;
 /// And by at most so much more after a jump.
 pub(crate) const CLOCK_JUMP_MAX_MS: u64 = 10_000;
 
+/// How wrong the wall clock is that one node starts with, milliseconds: more than any value lives.
+pub(crate) const BOOT_CLOCK_OFF_MS: u64 = 2 * 86_400_000;
+
 impl Plan {
     /// The plan of `seed`.
     pub fn new(seed: u64, duration: Duration) -> Self {
@@ -431,10 +458,13 @@ impl Plan {
         let mut random = Random::new(self.seed, 5);
         self.workers.sweep = if random.chance(40) { 2 } else { 0 };
         self.workers.mortal = u64::from(random.chance(40));
+        if self.theme == Theme::Mishaps {
+            self.workers.mortal = 2;
+        }
         for kind in [FaultKind::Drain, FaultKind::Scatter] {
             let (comes, weight) = (random.chance(50), random.within(1..4));
             // A store that is drained takes nothing from those that leave.
-            if comes && self.theme != Theme::Stores {
+            if comes && !matches!(self.theme, Theme::Stores | Theme::Mishaps) {
                 self.faults.push((kind, weight));
             }
         }
@@ -452,7 +482,9 @@ impl Plan {
     pub(crate) fn wall_off_max_ms(&self) -> u64 {
         let always = self.wall_off_ms.iter().map(|off| off.unsigned_abs()).max();
         let jumps = if self.has(FaultKind::ClockJump) { CLOCK_JUMP_MAX_MS } else { 0 };
-        always.unwrap_or_default() + jumps
+        // While the clocks are split evenly, values may expire that much too late.
+        let boots = if self.has(FaultKind::BootWrongClock) { BOOT_CLOCK_OFF_MS } else { 0 };
+        always.unwrap_or_default() + jumps + boots
     }
 
     /// The same with a bug in it.

@@ -1,6 +1,6 @@
 //! What a simulated disk holds: a store in memory that knows what was synced, or a real RocksDB.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -59,6 +59,21 @@ impl Store {
         }
     }
 
+    /// What a snapshot of the disk would hold now.
+    ///
+    /// # Errors
+    /// If there is no room for another RocksDB.
+    pub(crate) fn copy(&self) -> anyhow::Result<Self> {
+        Ok(match self {
+            Store::Memory(engine) => Store::Memory(engine.crash_keeping(usize::MAX)),
+            Store::Rocks(rocks) => {
+                let base = TempDir::new().context("no directory for a store")?;
+                let (life, engine) = open_copy(&rocks.directory(), base.path(), 0)?;
+                Store::Rocks(Rocks { base, life, engine })
+            }
+        })
+    }
+
     /// Of what was not synced, nothing is there.
     ///
     /// # Errors
@@ -98,23 +113,26 @@ impl Rocks {
     /// The old life may still hold its directory, so the next one gets a copy: what a killed process
     /// would have left.
     fn crash(&mut self) -> anyhow::Result<()> {
-        let from = self.base.path().join(self.life.to_string());
-        for attempt in 1.. {
-            self.life += 1;
-            let to = self.base.path().join(self.life.to_string());
-            let opened =
-                copy(&from, &to).and_then(|()| Ok(RocksEngine::open(&to, EngineOptions::small())?));
-            match opened {
-                Ok(engine) => {
-                    self.engine = engine;
-                    break;
-                }
-                // A file that RocksDB removed or renamed in between.
-                Err(error) if attempt >= COPIES_MAX => return Err(error),
-                Err(_) => {}
-            }
-        }
+        (self.life, self.engine) = open_copy(&self.directory(), self.base.path(), self.life + 1)?;
         Ok(())
+    }
+
+    fn directory(&self) -> PathBuf {
+        self.base.path().join(self.life.to_string())
+    }
+}
+
+/// Opens a copy of the store at `from` in a numbered directory of `base`, from `first` on; which one.
+fn open_copy(from: &Path, base: &Path, first: u32) -> anyhow::Result<(u32, Arc<RocksEngine>)> {
+    let mut life = first;
+    loop {
+        let to = base.join(life.to_string());
+        match copy(from, &to).and_then(|()| Ok(RocksEngine::open(&to, EngineOptions::small())?)) {
+            Ok(engine) => return Ok((life, engine)),
+            Err(error) if life + 1 >= first + COPIES_MAX => return Err(error),
+            // A file that RocksDB removed or renamed in between.
+            Err(_) => life += 1,
+        }
     }
 }
 

@@ -91,6 +91,13 @@ impl Watch {
                 self.look_at_remains(number, &host, now);
                 continue;
             }
+            if host.disk.is_copy() {
+                continue;
+            }
+            if host.is_refused() {
+                let why = host.fatal().unwrap_or_default();
+                self.found("copies", format!("{now:?}: {} is no copy: {why}", host.name));
+            }
             self.look(number, &host, now, &mut leases, note.then_some(recorder));
             if logs {
                 self.look_at_logs(number, &host, now);
@@ -100,8 +107,22 @@ impl Watch {
             }
         }
         self.exclusive(now, &leases);
+        self.look_at_copies(cluster);
         if logs {
             self.terms_apart(now);
+        }
+    }
+
+    /// A node that runs on a copy of a disk gets no message from any other store.
+    fn look_at_copies(&mut self, cluster: &Cluster<'_>) {
+        for copy in cluster.hosts.iter().chain(&cluster.twin).filter(|host| host.disk.is_copy()) {
+            let (Some(multi), Some(own)) = (copy.multi(), copy.store()) else { continue };
+            let mut others = cluster.hosts.iter().filter_map(|host| host.store());
+            if let Some(other) = others.find(|store| *store != own && multi.store_is_live(*store)) {
+                let what =
+                    format!("{:?}: a copy of store {own} hears store {other}", cluster.now());
+                self.found("copies", what);
+            }
         }
     }
 

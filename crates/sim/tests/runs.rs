@@ -99,6 +99,20 @@ fn stores_join_and_leave_and_lose_their_disks() {
     }
 }
 
+/// Seeds whose theme this is.
+#[test]
+fn copies_of_disks_and_wrong_clocks_do_no_harm() {
+    let reports = ["12", "28", "44", "60"].map(|seed| {
+        let (report, code) = report(&["--seed", seed, "--duration", "30s"]);
+        assert_eq!(code, Some(0), "seed {seed}: {}", report["violations"]);
+        report
+    });
+    for kind in ["restore-copy", "duplicate-store", "boot-wrong-clock"] {
+        let came = |report: &Value| report["faults"][kind].as_u64().unwrap_or(0);
+        assert!(reports.iter().map(came).sum::<u64>() > 0, "no {kind} in any run");
+    }
+}
+
 #[test]
 fn a_bug_is_found_and_the_exit_code_says_so() {
     let args = ["run", "--seed", "1", "--duration", "20s", "--bug", "skip-apply"];
