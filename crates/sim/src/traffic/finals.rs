@@ -4,7 +4,7 @@ use cribwork_client::ClientError;
 use cribwork_types::Timestamp;
 
 use super::terms::Terms;
-use super::{Worker, append, bank, insist, raw, register, straggler, sweep};
+use super::{Worker, append, bank, insist, mortal, raw, register, straggler, sweep};
 use cribwork_checker::Step;
 
 /// Reads every key that any worker may have written.
@@ -15,6 +15,7 @@ pub(super) async fn read_everything(mut worker: Worker) {
     }
     while !bank::read_all(&mut worker).await {}
     let shared = worker.shared.clone();
+    mortal::check_timestamps_advance(&worker).await;
     insist(&shared, || lock_everything(&worker)).await;
     insist(&shared, async || {
         let begun = worker.begin();

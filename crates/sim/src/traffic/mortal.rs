@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Worker;
+use super::{Worker, insist};
 use crate::clock::right_ms;
 use crate::recorder::now;
 
@@ -20,6 +20,10 @@ const SHORT: Duration = Duration::from_secs(1);
 const LONG: Duration = Duration::from_secs(24 * 60 * 60);
 /// Clocks of hosts are a step apart, and are read in whole milliseconds.
 const SLACK_MS: u64 = 10;
+/// Timestamps that are further ahead than this were carried there by wrong clocks, milliseconds.
+const AHEAD_MS: u64 = 60_000;
+/// For how long such timestamps are watched. The leader of placement may change meanwhile.
+const WATCHED: Duration = Duration::from_secs(4);
 
 /// What workers have found.
 #[derive(Default)]
@@ -92,6 +96,22 @@ async fn gone_ms(worker: &Worker) -> u64 {
     let off_ms = worker.shared.wall_off_max_ms;
     let written_ms = newest.physical_ms().max(right_ms(now()) + off_ms);
     written_ms + SHORT.as_millis() as u64 + off_ms + SLACK_MS
+}
+
+/// Checks that timestamps which are far ahead of the clock still advance, because locks expire by them.
+pub(super) async fn check_timestamps_advance(worker: &Worker) {
+    let physical_ms =
+        async || insist(&worker.shared, || worker.client.timestamp()).await.physical_ms();
+    let first_ms = physical_ms().await;
+    if first_ms < right_ms(now()) + AHEAD_MS {
+        return;
+    }
+    tokio::time::sleep(WATCHED).await;
+    let advanced_ms = physical_ms().await.saturating_sub(first_ms);
+    if advanced_ms < WATCHED.as_millis() as u64 / 4 {
+        let what = format!("timestamps advanced by {advanced_ms} ms in {WATCHED:?}");
+        worker.shared.judged.lock().wrong.push(what);
+    }
 }
 
 async fn read(worker: &mut Worker) -> bool {
