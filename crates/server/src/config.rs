@@ -3,7 +3,13 @@
 //! The file is TOML; a key that nobody knows is an error, because a misspelt setting that is silently
 //! ignored is worse than a node that does not start. Durations are written `500ms`, sizes `64MiB`.
 
-use std::path::{Path, PathBuf};
+mod listing;
+mod machine;
+mod sizing;
+mod sources;
+
+use std::path::PathBuf;
+use std::str::FromStr;
 use std::time::Duration;
 
 use cribwork_engine::EngineOptions;
@@ -11,8 +17,9 @@ use cribwork_multiraft::MultiRaftOptions;
 use cribwork_types::StoreId;
 use serde::Deserialize;
 
+use crate::ServerError;
 use crate::kv::KvLimits;
-use crate::{ServerError, units};
+use crate::units::field;
 
 /// Most addresses in a join list.
 const JOIN_MAX: usize = 256;
@@ -25,34 +32,43 @@ const SNAPSHOT_RATE_MIN: u64 = 1 << 20;
 /// RocksDB may go down to a twentieth of it, in hundred portions a second. Less would be held up by its own pace.
 const BACKGROUND_WRITES_MIN: u64 = 16 << 20;
 
+/// The smallest memtable that RocksDB uses. A smaller cache or log is a number that lacks its unit.
+const ENGINE_SIZE_MIN: u64 = 64 << 10;
+
 /// With fewer connections, clients would push out the peers of the node.
 const CONNECTIONS_MIN: usize = 64;
 
 /// What the largest message may be set to: no less than every node accepts, and no more than protobuf allows.
 const LARGE_MESSAGE_BYTES: std::ops::RangeInclusive<u64> = 16 << 20..=2 << 30;
 
-/// All settings of a node.
+/// All settings of a node. The defaults do not depend on the machine; [`Config::load`] sizes them for its memory.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Config {
     /// Directory of the store; made if there is none.
     pub data_dir: PathBuf,
     /// `host:port` of the gRPC port. Port 0 takes a free one.
+    #[serde(deserialize_with = "field::address")]
     pub listen: String,
     /// `host:port` of the HTTP port. Port 0 takes a free one.
+    #[serde(deserialize_with = "field::address")]
     pub http: String,
     /// `host:port` under which others reach the gRPC port; by default what `listen` became. Must be
     /// given if `listen` is a wildcard.
+    #[serde(deserialize_with = "field::optional_address")]
     pub advertise: Option<String>,
     /// gRPC addresses of any nodes of the cluster, this one included or not. For a new cluster: of
     /// all its first nodes, in the order of their store ids.
+    #[serde(deserialize_with = "field::addresses")]
     pub join: Vec<String>,
     /// Failure domain, for placement; empty for none.
     pub zone: String,
     /// A store that is damaged is set aside, and the node joins its cluster as a new one, with nothing.
     /// Otherwise it does not start, or ends when it meets the damage.
+    #[serde(deserialize_with = "field::boolean")]
     pub rebuild_damaged: bool,
     /// Threads that serve tasks. One is the cheapest on small machines.
+    #[serde(deserialize_with = "field::count")]
     pub workers: usize,
     /// Sizes of the storage engine.
     pub engine: EngineConfig,
@@ -88,26 +104,28 @@ impl Default for Config {
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct EngineConfig {
     /// Cache of blocks read from disk.
-    #[serde(deserialize_with = "units::size")]
+    #[serde(deserialize_with = "field::size")]
     pub block_cache: u64,
     /// Memtable of the Raft log.
-    #[serde(deserialize_with = "units::size")]
+    #[serde(deserialize_with = "field::size")]
     pub raft_memtable: u64,
     /// Memtable of every other column family; those of raw and of long values have twice as much.
-    #[serde(deserialize_with = "units::size")]
+    #[serde(deserialize_with = "field::size")]
     pub data_memtable: u64,
     /// All memtables together.
-    #[serde(deserialize_with = "units::size")]
+    #[serde(deserialize_with = "field::size")]
     pub memtables_max: u64,
     /// The write-ahead log.
-    #[serde(deserialize_with = "units::size")]
+    #[serde(deserialize_with = "field::size")]
     pub wal_max: u64,
     /// Threads that flush and compact.
+    #[serde(deserialize_with = "field::count")]
     pub background_jobs: u16,
     /// Bytes that they may write a second.
-    #[serde(deserialize_with = "units::size")]
+    #[serde(deserialize_with = "field::size")]
     pub background_writes: u64,
     /// Table files kept open.
+    #[serde(deserialize_with = "field::count")]
     pub open_files_max: u32,
 }
 
@@ -146,6 +164,29 @@ impl EngineConfig {
             open_files_max: i32::try_from(self.open_files_max).unwrap_or(i32::MAX),
         }
     }
+
+    fn check(&self) -> Result<(), ServerError> {
+        // To RocksDB, zero means no cache or no limit, but it has no meaning for a memtable.
+        let sizes = [
+            ("block-cache", self.block_cache, true),
+            ("raft-memtable", self.raft_memtable, false),
+            ("data-memtable", self.data_memtable, false),
+            ("memtables-max", self.memtables_max, true),
+            ("wal-max", self.wal_max, true),
+        ];
+        for (name, bytes, may_be_zero) in sizes {
+            if bytes < ENGINE_SIZE_MIN && !(may_be_zero && bytes == 0) {
+                return Err(ServerError::Config(format!(
+                    "engine.{name} is {bytes} bytes and must be at least 64KiB: give a unit, as in \"64MiB\""
+                )));
+            }
+        }
+        if self.background_writes < BACKGROUND_WRITES_MIN {
+            let why = "engine.background-writes must be at least 16MiB";
+            return Err(ServerError::Config(why.to_owned()));
+        }
+        Ok(())
+    }
 }
 
 /// Times of replication. The same on all nodes of a cluster.
@@ -154,29 +195,31 @@ impl EngineConfig {
 pub struct RaftConfig {
     /// How long a follower refuses votes after its leader's last message, and a leader may serve
     /// without hearing from a majority.
-    #[serde(deserialize_with = "units::duration")]
+    #[serde(deserialize_with = "field::duration")]
     pub lease: Duration,
     /// Period of the messages by which nodes see each other alive.
-    #[serde(deserialize_with = "units::duration")]
+    #[serde(deserialize_with = "field::duration")]
     pub liveness_period: Duration,
     /// A node not heard from for this long is taken for dead.
-    #[serde(deserialize_with = "units::duration")]
+    #[serde(deserialize_with = "field::duration")]
     pub liveness_timeout: Duration,
     /// How often the lease of a leader that only serves reads is renewed.
-    #[serde(deserialize_with = "units::duration")]
+    #[serde(deserialize_with = "field::duration")]
     pub lease_renewal: Duration,
     /// How long a transfer of leadership may take.
-    #[serde(deserialize_with = "units::duration")]
+    #[serde(deserialize_with = "field::duration")]
     pub transfer_timeout: Duration,
     /// Log entries of one range after which its log is cut.
+    #[serde(deserialize_with = "field::count")]
     pub log_entries_max: u64,
     /// Entries that stay for slow followers when a log is cut.
+    #[serde(deserialize_with = "field::count")]
     pub log_entries_kept: u64,
     /// Bytes of one range's log after which it is cut.
-    #[serde(deserialize_with = "units::size")]
+    #[serde(deserialize_with = "field::size")]
     pub log_bytes_max: u64,
     /// Bytes of snapshots that the node sends a second; 0 for no limit.
-    #[serde(deserialize_with = "units::size")]
+    #[serde(deserialize_with = "field::size")]
     pub snapshot_rate: u64,
 }
 
@@ -245,27 +288,31 @@ impl RaftConfig {
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct LimitsConfig {
     /// Commands of all clients that may be under way.
+    #[serde(deserialize_with = "field::count")]
     pub commands_in_flight_max: usize,
     /// Bytes of keys and values that these may hold together.
-    #[serde(deserialize_with = "units::size")]
+    #[serde(deserialize_with = "field::size")]
     pub bytes_in_flight_max: u64,
     /// Commands of one batch stream that may be under way.
+    #[serde(deserialize_with = "field::count")]
     pub stream_commands_max: usize,
     /// Commands that may wait for others on the same keys.
+    #[serde(deserialize_with = "field::count")]
     pub latch_waiters_max: usize,
     /// What a refused client is told to wait.
-    #[serde(deserialize_with = "units::duration")]
+    #[serde(deserialize_with = "field::duration")]
     pub busy_backoff: Duration,
     /// Memory that one answer may take.
-    #[serde(deserialize_with = "units::size")]
+    #[serde(deserialize_with = "field::size")]
     pub answer_bytes_max: u64,
     /// Memory that all answers may take until they are sent.
-    #[serde(deserialize_with = "units::size")]
+    #[serde(deserialize_with = "field::size")]
     pub answer_memory_max: u64,
     /// Size of one `BatchCommands` message, and of all large ones that are arriving.
-    #[serde(deserialize_with = "units::size")]
+    #[serde(deserialize_with = "field::size")]
     pub batch_bytes_max: u64,
     /// Connections of the gRPC port, peers included.
+    #[serde(deserialize_with = "field::count")]
     pub connections_max: usize,
 }
 
@@ -328,6 +375,7 @@ impl LimitsConfig {
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct LogConfig {
     /// A level, or a filter such as `info,cribwork_multiraft=debug`.
+    #[serde(deserialize_with = "field::log_level")]
     pub level: String,
     /// Lines for people or for machines.
     pub format: LogFormat,
@@ -340,8 +388,7 @@ impl Default for LogConfig {
 }
 
 /// The form of a log line.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogFormat {
     /// For people.
     #[default]
@@ -350,26 +397,26 @@ pub enum LogFormat {
     Json,
 }
 
+impl FromStr for LogFormat {
+    type Err = String;
+
+    /// Reads `text`, which is also called `human`, or `json`, in any case.
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.trim().to_ascii_lowercase().as_str() {
+            "text" | "human" => Ok(Self::Text),
+            "json" => Ok(Self::Json),
+            _ => Err(format!("{text:?} is not a log format: use human (or text) or json")),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for LogFormat {
+    fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        String::deserialize(input)?.parse().map_err(serde::de::Error::custom)
+    }
+}
+
 impl Config {
-    /// Reads settings from TOML text; what is not given has its default.
-    ///
-    /// # Errors
-    /// [`ServerError::Config`] that names line and column.
-    pub fn from_toml(text: &str) -> Result<Self, ServerError> {
-        toml::from_str(text).map_err(|error| ServerError::Config(error.to_string()))
-    }
-
-    /// Reads settings from a file.
-    ///
-    /// # Errors
-    /// [`ServerError::File`], or [`ServerError::Config`] that names file, line and column.
-    pub fn from_file(path: &Path) -> Result<Self, ServerError> {
-        let text = std::fs::read_to_string(path)
-            .map_err(|error| ServerError::File { path: path.to_owned(), why: error.to_string() })?;
-        toml::from_str(&text)
-            .map_err(|error| ServerError::Config(format!("{}: {error}", path.display())))
-    }
-
     /// Checks what the types cannot: called by [`crate::Node::start`].
     ///
     /// # Errors
@@ -383,34 +430,34 @@ impl Config {
             return fail(format!("workers must be between 1 and {WORKERS_MAX}"));
         }
         if self.rebuild_damaged && self.join.is_empty() {
-            return fail("rebuild-damaged needs join: whom should a new store ask?".to_owned());
-        }
-        if self.engine.background_writes < BACKGROUND_WRITES_MIN {
-            return fail("engine.background-writes must be at least 16MiB".to_owned());
+            return fail("rebuild-damaged needs join, to find the cluster again".to_owned());
         }
         if self.join.len() > JOIN_MAX {
             return fail(format!("join names more than {JOIN_MAX} addresses"));
         }
-        for address in self.join.iter().chain([&self.listen, &self.http]).chain(&self.advertise) {
-            check_address(address)?;
-        }
+        check_address("listen", &self.listen)?;
+        check_address("http", &self.http)?;
+        self.advertise.iter().try_for_each(|address| check_address("advertise", address))?;
+        self.join.iter().try_for_each(|address| check_address("join", address))?;
         if self.advertise.is_none() && is_wildcard(&self.listen) {
             let listen = &self.listen;
             return fail(format!("advertise must be given, because listen is {listen}"));
         }
-        if self.advertise.as_deref().is_some_and(is_wildcard) {
+        if self.advertise.as_deref().is_some_and(|it| is_wildcard(it) || it.ends_with(":0")) {
             return fail("advertise must be an address that others can reach".to_owned());
         }
+        self.engine.check()?;
         self.limits.check()?;
         self.raft.check()
     }
 }
 
-fn check_address(address: &str) -> Result<(), ServerError> {
-    let port = address.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>()));
-    match port {
-        Some((host, Ok(_))) if !host.is_empty() && !address.contains(char::is_whitespace) => Ok(()),
-        _ => Err(ServerError::Config(format!("{address:?} is not HOST:PORT"))),
+/// For a `Config` that a program has built: parsed settings are `HOST:PORT` already.
+fn check_address(setting: &str, address: &str) -> Result<(), ServerError> {
+    let is_plain = !address.contains(|c: char| c == '/' || c.is_whitespace());
+    match address.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>())) {
+        Some((host, Ok(_))) if is_plain && !host.is_empty() => Ok(()),
+        _ => Err(ServerError::Config(format!("{setting}: {address:?} is not HOST:PORT"))),
     }
 }
 
@@ -457,6 +504,30 @@ mod tests {
     }
 
     #[test]
+    fn the_file_takes_what_flags_take() {
+        let plain =
+            "listen = 'a:1'\njoin = ['a:1', 'b:2']\nrebuild-damaged = true\nlog.level = 'warn'";
+        for text in [
+            "listen = 'http://a:1/'\njoin = 'a:1, b:2,'\nrebuild-damaged = 'Yes'\nlog.level = 'WARNING'",
+            "listen = ' a:1'\nadvertise = ''\njoin = ['a:1,b:2', '', 'a:1']\nrebuild-damaged = 1\n\
+             log = { level = 'warn', format = 'Human' }",
+        ] {
+            assert_eq!(
+                Config::from_toml(text).unwrap(),
+                Config::from_toml(plain).unwrap(),
+                "{text}"
+            );
+        }
+        assert_eq!(Config::from_toml("workers = '2'").unwrap().workers, 2);
+        assert!(message("engine.background-jobs = 65536").contains("too large"));
+        for line in ["log.level = 'loud'", "rebuild-damaged = 2", "join = ['a:1', 2]", "http = 80"]
+        {
+            let refusal = message(&format!("\n{line}"));
+            assert!(refusal.contains("line 2") && refusal.contains(line), "{refusal}");
+        }
+    }
+
+    #[test]
     fn errors_name_the_line_and_the_key() {
         let misspelt = message("listen = \"a:1\"\nzoen = \"x\"");
         assert!(misspelt.contains("line 2") && misspelt.contains("zoen"), "{misspelt}");
@@ -474,6 +545,12 @@ mod tests {
         assert!(message("join = [\"a\"]").contains("HOST:PORT"));
         assert!(message("[limits]\nbatch-bytes-max = \"1MiB\"").contains("batch-bytes-max"));
         assert!(message("[limits]\nanswer-bytes-max = \"1GiB\"").contains("answer-memory-max"));
+        assert!(message("advertise = 'a:0'").contains("advertise"));
+        assert!(message("engine.block-cache = 512").contains("engine.block-cache"));
+        assert!(message("engine.data-memtable = 0").contains("engine.data-memtable"));
+        Config::from_toml("engine.block-cache = 0").unwrap().check().unwrap();
+        let url = Config { join: vec!["http://a:1".to_owned()], ..Config::default() };
+        assert!(url.check().unwrap_err().to_string().contains("join"));
         assert!(message("workers = 0").contains("workers"));
         assert!(message("rebuild-damaged = true").contains("join"));
         assert!(message("[engine]\nbackground-writes = 1024").contains("background-writes"));

@@ -1,8 +1,19 @@
-//! Durations and sizes as people write them: `10s`, `500ms`; `64MiB`, `16B`, `1024`.
+//! Values as people write them: durations, sizes, booleans, addresses and log levels. Flags, environment variables,
+//! the configuration file and `config set` all use these parsers.
+
+mod address;
+pub(crate) mod field;
+mod log_level;
 
 use std::time::Duration;
 
-use serde::{Deserialize, Deserializer, de};
+pub(crate) use self::address::{parse_address, parse_addresses, parse_endpoints};
+pub(crate) use self::log_level::parse_log_level;
+
+/// The binary units that sizes are printed in, largest first.
+const PRINTED_UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
+/// The units that every released build reads, after a whole number.
+const PORTABLE_UNITS: [&str; 9] = ["", "B", "kB", "MB", "GB", "KiB", "MiB", "GiB", "TiB"];
 
 /// Units, in any case. A bare letter is binary, as for `dd`, systemd and the JVM.
 const UNITS: [(&[&str], u64); 9] = [
@@ -22,8 +33,27 @@ const UNITS: [(&[&str], u64); 9] = [
 /// # Errors
 /// A sentence that names the text and an example.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let why = |error| format!("{text:?} is no duration such as \"10s\" or \"500ms\": {error}");
-    humantime::parse_duration(text.trim()).map_err(why)
+    let why = |error| format!("{text:?} is not a duration such as \"10s\" or \"500ms\": {error}");
+    humantime::parse_duration(&portable_duration(text)).map_err(why)
+}
+
+/// Spells a duration so that every released build reads it: with units in lower case. `M` stays, because it means
+/// months and `m` minutes.
+pub(crate) fn portable_duration(text: &str) -> String {
+    let has_months = text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M");
+    match has_months {
+        true => text.trim().to_owned(),
+        false => text.trim().to_ascii_lowercase(),
+    }
+}
+
+/// Reads `true`, `on`, `yes` or `1`, or their opposites, in any case.
+pub(crate) fn parse_bool(text: &str) -> Result<bool, String> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "true" | "on" | "yes" | "1" => Ok(true),
+        "false" | "off" | "no" | "0" => Ok(false),
+        _ => Err(format!("{text:?} is not one of true, false, on, off, yes, no, 1 and 0")),
+    }
 }
 
 /// Reads a size in bytes such as `64MiB`, `1.5 GB`, `512M` or `1024`. A fraction of a byte is dropped.
@@ -32,7 +62,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 /// A sentence that names the text and an example.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     size_bytes(text.trim())
-        .ok_or_else(|| format!("{text:?} is no size such as \"64MiB\", \"1.5GB\" or \"1024\""))
+        .ok_or_else(|| format!("{text:?} is not a size such as \"64MiB\", \"1.5GB\" or \"1024\""))
 }
 
 fn size_bytes(text: &str) -> Option<u64> {
@@ -51,22 +81,20 @@ fn size_bytes(text: &str) -> Option<u64> {
     whole.parse::<u64>().ok()?.checked_mul(*factor)?.checked_add(u64::try_from(part).ok()?)
 }
 
-/// For `#[serde(deserialize_with)]`: a duration as text.
-pub(crate) fn duration<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
-    parse_duration(&String::deserialize(input)?).map_err(de::Error::custom)
+/// Prints a size exactly, in the largest binary unit that divides it.
+pub(crate) fn format_size(bytes: u64) -> String {
+    match PRINTED_UNITS.iter().find(|(_, bits)| bytes > 0 && bytes.trailing_zeros() >= *bits) {
+        Some((unit, bits)) => format!("{}{unit}", bytes >> bits),
+        None => format!("{bytes}B"),
+    }
 }
 
-/// For `#[serde(deserialize_with)]`: a size as text or as a number of bytes.
-pub(crate) fn size<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
-    #[derive(Deserialize)]
-    #[serde(untagged, expecting = "expected a size such as \"64MiB\" or a number of bytes")]
-    enum Size {
-        Bytes(u64),
-        Text(String),
-    }
-    match Size::deserialize(input)? {
-        Size::Bytes(bytes) => Ok(bytes),
-        Size::Text(text) => parse_size(&text).map_err(de::Error::custom),
+/// Spells a size so that every released build reads it. `text` is kept if it is spelt that way already.
+pub(crate) fn portable_size(text: &str, bytes: u64) -> String {
+    let unit = text.trim().trim_start_matches(|c: char| c.is_ascii_digit()).trim_start();
+    match PORTABLE_UNITS.contains(&unit) {
+        true => text.trim().to_owned(),
+        false => format_size(bytes),
     }
 }
 
@@ -111,6 +139,30 @@ mod tests {
     #[test]
     fn durations() {
         assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
-        assert!(parse_duration("5").is_err());
+        assert_eq!(parse_duration(" 1Min 500MS\r"), Ok(Duration::from_millis(60_500)));
+        assert_eq!(parse_duration("1M"), parse_duration("1month"));
+        for text in ["5", "", "-1s", "1,5s", "5M 30S"] {
+            assert!(parse_duration(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn booleans() {
+        for (yes, no) in [("true", "false"), ("ON", "Off"), (" yes", "no\r"), ("1", "0")] {
+            assert_eq!((parse_bool(yes), parse_bool(no)), (Ok(true), Ok(false)));
+        }
+        for text in ["", "2", "maybe", "o"] {
+            assert!(parse_bool(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn printed_sizes_are_exact() {
+        for (bytes, text) in
+            [(0, "0B"), (1025, "1025B"), (3 << 29, "1536MiB"), (1 << 50, "1024TiB")]
+        {
+            assert_eq!(format_size(bytes), text);
+            assert_eq!(parse_size(text), Ok(bytes));
+        }
     }
 }

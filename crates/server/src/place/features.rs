@@ -1,4 +1,5 @@
-//! Which features the cluster may use: stores say what their builds know, and the level rises with the last.
+//! Which features the cluster may use: stores say what their builds know, and the level rises with the last,
+//! unless the setting `hold_features` is on.
 
 use cribwork_placement::{PlacementPolicy, StoreState, common_level};
 use cribwork_types::{Feature, FeatureLevel, StoreId};
@@ -18,6 +19,9 @@ impl Lead {
 
     /// The level that the cluster could be at. Whatever stores say, this node reads the tables.
     fn common_level(&self) -> FeatureLevel {
+        if self.settings.holds_features() {
+            return self.features;
+        }
         let said = self.known().map(|(_, known)| known);
         common_level(self.features, said.chain([Some(FeatureLevel::OWN)]))
     }

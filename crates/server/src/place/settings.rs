@@ -1,6 +1,7 @@
 //! Settings of the whole cluster, kept by placement. Only what has an effect is here.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use cribwork_multiraft::COLD_AFTER;
@@ -13,6 +14,7 @@ use cribwork_types::quirk::{Quirk, at_work};
 
 use crate::autosplit::SPLIT_SIZE_BYTES;
 use crate::loadsplit::SPLIT_LOAD;
+use crate::units::{parse_bool, portable_duration, portable_size};
 use crate::{ServerError, parse_duration, parse_size};
 
 const REPLICATION_FACTOR: &str = "replication_factor";
@@ -62,6 +64,10 @@ const SLOW_SYNC: &str = "slow_sync";
 /// Shorter, and disks would count as slow that nobody waits for.
 const SLOW_SYNC_MIN: Duration = Duration::from_millis(10);
 
+/// A build that does not know this name keeps the stored value and ignores it. That is safe, because a leader never
+/// raises the level above that of its own build.
+const HOLD_FEATURES: &str = "hold_features";
+
 const ON: &str = "on";
 const OFF: &str = "off";
 
@@ -69,7 +75,7 @@ const OFF: &str = "off";
 const AUTO: &str = "auto";
 
 /// Name, and what it means.
-const ALL: [(&str, &str); 12] = [
+const ALL: [(&str, &str); 13] = [
     (REPLICATION_FACTOR, "Replicas of each range: 1, 3 or 5."),
     (
         REPAIR_AFTER,
@@ -109,6 +115,10 @@ const ALL: [(&str, &str); 12] = [
         SLOW_SYNC,
         "A node whose syncs take longer leads nothing while others are several times as fast; 10ms or more, 0s for never.",
     ),
+    (
+        HOLD_FEATURES,
+        "Whether the feature level stays as it is after an upgrade, so that nodes can go back to the previous build; on or off.",
+    ),
 ];
 
 /// How much history a client keeps that moves the safe point itself.
@@ -136,68 +146,52 @@ impl Settings {
         &self.set
     }
 
-    /// The same with one setting changed.
+    /// The same with one setting changed. The value is stored in a spelling that released builds read too, because one
+    /// of them may lead placement later, and would use the default instead.
     pub(super) fn with(&self, key: &str, value: &str) -> Result<Self, ServerError> {
-        let invalid = |why: String| Err(ServerError::Invalid(format!("{key}: {why}")));
-        let checked = match key {
-            REPLICATION_FACTOR => match value.parse().map(ReplicationFactor::new) {
-                Ok(Ok(factor)) => factor.get().to_string(),
-                _ => return invalid(format!("{value:?} is not 1, 3 or 5")),
+        let duration = |allowed: &dyn Fn(Duration) -> bool, rule: &str| match allowed(
+            parse_duration(value)?,
+        ) {
+            true => Ok(portable_duration(value)),
+            false => Err(format!("{value:?} is {rule}")),
+        };
+        let size = |allowed: RangeInclusive<u64>, rule: &str| {
+            let bytes = parse_size(value)?;
+            match allowed.contains(&bytes) {
+                true => Ok(portable_size(value, bytes)),
+                false => Err(format!("{value:?} is {rule}")),
+            }
+        };
+        let zero_or = |min: Duration| move |time: Duration| time.is_zero() || time >= min;
+        let name = stored_name(key);
+        let checked = match name.as_str() {
+            REPLICATION_FACTOR => match value.trim().parse().map(ReplicationFactor::new) {
+                Ok(Ok(factor)) => Ok(factor.get().to_string()),
+                _ => Err(format!("{value:?} is not 1, 3 or 5")),
             },
-            REPAIR_AFTER => match parse_duration(value) {
-                Ok(after) if after >= REPAIR_AFTER_MIN => value.trim().to_owned(),
-                Ok(_) => return invalid(format!("{value} is shorter than 5s")),
-                Err(why) => return invalid(why),
-            },
-            SPLIT_SIZE => match parse_size(value) {
-                Ok(SPLIT_SIZE_MIN..=SPLIT_SIZE_MAX) => value.trim().to_owned(),
-                Ok(_) => return invalid(format!("{value} is not from 1MiB to 256MiB")),
-                Err(why) => return invalid(why),
-            },
+            REPAIR_AFTER => duration(&|after| after >= REPAIR_AFTER_MIN, "shorter than 5s"),
+            SPLIT_SIZE => size(SPLIT_SIZE_MIN..=SPLIT_SIZE_MAX, "not from 1MiB to 256MiB"),
             SPLIT_LOAD_NAME => match value.trim().parse() {
-                Ok(0 | SPLIT_LOAD_MIN..) => value.trim().to_owned(),
-                _ => return invalid(format!("{value:?} is neither 0 nor a number from 100 on")),
+                Ok(0 | SPLIT_LOAD_MIN..) => Ok(value.trim().to_owned()),
+                _ => Err(format!("{value:?} is neither 0 nor a number from 100 on")),
             },
-            MERGE_BELOW => match parse_size(value) {
-                Ok(size) if size <= self.split_size_bytes() / MERGE_PART_MAX => {
-                    value.trim().to_owned()
-                }
-                Ok(_) => return invalid(format!("{value} is more than half of split_size")),
-                Err(why) => return invalid(why),
-            },
-            MERGE_AFTER => match parse_duration(value) {
-                Ok(after) if after >= MERGE_AFTER_MIN => value.trim().to_owned(),
-                Ok(_) => return invalid(format!("{value} is shorter than 1s")),
-                Err(why) => return invalid(why),
-            },
-            COLD_AFTER_NAME => match parse_duration(value) {
-                Ok(after) if after.is_zero() || after >= COLD_AFTER_MIN => value.trim().to_owned(),
-                Ok(_) => return invalid(format!("{value} is neither 0s nor 1s or more")),
-                Err(why) => return invalid(why),
-            },
-            GC_LIFE_TIME => match parse_duration(value) {
-                Ok(life) if life.is_zero() || life >= GC_LIFE_TIME_MIN => value.trim().to_owned(),
-                Ok(_) => return invalid(format!("{value} is neither 0s nor 1s or more")),
-                Err(why) => return invalid(why),
-            },
-            DISK_RESERVE if value.trim() == AUTO => AUTO.to_owned(),
-            DISK_RESERVE => match parse_size(value) {
-                Ok(_) => value.trim().to_owned(),
-                Err(why) => return invalid(why),
-            },
-            MERGE | REPLACE_DIFFERING => match value.trim() {
-                value @ (ON | OFF) => value.to_owned(),
-                _ => return invalid(format!("{value:?} is neither on nor off")),
-            },
-            SLOW_SYNC => match parse_duration(value) {
-                Ok(took) if took.is_zero() || took >= SLOW_SYNC_MIN => value.trim().to_owned(),
-                Ok(_) => return invalid(format!("{value} is neither 0s nor 10ms or more")),
-                Err(why) => return invalid(why),
-            },
+            MERGE_BELOW => {
+                size(0..=self.split_size_bytes() / MERGE_PART_MAX, "more than half of split_size")
+            }
+            MERGE_AFTER => duration(&|after| after >= MERGE_AFTER_MIN, "shorter than 1s"),
+            COLD_AFTER_NAME => duration(&zero_or(COLD_AFTER_MIN), "neither 0s nor 1s or more"),
+            GC_LIFE_TIME => duration(&zero_or(GC_LIFE_TIME_MIN), "neither 0s nor 1s or more"),
+            DISK_RESERVE if value.trim().eq_ignore_ascii_case(AUTO) => Ok(AUTO.to_owned()),
+            DISK_RESERVE => parse_size(value).map(|bytes| portable_size(value, bytes)),
+            MERGE | REPLACE_DIFFERING | HOLD_FEATURES => {
+                parse_bool(value).map(|on| if on { ON } else { OFF }.to_owned())
+            }
+            SLOW_SYNC => duration(&zero_or(SLOW_SYNC_MIN), "neither 0s nor 10ms or more"),
             _ => return Err(unknown(key)),
         };
+        let checked = checked.map_err(|why| ServerError::Invalid(format!("{name}: {why}")))?;
         let mut set = self.set.clone();
-        set.insert(key.to_owned(), checked);
+        set.insert(name, checked);
         Ok(Self { set })
     }
 
@@ -236,7 +230,8 @@ impl Settings {
 
     /// All settings, or the one with this name.
     pub(super) fn list(&self, key: &str) -> Result<Vec<Setting>, ServerError> {
-        let wanted = ALL.iter().filter(|(name, _)| key.is_empty() || key == *name);
+        let asked = stored_name(key);
+        let wanted = ALL.iter().filter(|(name, _)| key.is_empty() || asked == *name);
         let setting = |(name, meaning): &(&str, &str)| Setting {
             key: (*name).to_owned(),
             value: self.value(name),
@@ -260,7 +255,7 @@ impl Settings {
             COLD_AFTER_NAME => format!("{}s", COLD_AFTER.as_secs()),
             GC_LIFE_TIME => format!("{}m", GC_LIFE_TIME_DEFAULT.as_secs() / 60),
             DISK_RESERVE => AUTO.to_owned(),
-            REPLACE_DIFFERING => OFF.to_owned(),
+            REPLACE_DIFFERING | HOLD_FEATURES => OFF.to_owned(),
             SLOW_SYNC => format!("{SLOW_SYNC_MS}ms"),
             _ => format!("{}s", REPAIR_AFTER_MS / 1000),
         };
@@ -316,6 +311,11 @@ impl Settings {
         self.value(REPLACE_DIFFERING) == ON
     }
 
+    /// Whether the feature level must not rise.
+    pub(super) fn holds_features(&self) -> bool {
+        self.set.get(HOLD_FEATURES).is_some_and(|value| value == ON)
+    }
+
     /// What the schedulers may do.
     pub(super) fn policy(&self) -> PlacementPolicy {
         // What is stored was checked; a value that this build cannot read counts as not set.
@@ -351,6 +351,11 @@ fn leaders() -> BalancePolicy {
     }
 }
 
+/// Accepts `split-size` for `split_size`, because the keys of the configuration file have hyphens.
+fn stored_name(key: &str) -> String {
+    key.trim().to_ascii_lowercase().replace('-', "_")
+}
+
 fn unknown(key: &str) -> ServerError {
     let names: Vec<&str> = ALL.iter().map(|(name, _)| *name).collect();
     ServerError::Invalid(format!("{key:?} is no setting: there are {}", names.join(", ")))
@@ -365,7 +370,7 @@ mod tests {
         let settings = Settings::default();
         assert_eq!(settings.policy(), PlacementPolicy::default());
         let values: Vec<_> = settings.list("").unwrap().into_iter().map(|it| it.value).collect();
-        let defaults = "3 300s 96MiB 20000 on 20MiB 60m 30s 10m auto off 100ms";
+        let defaults = "3 300s 96MiB 20000 on 20MiB 60m 30s 10m auto off 100ms off";
         assert_eq!(values.join(" "), defaults);
         assert!(!settings.replaces_differing());
         assert!(settings.with(REPLACE_DIFFERING, "on").unwrap().replaces_differing());
@@ -415,13 +420,32 @@ mod tests {
             (COLD_AFTER_NAME, "10ms"),
             (GC_LIFE_TIME, "10ms"),
             (DISK_RESERVE, "lots"),
-            (REPLACE_DIFFERING, "yes"),
+            (REPLACE_DIFFERING, "maybe"),
             (SLOW_SYNC, "9ms"),
             ("x", "1"),
         ] {
             assert!(settings.with(key, value).is_err(), "{key}={value}");
         }
         assert!(settings.list("x").unwrap_err().to_string().contains(REPAIR_AFTER));
+    }
+
+    #[test]
+    fn values_are_stored_as_released_builds_read_them() {
+        for (key, typed, stored) in [
+            (SPLIT_SIZE, "64M", "64MiB"),
+            (SPLIT_SIZE, "64mb", "62500KiB"),
+            (SPLIT_SIZE, " 64 MB ", "64 MB"),
+            ("Merge-Below", "1.5MiB", "1536KiB"),
+            (DISK_RESERVE, "1TB", "976562500KiB"),
+            (DISK_RESERVE, "Auto", "auto"),
+            (REPAIR_AFTER, "10Min", "10min"),
+            (MERGE, "false", "off"),
+            (HOLD_FEATURES, "YES", "on"),
+            (REPLICATION_FACTOR, " 5\r", "5"),
+        ] {
+            let settings = Settings::default().with(key, typed).unwrap();
+            assert_eq!(settings.list(key).unwrap()[0].value, stored, "{key}={typed}");
+        }
     }
 
     #[test]

@@ -49,3 +49,26 @@ fn what_is_new_waits_for_the_last_node() {
     }
     assert_eq!(register(&life, NEW.0).unwrap(), 4);
 }
+
+#[test]
+fn a_held_level_does_not_rise_until_it_is_released() {
+    let hold = |life: &Life, value| life.wait(life.place.config("hold_features", Some(value)));
+    let level_with = |life: &Life, third| {
+        life.beat_of_build(1, NEW).unwrap();
+        life.beat_of_build(2, NEW).unwrap();
+        FeatureLevel(life.beat_of_build(3, third).unwrap().feature_level)
+    };
+    let life = Life::first(2);
+    assert_eq!(level_with(&life, OLD), OLD);
+    hold(&life, "on").unwrap();
+    assert_eq!(level_with(&life, NEW), OLD, "all nodes are upgraded");
+    assert_eq!(merge(&life).unwrap_err().code(), "CW-SERVER-NOT-AGREED");
+
+    let life = life.crash();
+    assert_eq!(level_with(&life, NEW), OLD, "the next leader holds it too");
+    assert_eq!(level_with(&life, OLD), OLD, "a node can go back");
+    hold(&life, "off").unwrap();
+    assert_eq!(level_with(&life, NEW), NEW);
+    hold(&life, "on").unwrap();
+    assert_eq!(level_with(&life, NEW), NEW, "the level never falls");
+}

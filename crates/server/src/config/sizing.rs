@@ -1,0 +1,151 @@
+//! Sizes caches and budgets for the memory that a node may use.
+
+use super::{Config, LARGE_MESSAGE_BYTES};
+use crate::ServerError;
+use crate::units::format_size;
+
+const MIB: u64 = 1 << 20;
+
+/// From here on the defaults fit. They are made for a machine with 4 GiB, of which the kernel keeps a part.
+const FULL_SIZE_FROM: u64 = 3584 * MIB;
+/// Memory beyond this makes the block cache grow.
+const GROWTH_FROM: u64 = 4096 * MIB;
+/// The block cache gets one part in so many of that. The rest is left to the page cache, which holds the same blocks
+/// compressed, and to other nodes on the machine.
+const BLOCK_CACHE_PART: u64 = 8;
+
+impl Config {
+    /// The bytes that all configurable caches and budgets take if they are full at the same time.
+    pub fn memory_budget(&self) -> u64 {
+        let (engine, limits) = (&self.engine, &self.limits);
+        let budgets = [
+            engine.block_cache,
+            engine.memtables_max,
+            limits.bytes_in_flight_max,
+            limits.answer_memory_max,
+            limits.batch_bytes_max,
+        ];
+        budgets.into_iter().fold(0, u64::saturating_add)
+    }
+}
+
+/// Sizes the settings that `file` does not give, and refuses given ones that cannot fit.
+pub(super) fn fit(config: &mut Config, memory: u64, file: &toml::Table) -> Result<(), ServerError> {
+    let given = |table: &str, key: &str| file.get(table).is_some_and(|it| it.get(key).is_some());
+    let message_min = *LARGE_MESSAGE_BYTES.start();
+    let (engine, limits) = (&mut config.engine, &mut config.limits);
+    let scaled = [
+        ("engine", "block-cache", &mut engine.block_cache, 8 * MIB),
+        ("engine", "raft-memtable", &mut engine.raft_memtable, 4 * MIB),
+        ("engine", "data-memtable", &mut engine.data_memtable, 2 * MIB),
+        ("engine", "memtables-max", &mut engine.memtables_max, 24 * MIB),
+        ("limits", "bytes-in-flight-max", &mut limits.bytes_in_flight_max, message_min),
+        ("limits", "answer-bytes-max", &mut limits.answer_bytes_max, message_min),
+        ("limits", "answer-memory-max", &mut limits.answer_memory_max, 2 * message_min),
+        ("limits", "batch-bytes-max", &mut limits.batch_bytes_max, message_min),
+    ];
+    for (table, key, bytes, floor) in scaled {
+        if !given(table, key) {
+            *bytes = (*bytes / MIB * memory.min(FULL_SIZE_FROM) / FULL_SIZE_FROM * MIB).max(floor);
+        }
+    }
+    if !given("engine", "block-cache") {
+        engine.block_cache += memory.saturating_sub(GROWTH_FROM) / BLOCK_CACHE_PART / MIB * MIB;
+    }
+    // The budget must hold two answers. The one of these settings that is not given follows the other.
+    if !given("limits", "answer-memory-max") {
+        let two_answers = limits.answer_bytes_max.saturating_mul(2);
+        limits.answer_memory_max = limits.answer_memory_max.max(two_answers);
+    } else if !given("limits", "answer-bytes-max") {
+        let half = limits.answer_memory_max / 2;
+        limits.answer_bytes_max = limits.answer_bytes_max.min(half).max(message_min);
+    }
+    let caches = ["block-cache", "raft-memtable", "data-memtable", "memtables-max"];
+    match caches.iter().any(|key| given("engine", key)) {
+        true => check_caches(config, memory),
+        false => Ok(()),
+    }
+}
+
+/// Caches fill up in normal use, so they must fit. The budgets in `limits` are ceilings that a load may never reach.
+fn check_caches(config: &Config, memory: u64) -> Result<(), ServerError> {
+    let engine = &config.engine;
+    // Any load fills the Raft log's memtable and one for values, which has twice the size of the others.
+    let filled = engine.raft_memtable.saturating_add(engine.data_memtable.saturating_mul(2));
+    let memtables =
+        if engine.memtables_max == 0 { filled } else { filled.min(engine.memtables_max) };
+    if engine.block_cache.saturating_add(memtables) <= memory {
+        return Ok(());
+    }
+    Err(ServerError::Config(format!(
+        "engine.block-cache ({}) and the memtables ({}, from engine.raft-memtable, engine.data-memtable and \
+         engine.memtables-max) do not fit into the node's {}MiB of memory",
+        format_size(engine.block_cache),
+        format_size(memtables),
+        memory / MIB,
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    fn sized(text: &str, memory: u64) -> Result<Config, ServerError> {
+        let mut config = Config::from_toml(text)?;
+        fit(&mut config, memory, &toml::from_str(text).unwrap())?;
+        config.check().map(|()| config)
+    }
+
+    #[test]
+    fn enough_memory_keeps_the_defaults_and_more_goes_to_the_block_cache() {
+        assert_eq!(sized("", 3800 * MIB).unwrap(), Config::default());
+        let mut expected = Config::default();
+        expected.engine.block_cache = 128 * MIB + 4 * GIB;
+        assert_eq!(sized("", 36 * GIB).unwrap(), expected);
+    }
+
+    #[test]
+    fn little_memory_shrinks_every_budget() {
+        let half = sized("", 1792 * MIB).unwrap();
+        assert_eq!(half.memory_budget(), Config::default().memory_budget() / 2);
+        assert_eq!((half.engine.data_memtable, half.limits.answer_bytes_max), (8 * MIB, 160 * MIB));
+        for memory in (256..8192).step_by(37).map(|mib| mib * MIB + 1) {
+            let budget = sized("", memory).unwrap().memory_budget();
+            assert!(budget <= memory / 4 * 3, "{budget} of {memory}");
+        }
+        for memory in [0, u64::MAX] {
+            assert!(sized("", memory).is_ok(), "the result is valid for {memory}");
+        }
+    }
+
+    #[test]
+    fn a_given_value_stays_even_if_it_equals_the_default() {
+        for memory in [GIB, 64 * GIB] {
+            let config = sized("engine.block-cache = '128MiB'", memory).unwrap();
+            assert_eq!(config.engine.block_cache, 128 * MIB);
+        }
+    }
+
+    #[test]
+    fn the_answer_limits_follow_each_other() {
+        let limits = |text| sized(text, GIB).unwrap().limits;
+        assert_eq!(limits("limits.answer-bytes-max = '200MiB'").answer_memory_max, 400 * MIB);
+        assert_eq!(limits("limits.answer-memory-max = '40MiB'").answer_bytes_max, 20 * MIB);
+    }
+
+    #[test]
+    fn caches_that_cannot_fit_are_refused() {
+        for text in ["block-cache = '1GiB'", "data-memtable = '1GiB'\nmemtables-max = 0"] {
+            let refusal = sized(&format!("[engine]\n{text}"), GIB).unwrap_err().to_string();
+            assert!(
+                refusal.contains("engine.block-cache") && refusal.contains("1024MiB"),
+                "{refusal}"
+            );
+        }
+        for text in ["engine.memtables-max = '1TiB'", "limits.bytes-in-flight-max = '1TiB'"] {
+            assert!(sized(text, GIB).is_ok(), "a ceiling may be high: {text}");
+        }
+    }
+}
