@@ -19,7 +19,7 @@ use crate::args::{Demo, Format, Global};
 use crate::failure::Failure;
 use crate::run::Context;
 use crate::signals::Signals;
-use crate::workload;
+use crate::{logging, workload};
 
 /// How long the nodes may take to start, and to elect leaders.
 const START_LIMIT: Duration = Duration::from_secs(60);
@@ -36,7 +36,7 @@ pub(crate) fn demo(global: &Global, flags: &Demo) -> Result<(), Failure> {
         tokio::select! {
             outcome = prove(global, flags, &runtime, &mut cluster) => {
                 if flags.stay {
-                    eprintln!("the cluster stays until Ctrl-C");
+                    logging::status("the cluster stays until Ctrl-C");
                     signals.next().await;
                 }
                 outcome
@@ -113,6 +113,8 @@ impl Cluster {
         let addresses: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let (grpc, http) = addresses.split_at(count as usize);
         let ending = Arc::new(AtomicBool::new(false));
+        let share = Config::available_memory().map(|memory| memory / u64::from(count));
+        let sized = Config::load(None, share)?;
         let mut nodes = Vec::new();
         for (index, (listen, http)) in grpc.iter().zip(http).enumerate() {
             let config = Config {
@@ -120,7 +122,7 @@ impl Cluster {
                 listen: listen.clone(),
                 http: http.clone(),
                 join: grpc.to_vec(),
-                ..Config::default()
+                ..sized.clone()
             };
             nodes.push(NodeThread::start(index + 1, config, ending.clone(), format)?);
         }
@@ -133,7 +135,7 @@ impl Cluster {
         for (index, node) in self.nodes.iter_mut().enumerate() {
             let started = node.started.take().expect("waited for once");
             let Addresses { grpc, http } = started.await.map_err(|_| ended(index))??;
-            eprintln!("node {}: gRPC {grpc}, HTTP http://{http}", index + 1);
+            logging::status(&format!("node {}: gRPC {grpc}, HTTP http://{http}", index + 1));
             endpoints.push(grpc);
         }
         Ok(endpoints)

@@ -1,62 +1,93 @@
 //! What the program says about itself, on stderr.
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::IsTerminal;
+use std::panic::PanicHookInfo;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use cribwork_server::Config;
 use tracing_subscriber::EnvFilter;
 
 use crate::args::LogForm;
 use crate::failure::Failure;
 
-const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
-/// Modules that log and whose name is one word, like a misspelt level.
-const MODULES: [&str; 7] = ["cribwork", "openraft", "tonic", "tower", "hyper", "h2", "axum"];
+/// The target of JSON lines that no level filters out: status lines, panics and the final error. In the human format
+/// these are plain text.
+const ALWAYS: &str = "cribwork::process";
+
+/// What a plain level shows of the consensus library. It reports every step of every group at `info`, and at `warn`
+/// whatever it will try again. Its API logs each error that it returns, also routine ones that the caller handles, such
+/// as a call to a replica that was just removed.
+const CONSENSUS: &str = "openraft=error,openraft::raft::=off";
+
+/// Whether this process logs JSON.
+static IS_JSON: AtomicBool = AtomicBool::new(false);
 
 /// The filter for `level`: a level, or a list of directives such as `info,cribwork_client=debug`.
-///
-/// A plain level means our own messages: the consensus library reports every step of every group at `info`, and at `warn`
-/// whatever it will try again.
 fn directives(level: &str) -> Result<String, String> {
-    let mut all = Vec::new();
-    for directive in level.split(',').map(str::trim).filter(|it| !it.is_empty()) {
-        let lower = directive.to_ascii_lowercase();
-        // A filter takes any other word for the name of a module, and would log nothing.
-        let is_filter = directive.contains(['=', '[', ':', '_']) || directive.parse::<u8>().is_ok();
-        all.push(match lower.as_str() {
-            "warning" => "warn".to_owned(),
-            known if LEVELS.contains(&known) => lower,
-            _ if is_filter || MODULES.contains(&directive) => directive.to_owned(),
-            _ => return Err(format!("{directive:?} is no level")),
-        });
-    }
-    Ok(match all.join(",").as_str() {
-        "" => "info,openraft=error".to_owned(),
-        plain @ ("info" | "warn") => format!("{plain},openraft=error"),
+    Ok(match Config::parse_log_level(level)?.as_str() {
+        plain @ ("info" | "warn" | "error") => format!("{plain},{CONSENSUS}"),
         filter => filter.to_owned(),
     })
 }
 
 /// Begins to log; once a process.
 pub(crate) fn start(level: &str, form: LogForm) -> Result<(), Failure> {
-    let filter =
-        directives(level).and_then(|it| EnvFilter::try_new(it).map_err(|error| error.to_string()));
-    let filter = filter.map_err(|error| {
+    let filter = directives(level).and_then(|directives| {
+        EnvFilter::try_new(format!("{directives},{ALWAYS}=info"))
+            .map_err(|error| format!("{level:?} is not a log filter: {error}"))
+    });
+    let filter = filter.map_err(|why| {
         let hint =
             "use error, warn, info, debug, trace, or a filter such as info,cribwork_client=debug";
-        Failure::usage(format!("--log-level {level}: {error}"), hint)
+        Failure::usage(format!("{why} (--log-level, CRIBWORK_LOG_LEVEL)"), hint)
     })?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal());
+        .with_ansi(form == LogForm::Human && std::io::stderr().is_terminal());
     let started = match form {
         LogForm::Human => builder.try_init(),
         LogForm::Json => builder.json().try_init(),
     };
-    if let Err(error) = started {
-        // Only in tests, which share a process: somebody else logs already.
-        tracing::debug!(%error, "logging is on already");
+    match started {
+        Ok(()) if form == LogForm::Json => {
+            IS_JSON.store(true, Ordering::Relaxed);
+            std::panic::set_hook(Box::new(log_panic));
+        }
+        Ok(()) => {}
+        Err(error) => tracing::debug!(%error, "logging is on already"),
     }
     Ok(())
+}
+
+/// Tells the user what the process is doing, whatever the log level is.
+pub(crate) fn status(line: &str) {
+    match IS_JSON.load(Ordering::Relaxed) {
+        true => tracing::info!(target: ALWAYS, "{line}"),
+        false => eprintln!("{line}"),
+    }
+}
+
+/// Logs the error that ends the process as a JSON line, also if logging has not begun.
+pub(crate) fn failure_as_json(failure: &Failure) {
+    // The level is valid, so this cannot fail.
+    let _ = start("off", LogForm::Json);
+    let Failure { code, message, hint, .. } = failure;
+    tracing::error!(target: ALWAYS, code, hint, "{message}");
+}
+
+fn log_panic(panic: &PanicHookInfo<'_>) {
+    let place = panic.location().map(ToString::to_string).unwrap_or_default();
+    let backtrace = Backtrace::capture();
+    let is_captured = backtrace.status() == BacktraceStatus::Captured;
+    tracing::error!(
+        target: ALWAYS,
+        thread = std::thread::current().name(),
+        backtrace = is_captured.then(|| backtrace.to_string()),
+        "panicked at {place}: {}",
+        panic.payload_as_str().unwrap_or("no message")
+    );
 }
 
 #[cfg(test)]
@@ -66,10 +97,10 @@ mod tests {
     #[test]
     fn only_plain_levels_are_completed() {
         for (level, filter) in [
-            ("warn", "warn,openraft=error"),
-            ("Warning", "warn,openraft=error"),
-            (" INFO ", "info,openraft=error"),
-            ("", "info,openraft=error"),
+            ("warn", "warn,openraft=error,openraft::raft::=off"),
+            ("Warning", "warn,openraft=error,openraft::raft::=off"),
+            (" INFO ", "info,openraft=error,openraft::raft::=off"),
+            ("", "info,openraft=error,openraft::raft::=off"),
             ("debug", "debug"),
             ("info, openraft=info,", "info,openraft=info"),
             ("cribwork_server,openraft", "cribwork_server,openraft"),
@@ -79,10 +110,21 @@ mod tests {
         }
     }
 
+    /// The hook is global, so the panic happens in a process of its own, which runs this test.
     #[test]
-    fn a_misspelt_level_is_refused() {
-        for level in ["verbose", "infoo", "eror,openraft=info"] {
-            assert!(directives(level).unwrap_err().contains("is no level"), "{level}");
+    fn a_panic_is_one_json_line() {
+        const IS_CHILD: &str = "PANIC_AS_JSON";
+        if std::env::var_os(IS_CHILD).is_some() {
+            start("off", LogForm::Json).unwrap();
+            assert!(std::panic::catch_unwind(|| panic!("two\nlines")).is_err());
+            return;
         }
+        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+        child.args(["a_panic_is_one_json_line", "--nocapture"]);
+        let ended = child.env(IS_CHILD, "1").env("RUST_BACKTRACE", "1").output().unwrap();
+        let line: serde_json::Value = serde_json::from_slice(&ended.stderr).unwrap();
+        let message = line["fields"]["message"].as_str().unwrap();
+        assert!(message.contains("logging.rs") && message.ends_with("two\nlines"), "{line}");
+        assert!(line["level"] == "ERROR" && line["fields"]["backtrace"].is_string(), "{line}");
     }
 }

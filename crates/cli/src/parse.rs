@@ -1,4 +1,4 @@
-//! How arguments are written: keys, durations, sizes.
+//! How arguments are written: keys, durations, sizes, and which environment variables count.
 
 use std::time::Duration;
 
@@ -36,6 +36,13 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 /// A size in bytes such as `64MiB`, `16B` or `1024`; below 4 GiB.
 pub(crate) fn size(text: &str) -> Result<u32, String> {
     u32::try_from(parse_size(text)?).map_err(|_| "no key or value is so large".to_owned())
+}
+
+/// For clap's `env`: the name of a variable, unless it is blank. Templates and service files leave variables empty
+/// that they have no value for, so a blank one counts as not set.
+pub(crate) fn variable(name: &'static str) -> Option<&'static str> {
+    let is_blank = std::env::var(name).is_ok_and(|value| value.trim().is_empty());
+    (!is_blank).then_some(name)
 }
 
 /// Bytes as hexadecimal digits, without `0x`.

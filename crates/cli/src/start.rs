@@ -1,4 +1,7 @@
-//! One node in the foreground.
+//! One node in the foreground: `start` and `dev`.
+
+mod dev;
+mod settings;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,8 +9,10 @@ use std::time::Duration;
 use cribwork_server::{
     Config, LogFormat, Node, NodeOptions, RunningNode, TokioRuntime, tokio_runtime,
 };
+use cribwork_types::FeatureLevel;
 
-use crate::args::{Global, LogForm, Serve, Start};
+use self::settings::{Settings, settings};
+use crate::args::{Format, Global, LogForm, Serve, Start};
 use crate::failure::Failure;
 use crate::logging;
 use crate::signals::Signals;
@@ -18,31 +23,93 @@ const INTERRUPTED: i32 = 130;
 /// How long threads of a node that has stopped may take to end: one may still be compacting.
 const WORKERS_END_MAX: Duration = Duration::from_secs(10);
 
+/// How a node with an empty store gets into a cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Bootstrap {
+    /// It joins one, or waits for `cribwork init`.
+    Wait,
+    /// It makes one of itself.
+    Alone,
+}
+
 pub(crate) fn run(global: &Global, command: Serve) -> Result<(), Failure> {
-    match command {
-        Serve::Start(flags) => start(global, *flags),
+    let (flags, bootstrap) = match command {
+        Serve::Start(flags) => (*flags, Bootstrap::Wait),
+        Serve::Dev(node) => (Start { node: *node, ..Start::default() }, Bootstrap::Alone),
+    };
+    let in_file = || LogFormat::in_file(flags.node.config.as_deref()?).map(LogForm::from);
+    let (form, ended) = match settings(global, &flags) {
+        Ok(settings) if flags.print_config => return print(&settings.config, global.output),
+        Ok(settings) => {
+            (Some(settings.config.log.format.into()), start(global, settings, bootstrap))
+        }
+        Err(failure) => (global.log_format.or_else(in_file), Err(failure)),
+    };
+    match ended {
+        // The caller would report it in words. With `--output json` it prints a JSON object itself.
+        Err(failure) if form == Some(LogForm::Json) && global.output != Format::Json => {
+            logging::failure_as_json(&failure);
+            std::process::exit(failure.exit.into())
+        }
+        ended => ended,
     }
 }
 
-/// Runs a node until it is told to stop.
-fn start(global: &Global, flags: Start) -> Result<(), Failure> {
-    let config = settings(global, flags)?;
-    let form = match config.log.format {
-        LogFormat::Text => LogForm::Human,
-        LogFormat::Json => LogForm::Json,
+/// Prints the settings as a configuration file, or as a JSON object of the same keys and TOML values.
+fn print(config: &Config, format: Format) -> Result<(), Failure> {
+    use std::io::Write;
+
+    let settings = config.settings().into_iter();
+    let text = match format {
+        Format::Table => settings.map(|(key, value)| format!("{key} = {value}\n")).collect(),
+        Format::Json => {
+            // These TOML values are valid JSON as well.
+            let fields: Vec<_> =
+                settings.map(|(key, value)| format!("\"{key}\":{value}")).collect();
+            format!("{{{}}}\n", fields.join(","))
+        }
     };
-    logging::start(&config.log.level, form)?;
+    std::io::stdout().write_all(text.as_bytes()).map_err(|error| Failure::system("stdout", &error))
+}
+
+/// Runs a node until it is told to stop.
+fn start(global: &Global, settings: Settings, bootstrap: Bootstrap) -> Result<(), Failure> {
+    let Settings { config, memory } = settings;
+    if bootstrap == Bootstrap::Alone {
+        dev::check(&config)?;
+    }
+    logging::start(&config.log.level, config.log.format.into())?;
+    log_settings(&config, memory);
     raise_open_file_limit();
     let tokio =
         tokio_runtime(config.workers).map_err(|error| Failure::system("runtime", &error))?;
     let runtime = TokioRuntime::new(tokio.handle().clone());
-    let served = tokio.block_on(serve(config, &runtime));
+    let served = tokio.block_on(serve(global, config, bootstrap, &runtime));
     // Its tasks and threads use the store, which is closed with the last of them.
     drop(tokio);
     if !runtime.join_workers(WORKERS_END_MAX) {
         tracing::warn!("ending although a thread is still at work");
     }
     served
+}
+
+fn log_settings(config: &Config, memory: Option<u64>) {
+    tracing::info!(
+        version = env!("CARGO_PKG_VERSION"),
+        feature_level = FeatureLevel::OWN.0,
+        pid = std::process::id(),
+        memory_mib = memory.map(|bytes| bytes >> 20),
+        "starting cribwork"
+    );
+    let settings: Vec<_> =
+        config.settings().iter().map(|(key, value)| format!("{key}={value}")).collect();
+    tracing::info!(settings = %settings.join(" "), "configuration");
+    if memory.is_some_and(|memory| config.memory_budget() > memory) {
+        tracing::warn!(
+            budget_mib = config.memory_budget() >> 20,
+            "caches and budgets exceed the memory: a heavy load can get the node killed"
+        );
+    }
 }
 
 /// Raises the soft limit of open files to the hard one. The usual 1,024 are too few for table files and connections.
@@ -54,166 +121,47 @@ fn raise_open_file_limit() {
     }
 }
 
-/// Flags, which clap has taken from the environment if they were not given, over the file, over the
-/// defaults.
-fn settings(global: &Global, flags: Start) -> Result<Config, Failure> {
-    let mut config = match &flags.config {
-        Some(path) => Config::from_file(path)?,
-        None => Config::default(),
-    };
-    fn set<T>(setting: &mut T, flag: Option<T>) {
-        if let Some(flag) = flag {
-            *setting = flag;
-        }
-    }
-    set(&mut config.data_dir, flags.data_dir);
-    set(&mut config.listen, flags.listen);
-    set(&mut config.http, flags.http);
-    set(&mut config.join, flags.join);
-    set(&mut config.zone, flags.zone);
-    set(&mut config.workers, flags.workers);
-    set(&mut config.rebuild_damaged, flags.rebuild_damaged);
-    set(&mut config.log.level, global.log_level.clone());
-    config.advertise = flags.advertise.or(config.advertise);
-    config.log.format = match global.log_format {
-        Some(LogForm::Human) => LogFormat::Text,
-        Some(LogForm::Json) => LogFormat::Json,
-        None => config.log.format,
-    };
-    config.check()?;
-    Ok(config)
-}
-
-async fn serve(config: Config, runtime: &TokioRuntime) -> Result<(), Failure> {
+async fn serve(
+    global: &Global,
+    config: Config,
+    bootstrap: Bootstrap,
+    runtime: &TokioRuntime,
+) -> Result<(), Failure> {
     let mut signals = Signals::take()?;
     let options = NodeOptions { runtime: Arc::new(runtime.clone()), ..NodeOptions::new(config) };
     let node = tokio::select! {
         started = Node::start(options) => started?,
         () = signals.next() => return Ok(()),
     };
-    announce(&node);
-    signals.next().await;
-    eprintln!("stopping: leaderships move to other nodes; Ctrl-C again stops at once");
+    announce(&node, bootstrap);
+    let prepare = async {
+        match bootstrap {
+            Bootstrap::Wait => Ok(()),
+            Bootstrap::Alone => dev::prepare(&node, global.init_timeout()).await,
+        }
+    };
+    let served = tokio::select! {
+        Err(failure) = prepare => Err(failure),
+        () = signals.next() => Ok(()),
+    };
+    logging::status("stopping: leaderships move to other nodes; Ctrl-C again stops at once");
     tokio::select! {
-        stopped = node.shutdown() => Ok(stopped?),
+        stopped = node.shutdown() => served.and(stopped.map_err(Failure::from)),
         () = signals.next() => std::process::exit(INTERRUPTED),
     }
 }
 
-fn announce(node: &RunningNode) {
-    eprintln!("gRPC on {}, HTTP on {}", node.grpc_addr(), node.http_addr());
-    match node.identity() {
-        Some((cluster, store)) => eprintln!("store {store} of cluster {cluster}"),
-        None => eprintln!(
-            "no member of a cluster yet: `cribwork init --endpoints {}` makes one, once all its \
-             nodes are started",
+fn announce(node: &RunningNode, bootstrap: Bootstrap) {
+    logging::status(&format!("gRPC on {}, HTTP on {}", node.grpc_addr(), node.http_addr()));
+    match (node.identity(), bootstrap) {
+        (Some((cluster, store)), _) => {
+            logging::status(&format!("store {store} of cluster {cluster}"))
+        }
+        (None, Bootstrap::Alone) => {}
+        (None, Bootstrap::Wait) => logging::status(&format!(
+            "not in a cluster yet: `cribwork init --endpoints {}` makes one, once all its nodes are \
+             started",
             node.advertised()
-        ),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::Parser;
-
-    use super::*;
-    use crate::args::{Cli, Command};
-    use crate::failure::exit;
-
-    fn settings_of(line: &str) -> Result<Config, Failure> {
-        let words = ["cribwork", "start"].into_iter().chain(line.split_whitespace());
-        let cli = Cli::try_parse_from(words).unwrap();
-        let Command::Serve(Serve::Start(flags)) = cli.command else { panic!("{line}") };
-        settings(&cli.global, *flags)
-    }
-
-    /// Every setting that has a flag, with its values in the file, the environment and the flag.
-    const SETTINGS: [(&str, [&str; 3]); 10] = [
-        ("data-dir", ["file", "environment", "flag"]),
-        ("listen", ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]),
-        ("http", ["127.0.0.1:4", "127.0.0.1:5", "127.0.0.1:6"]),
-        ("advertise", ["a:1", "a:2", "a:3"]),
-        ("join", ["b:1", "b:2", "b:3"]),
-        ("zone", ["file", "environment", "flag"]),
-        ("rebuild-damaged", ["true", "false", "true"]),
-        ("workers", ["2", "3", "4"]),
-        ("log.level", ["error", "info", "debug"]),
-        ("log.format", ["human", "json", "human"]),
-    ];
-
-    /// Tells a process of the test below up to which of the three its settings are given.
-    const UP_TO: &str = "SETTINGS_UP_TO";
-
-    /// A file with one of the values of each setting.
-    fn file_of(source: usize) -> String {
-        let line = |(key, values): &(&str, [&str; 3])| {
-            let value = values[source];
-            match *key {
-                "workers" | "rebuild-damaged" => format!("{key} = {value}\n"),
-                "join" => format!("{key} = [{value:?}]\n"),
-                "log.format" => format!("{key} = {:?}\n", value.replace("human", "text")),
-                _ => format!("{key} = {value:?}\n"),
-            }
-        };
-        SETTINGS.iter().map(line).collect()
-    }
-
-    /// Reads the settings in an environment that goes with `source`: its values must have won.
-    fn check_winner(source: usize) {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("cribwork.toml");
-        std::fs::write(&path, file_of(0)).unwrap();
-        let flag = |(key, values): &(&str, [&str; 3])| {
-            format!(" --{}={}", key.replace('.', "-"), values[2])
-        };
-        let flags: String = SETTINGS.iter().filter(|_| source == 2).map(flag).collect();
-        let config = settings_of(&format!("--config {}{flags}", path.display())).unwrap();
-        assert_eq!(config, Config::from_toml(&file_of(source)).unwrap());
-    }
-
-    /// Each environment is that of a process of its own, which runs this very test.
-    #[test]
-    fn flags_go_over_the_environment_and_that_over_the_file() {
-        if let Ok(source) = std::env::var(UP_TO) {
-            return check_winner(source.parse().unwrap());
-        }
-        for source in 0..3 {
-            let mut own = std::process::Command::new(std::env::current_exe().unwrap());
-            let name = "start::tests::flags_go_over_the_environment_and_that_over_the_file";
-            own.args(["--exact", name]).env(UP_TO, source.to_string());
-            for (key, values) in SETTINGS {
-                let name = key.replace(['.', '-'], "_").to_uppercase();
-                let name = format!("CRIBWORK_{name}");
-                match source {
-                    0 => own.env_remove(name),
-                    _ => own.env(name, values[1]),
-                };
-            }
-            let ended = own.output().unwrap();
-            let said = String::from_utf8_lossy(&ended.stdout);
-            assert!(ended.status.success() && said.contains("1 passed"), "{source}: {said}");
-        }
-    }
-
-    #[test]
-    fn what_is_given_nowhere_has_its_default() {
-        let config = settings_of("--join a:1,b:2 --rebuild-damaged").unwrap();
-        assert_eq!(config.join, ["a:1", "b:2"]);
-        assert!(config.rebuild_damaged, "the bare flag says yes");
-        assert_eq!(config.http, Config::default().http);
-    }
-
-    #[test]
-    fn a_wildcard_needs_an_address_for_others() {
-        let failure = settings_of("--listen 0.0.0.0:20160").unwrap_err();
-        assert_eq!(failure.exit, exit::USAGE);
-        assert!(failure.message.contains("advertise"), "{failure:?}");
-        assert!(settings_of("--listen 0.0.0.0:20160 --advertise db1.example:20160").is_ok());
-    }
-
-    #[test]
-    fn a_file_that_is_not_there_is_named() {
-        let failure = settings_of("--config /nonexistent/cribwork.toml").unwrap_err();
-        assert!(failure.message.contains("/nonexistent/cribwork.toml"), "{failure:?}");
+        )),
     }
 }

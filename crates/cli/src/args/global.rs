@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::{ArgMatches, Args, FromArgMatches, ValueEnum};
+use cribwork_server::{Config, LogFormat};
 
 use crate::parse;
 
@@ -14,27 +15,75 @@ pub(super) const INIT_TIMEOUT: Duration = Duration::from_secs(60);
 const MOVE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// What every command takes.
-#[derive(Clone, Debug, Args)]
-#[command(next_help_heading = "Global options")]
+#[derive(Clone, Debug)]
 pub(crate) struct Global {
-    /// gRPC addresses of any nodes of the cluster
-    #[arg(long, global = true, env = "CRIBWORK_ENDPOINTS", value_delimiter = ',')]
-    #[arg(value_name = "HOST:PORT,...", default_value = "127.0.0.1:20160")]
+    /// `HOST:PORT` each; at least one.
     pub(crate) endpoints: Vec<String>,
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) output: Format,
+    pub(crate) log_level: Option<String>,
+    pub(crate) log_format: Option<LogForm>,
+}
+
+// `Global` as clap reads it. It differs in `endpoints`: the flag may be repeated, and each value is a list.
+#[derive(Args)]
+#[command(next_help_heading = "Global options")]
+struct Flags {
+    /// gRPC addresses of any nodes of the cluster
+    #[arg(long, global = true, env = parse::variable("CRIBWORK_ENDPOINTS"))]
+    #[arg(value_name = "HOST:PORT,...", default_value = "127.0.0.1:20160", value_parser = endpoints)]
+    endpoints: Vec<Endpoints>,
     /// How long the command may wait, retries included [default: 10s; init: 60s; verify and what
     /// moves data: 5m]
     #[arg(long, global = true, value_parser = parse::duration)]
-    pub(crate) timeout: Option<Duration>,
+    timeout: Option<Duration>,
     /// How data is printed on stdout; json is one document on one line
-    #[arg(long, global = true, value_enum, default_value_t = Format::Table)]
-    pub(crate) output: Format,
+    #[arg(long, global = true, value_enum, ignore_case = true, default_value_t = Format::Table)]
+    output: Format,
     /// Least severe message on stderr: error, warn, info, debug, trace, or a filter such as
     /// info,cribwork_client=debug [default: warn, for start info]
-    #[arg(long, global = true, env = "CRIBWORK_LOG_LEVEL", value_name = "LEVEL")]
-    pub(crate) log_level: Option<String>,
-    /// Form of the messages on stderr [default: human]
-    #[arg(long, global = true, env = "CRIBWORK_LOG_FORMAT", value_enum, value_name = "FORM")]
-    pub(crate) log_format: Option<LogForm>,
+    #[arg(long, global = true, env = parse::variable("CRIBWORK_LOG_LEVEL"), value_name = "LEVEL")]
+    log_level: Option<String>,
+    /// Form of the messages on stderr: human or json [default: human]
+    #[arg(long, global = true, env = parse::variable("CRIBWORK_LOG_FORMAT"), value_name = "FORM")]
+    log_format: Option<LogFormat>,
+}
+
+/// One value of `--endpoints`.
+#[derive(Clone)]
+struct Endpoints(Vec<String>);
+
+fn endpoints(text: &str) -> Result<Endpoints, String> {
+    match Config::parse_endpoints(text) {
+        Ok(addresses) if !addresses.is_empty() => Ok(Endpoints(addresses)),
+        Ok(_) => Err("the list has no address (--endpoints, CRIBWORK_ENDPOINTS)".to_owned()),
+        Err(why) => Err(format!("{why} (--endpoints, CRIBWORK_ENDPOINTS)")),
+    }
+}
+
+impl Args for Global {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        Flags::augment_args(command)
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        Flags::augment_args_for_update(command)
+    }
+}
+
+impl FromArgMatches for Global {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let Flags { endpoints, timeout, output, log_level, log_format } =
+            Flags::from_arg_matches(matches)?;
+        let endpoints = endpoints.into_iter().flat_map(|list| list.0).collect();
+        let log_level = log_level.filter(|level| !level.trim().is_empty());
+        Ok(Self { endpoints, timeout, output, log_level, log_format: log_format.map(Into::into) })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
 }
 
 impl Global {
@@ -58,8 +107,47 @@ pub(crate) enum Format {
     Json,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LogForm {
     Human,
     Json,
+}
+
+impl From<LogFormat> for LogForm {
+    fn from(format: LogFormat) -> Self {
+        match format {
+            LogFormat::Text => Self::Human,
+            LogFormat::Json => Self::Json,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::args::Cli;
+
+    fn global(flags: &[&str]) -> Result<Global, String> {
+        let words = ["cribwork", "ranges"].iter().chain(flags);
+        Cli::try_parse_from(words).map(|cli| cli.global).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn endpoints_are_lists_that_may_be_repeated() {
+        let flags = ["--endpoints", "http://a:1/, b:2,", "--endpoints", "c:3"];
+        assert_eq!(global(&flags).unwrap().endpoints, ["a:1", "b:2", "c:3"]);
+        for wrong in ["", ",", "a:1,20160", "https://a:1"] {
+            let refusal = global(&["--endpoints", wrong]).unwrap_err();
+            assert!(refusal.contains("CRIBWORK_ENDPOINTS"), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn the_log_format_has_the_names_of_the_file_too() {
+        for (name, form) in [("text", LogForm::Human), ("JSON", LogForm::Json)] {
+            assert_eq!(global(&["--log-format", name]).unwrap().log_format, Some(form));
+        }
+    }
 }

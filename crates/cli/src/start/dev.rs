@@ -1,0 +1,34 @@
+//! What `cribwork dev` adds to `start`: the node makes a cluster of itself.
+
+use std::time::Duration;
+
+use cribwork_client::{AdminClient, ClientOptions};
+use cribwork_server::{Config, RunningNode};
+
+use crate::failure::Failure;
+use crate::logging;
+
+/// Refuses a join list, with which the node would initialise other nodes too.
+pub(super) fn check(config: &Config) -> Result<(), Failure> {
+    if config.join.is_empty() {
+        return Ok(());
+    }
+    let hint = "remove join from the file, or use `cribwork start` and `cribwork init`";
+    Err(Failure::usage("dev runs a single node, but the configuration file sets join", hint))
+}
+
+/// Initialises the node if its store is empty, and says when it serves.
+pub(super) async fn prepare(node: &RunningNode, timeout: Duration) -> Result<(), Failure> {
+    if node.identity().is_none() {
+        node.init(1).await?;
+        node.wait_ready().await;
+        // With the default factor, every range would count as under-replicated.
+        let options = ClientOptions::new([node.grpc_addr().to_string()]);
+        let admin = AdminClient::new(options, node.runtime()).with_timeout(timeout);
+        admin.config("replication_factor", Some("1")).await?;
+    }
+    node.wait_ready().await;
+    let endpoint = node.advertised();
+    logging::status(&format!("ready: try `cribwork kv put greeting hello --endpoints {endpoint}`"));
+    Ok(())
+}

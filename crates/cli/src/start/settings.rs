@@ -1,0 +1,208 @@
+//! A node's settings: flags over environment variables over the file over the defaults.
+
+use cribwork_server::{Config, LogFormat, ServerError, parse_size};
+
+use crate::args::{Global, LogForm, Start};
+use crate::failure::Failure;
+
+/// The least that `--memory` may be. A smaller number probably lacks its unit.
+const MEMORY_MIN: u64 = 128 << 20;
+
+/// What a node runs with.
+pub(super) struct Settings {
+    pub(super) config: Config,
+    /// The bytes that caches and budgets are sized for; `None` if the system does not say.
+    pub(super) memory: Option<u64>,
+}
+
+/// Merges and checks the settings. clap has taken flags that were not given from the environment.
+pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failure> {
+    fn set<T>(setting: &mut T, flag: Option<T>) {
+        if let Some(flag) = flag {
+            *setting = flag;
+        }
+    }
+    let node = &flags.node;
+    let memory = value("memory", &node.memory, parse_memory)?.or_else(Config::available_memory);
+    let mut config = Config::load(node.config.as_deref(), memory)?;
+    let join = flags.join.as_ref().map(|lists| lists.join(","));
+    let advertise = value("advertise", &node.advertise, Config::parse_address)?;
+    let rebuild = value("rebuild-damaged", &flags.rebuild_damaged, Config::parse_bool)?;
+    set(&mut config.data_dir, node.data_dir.clone());
+    set(&mut config.listen, value("listen", &node.listen, Config::parse_address)?);
+    set(&mut config.http, value("http", &node.http, Config::parse_address)?);
+    set(&mut config.advertise, advertise.map(Some));
+    set(&mut config.join, value("join", &join, Config::parse_addresses)?);
+    set(&mut config.zone, flags.zone.clone());
+    set(&mut config.workers, value("workers", &node.workers, parse_count)?);
+    set(&mut config.rebuild_damaged, rebuild);
+    set(&mut config.log.level, value("log-level", &global.log_level, Config::parse_log_level)?);
+    config.log.format = match global.log_format {
+        Some(LogForm::Human) => LogFormat::Text,
+        Some(LogForm::Json) => LogFormat::Json,
+        None => config.log.format,
+    };
+    config.check()?;
+    Ok(Settings { config, memory })
+}
+
+/// Parses the value of a flag. A blank one counts as not given, because service files pass `--flag ${VARIABLE}`.
+fn value<T>(
+    flag: &str,
+    text: &Option<String>,
+    parse: fn(&str) -> Result<T, String>,
+) -> Result<Option<T>, ServerError> {
+    let text = text.as_deref().filter(|text| !text.trim().is_empty());
+    text.map(parse).transpose().map_err(|why| {
+        let variable = flag.replace('-', "_").to_uppercase();
+        ServerError::Config(format!("{why} (--{flag}, CRIBWORK_{variable})"))
+    })
+}
+
+fn parse_count(text: &str) -> Result<usize, String> {
+    text.trim().parse().map_err(|_| format!("{text:?} is not a whole number"))
+}
+
+fn parse_memory(text: &str) -> Result<u64, String> {
+    match (parse_size(text)?, Config::available_memory()) {
+        (..MEMORY_MIN, _) => Err(format!("{text:?} is less than 128MiB")),
+        // "4GiB" names a machine of which the kernel keeps a part, so the limit is lowered rather than refused.
+        (bytes, available) => Ok(bytes.min(available.unwrap_or(bytes))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::args::{Cli, Command, Serve};
+    use crate::failure::exit;
+
+    fn settings_of(line: &str) -> Result<Config, Failure> {
+        let words = ["cribwork", "start"].into_iter().chain(line.split_whitespace());
+        let cli = Cli::try_parse_from(words).unwrap();
+        let Command::Serve(Serve::Start(flags)) = cli.command else { panic!("{line}") };
+        settings(&cli.global, &flags).map(|settings| settings.config)
+    }
+
+    /// Every setting that has a flag, with its values in the file, the environment and the flag.
+    const SETTINGS: [(&str, [&str; 3]); 10] = [
+        ("data-dir", ["file", "environment", "flag"]),
+        ("listen", ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]),
+        ("http", ["127.0.0.1:4", "127.0.0.1:5", "127.0.0.1:6"]),
+        ("advertise", ["a:1", "a:2", "a:3"]),
+        ("join", ["b:1", "b:2", "b:3"]),
+        ("zone", ["file", "environment", "flag"]),
+        ("rebuild-damaged", ["true", "false", "true"]),
+        ("workers", ["2", "3", "4"]),
+        ("log.level", ["error", "info", "debug"]),
+        ("log.format", ["human", "json", "human"]),
+    ];
+
+    /// Tells a process of the test below up to which of the three its settings are given.
+    const UP_TO: &str = "SETTINGS_UP_TO";
+
+    /// A file with one of the values of each setting.
+    fn file_of(source: usize) -> String {
+        let line = |(key, values): &(&str, [&str; 3])| {
+            let value = values[source];
+            match *key {
+                "workers" | "rebuild-damaged" => format!("{key} = {value}\n"),
+                "join" => format!("{key} = [{value:?}]\n"),
+                "log.format" => format!("{key} = {:?}\n", value.replace("human", "text")),
+                _ => format!("{key} = {value:?}\n"),
+            }
+        };
+        SETTINGS.iter().map(line).collect()
+    }
+
+    /// Reads the settings in an environment that goes with `source`: its values must have won.
+    fn check_winner(source: usize) {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("cribwork.toml");
+        std::fs::write(&path, file_of(0)).unwrap();
+        let flag = |(key, values): &(&str, [&str; 3])| {
+            format!(" --{}={}", key.replace('.', "-"), values[2])
+        };
+        let flags: String = SETTINGS.iter().filter(|_| source == 2).map(flag).collect();
+        let config = settings_of(&format!("--config {}{flags}", path.display())).unwrap();
+        std::fs::write(&path, file_of(source)).unwrap();
+        assert_eq!(config, Config::load(Some(&path), Config::available_memory()).unwrap());
+    }
+
+    /// Each environment is that of a process of its own, which runs this very test.
+    #[test]
+    fn flags_go_over_the_environment_and_that_over_the_file() {
+        if let Ok(source) = std::env::var(UP_TO) {
+            return check_winner(source.parse().unwrap());
+        }
+        // A blank variable counts as not set, so the file wins.
+        for (source, blank) in [(0, None), (0, Some("")), (0, Some(" ")), (1, None), (2, None)] {
+            let mut own = std::process::Command::new(std::env::current_exe().unwrap());
+            let name = "flags_go_over_the_environment_and_that_over_the_file";
+            own.arg(name).env(UP_TO, source.to_string());
+            let others = ["endpoints", "config", "memory"].map(|key| (key, None));
+            let given = SETTINGS.map(|(key, values)| (key, Some(values[1]).filter(|_| source > 0)));
+            for (key, value) in given.into_iter().chain(others) {
+                let name = format!("CRIBWORK_{}", key.replace(['.', '-'], "_").to_uppercase());
+                match value.or(blank) {
+                    Some(value) => own.env(name, value),
+                    None => own.env_remove(name),
+                };
+            }
+            let ended = own.output().unwrap();
+            let said = String::from_utf8_lossy(&ended.stdout);
+            assert!(ended.status.success() && said.contains("1 passed"), "{source}: {said}");
+        }
+    }
+
+    #[test]
+    fn what_is_given_nowhere_has_its_default() {
+        let config = settings_of("--join a:1,b:2 --rebuild-damaged").unwrap();
+        assert_eq!(config.join, ["a:1", "b:2"]);
+        assert!(config.rebuild_damaged, "the bare flag says yes");
+        assert_eq!(config.http, Config::default().http);
+    }
+
+    #[test]
+    fn flags_are_read_like_the_file() {
+        let line = "--join http://a:1/,b:2, --join a:1,c:3 --listen=tcp://127.0.0.1:4 --advertise= \
+                    --rebuild-damaged=Yes --log-level WARNING --memory 1.75G";
+        let config = settings_of(line).unwrap();
+        assert_eq!(config.join, ["a:1", "b:2", "c:3"]);
+        assert_eq!((config.listen.as_str(), config.advertise), ("127.0.0.1:4", None));
+        assert_eq!((config.rebuild_damaged, config.log.level.as_str()), (true, "warn"));
+        assert_eq!(config.engine.block_cache, 64 << 20);
+    }
+
+    #[test]
+    fn a_wrong_value_is_refused_with_its_flag_and_variable() {
+        for (line, names) in [
+            ("--listen 20160", "--listen, CRIBWORK_LISTEN"),
+            ("--http https://a:1", "--http, CRIBWORK_HTTP"),
+            ("--join a:1,b", "--join, CRIBWORK_JOIN"),
+            ("--log-level loud", "--log-level, CRIBWORK_LOG_LEVEL"),
+            ("--rebuild-damaged=maybe", "--rebuild-damaged, CRIBWORK_REBUILD_DAMAGED"),
+            ("--workers two", "--workers, CRIBWORK_WORKERS"),
+            ("--memory 512", "--memory, CRIBWORK_MEMORY"),
+        ] {
+            let failure = settings_of(line).unwrap_err();
+            assert!(failure.exit == exit::USAGE && failure.message.contains(names), "{failure:?}");
+        }
+    }
+
+    #[test]
+    fn a_wildcard_needs_an_address_for_others() {
+        let failure = settings_of("--listen 0.0.0.0:20160").unwrap_err();
+        assert_eq!(failure.exit, exit::USAGE);
+        assert!(failure.message.contains("advertise"), "{failure:?}");
+        assert!(settings_of("--listen 0.0.0.0:20160 --advertise db1.example:20160").is_ok());
+    }
+
+    #[test]
+    fn a_file_that_is_not_there_is_named() {
+        let failure = settings_of("--config /nonexistent/cribwork.toml").unwrap_err();
+        assert!(failure.message.contains("/nonexistent/cribwork.toml"), "{failure:?}");
+    }
+}
