@@ -15,7 +15,7 @@ export PATH := $(HOME)/.cargo/bin:$(PATH)
 ARGS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo test clients chaos verify lint fix bench peers sim mutants nightly fuzz figures
+.PHONY: help setup build demo test clients upgrade chaos verify lint fix bench peers sim mutants nightly fuzz figures
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-8s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -40,6 +40,10 @@ test: setup ## all tests, those of real processes and of the simulator included
 # Not a part of `test`, because they need Go, Java and Python. BIN=path tests that binary and builds none.
 clients: $(if $(BIN),,build) ## TiKV's clients and applications against real clusters (ARGS="juicefs java" BIN=path)
 	tests/clients/run.sh $(or $(BIN),$(CARGO_TARGET_DIR)/release/cribwork) $(ARGS)
+
+# Not a part of `test`, because the first run builds every released commit. BIN=path tests that binary.
+upgrade: $(if $(BIN),,build) ## a rolling upgrade under load from each released commit (BIN=path; docs/upgrades.md)
+	tests/upgrade/run.sh gate $(or $(BIN),$(CARGO_TARGET_DIR)/release/cribwork) $(ARGS)
 
 # The simulator has bugs to put in, so nothing else is built together with it.
 sim: setup ## simulated clusters with faults, by seed (ARGS="--seeds 1..101 --jobs 2")
@@ -74,7 +78,7 @@ verify: setup ## read-only checks: format, lints, layering, tidiness, documentat
 	cargo run --locked --quiet -p cribwork-xtask -- tidy
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --workspace
 
-lint: ## read-only checks of the shell, Python, Go and Java code in tests/clients
+lint: ## read-only checks of the shell, Python, Go and Java code in tests/clients and tests/upgrade
 	tests/clients/lint.sh
 
 fix: setup ## repair what a machine can: format, lints

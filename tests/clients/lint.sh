@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lints the shell, Python, Go and Java code of the client tests. Changes nothing in the repository.
+# Lints the shell, Python, Go and Java code of the client and upgrade tests. Changes nothing in the repository.
 set -euo pipefail
 # shellcheck source=tests/clients/env.sh
 . "$(dirname "$0")/env.sh"
@@ -9,12 +9,12 @@ set -euo pipefail
 
 cd "$clients/../.."
 # python/check.sh and the other figure scripts are older than this check.
-mapfile -t scripts < <(find tests/clients -name '*.sh' -not -path tests/clients/python/check.sh)
+mapfile -t scripts < <(find tests/clients tests/upgrade -name '*.sh' -not -path tests/clients/python/check.sh)
 shellcheck --external-sources "${scripts[@]}" tests/figures/{stall,scans}.sh
 
 cd "$clients"
-ruff check --quiet
-ruff format --quiet --diff
+ruff check --quiet . ../upgrade
+ruff format --quiet --diff . ../upgrade
 mypy
 
 for module in */go.mod; do

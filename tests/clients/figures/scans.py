@@ -14,6 +14,7 @@ from threading import Event
 
 from figures import wire
 from figures.report import Outcome, report, say
+from harness import rpc
 from harness.cluster import Cluster, running_cluster
 from harness.wait import wait_for
 
@@ -28,12 +29,12 @@ POINT_KEY = b"\x01point"
 
 def read_points(address: str, context: dict[str, object], parent: Connection) -> None:
     """Read one key until the parent sends a message, then answer with the latencies in milliseconds."""
-    request = wire.kvrpcpb.RawGetRequest(context=context, key=POINT_KEY)
+    request = rpc.kvrpcpb.RawGetRequest(context=context, key=POINT_KEY)
     latencies: list[float] = []
-    with wire.connect(address) as channel:
+    with rpc.connect(address) as channel:
         while not parent.poll(0.005):
             begun = time.monotonic()
-            answer = wire.unary(channel, "/tikvpb.Tikv/RawGet", request, wire.kvrpcpb.RawGetResponse)
+            answer = rpc.unary(channel, "/tikvpb.Tikv/RawGet", request, rpc.kvrpcpb.RawGetResponse)
             if answer.value != b"value":
                 raise RuntimeError(f"a point read got: {answer}")
             latencies.append((time.monotonic() - begun) * 1000)
@@ -68,7 +69,7 @@ def scan_once(address: str, scan: wire.Scan) -> None:
         closed = Event()
         with ExitStack() as stack:
             stack.callback(closed.set)
-            error, rows = scan.receive(scan.send(stack.enter_context(wire.connect(address)), closed))
+            error, rows = scan.receive(scan.send(stack.enter_context(rpc.connect(address)), closed))
         if error.HasField("server_is_busy"):
             return False
         if len(rows) != ROWS or any(len(row.value) != VALUE_SIZE for row in rows):
@@ -88,7 +89,7 @@ def scan_without_reading(address: str, scan: wire.Scan) -> None:
     with ExitStack() as stack:
         stack.callback(closed.set)
         for _ in range(SCANS):
-            stack.callback(scan.send(stack.enter_context(wire.connect(address)), closed).cancel)
+            stack.callback(scan.send(stack.enter_context(rpc.connect(address)), closed).cancel)
         time.sleep(UNREAD_S)
     # The node must get its memory budget back from the clients that left.
     scan_once(address, scan)
@@ -102,19 +103,19 @@ def measure_phase(cluster: Cluster, load: Callable[[str], None]) -> dict[str, fl
     (process / "clear_refs").write_text("5")
     measured: dict[str, float] = {}
     begun = time.monotonic()
-    with point_reads(cluster.addresses[store], wire.context(described), measured):
+    with point_reads(cluster.addresses[store], rpc.context(described), measured):
         load(cluster.addresses[store])
     (peak_kib,) = re.findall(r"VmHWM:\s+(\d+) kB", (process / "status").read_text())
     return {"peak_rss_mib": int(peak_kib) // 1024, "seconds": round(time.monotonic() - begun, 1), **measured}
 
 
 def scan_request(cluster: Cluster, api: wire.Api) -> object:
-    fields = {"context": wire.context(cluster.range_of(POINT_KEY)), "start_key": b"\x02", "limit": ROWS}
+    fields = {"context": rpc.context(cluster.range_of(POINT_KEY)), "start_key": b"\x02", "limit": ROWS}
     if api == "raw":
-        return wire.kvrpcpb.RawScanRequest(**fields)
+        return rpc.kvrpcpb.RawScanRequest(**fields)
     status = cluster.ask("status")
-    now = wire.timestamp(cluster.addresses[status["placement_leader"]], status["cluster_id"])
-    return wire.kvrpcpb.ScanRequest(version=now, **fields)
+    now = rpc.timestamp(cluster.addresses[status["placement_leader"]], status["cluster_id"])
+    return rpc.kvrpcpb.ScanRequest(version=now, **fields)
 
 
 def measure(directory: Path) -> Outcome:

@@ -5,7 +5,7 @@ import json
 import os
 import signal
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
@@ -26,20 +26,22 @@ class CommandFailed(RuntimeError):
 
 
 class Cluster:
-    """The nodes, by store id. The environment variable CRIBWORK names the binary."""
+    """The nodes, by store id. Unless a binary is given, the environment variable CRIBWORK names it."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, binary: str | None = None, stores: Sequence[int] = STORES) -> None:
         self.directory = directory
-        self.addresses = {store: free_address() for store in STORES}
+        self.addresses = {store: free_address() for store in stores}
         self.endpoints = ",".join(self.addresses.values())
         self.nodes: dict[int, Process] = {}
-        self._http = {store: free_address() for store in STORES}
-        self._binary = os.environ["CRIBWORK"]
+        self._http = {store: free_address() for store in stores}
+        self._binary = binary or os.environ["CRIBWORK"]
 
-    def start(self, store: int) -> None:
-        """Start a node, for the first time or again."""
-        command = [self._binary, "start", "--data-dir", str(self.directory / f"node{store}"), "--join", self.endpoints]
-        command += ["--listen", self.addresses[store], "--http", self._http[store]]
+    def start(self, store: int, binary: str | None = None, flags: Sequence[str] = ()) -> None:
+        """Start a node, for the first time or again. A node that is not one of the first joins the cluster."""
+        if store not in self.addresses:
+            self.addresses[store], self._http[store] = free_address(), free_address()
+        command = [binary or self._binary, "start", "--data-dir", str(self.directory / f"node{store}"), *flags]
+        command += ["--join", self.endpoints, "--listen", self.addresses[store], "--http", self._http[store]]
         self.nodes[store] = Process(command, self.directory / f"node{store}.log")
         self.nodes[store].wait_until_listening(self.addresses[store])
 
@@ -47,10 +49,10 @@ class Cluster:
         self.nodes[store].stop(number)
         del self.nodes[store]
 
-    def ask(self, *arguments: str | int) -> Any:
+    def ask(self, *arguments: str | int, binary: str | None = None) -> Any:
         """Run a `cribwork` command and return its JSON answer."""
-        command = [self._binary, "--endpoints", self.endpoints, "--output", "json", "--timeout", f"{PATIENCE:.0f}s"]
-        command += map(str, arguments)
+        command = [binary or self._binary, "--endpoints", self.endpoints, "--output", "json"]
+        command += ["--timeout", f"{PATIENCE:.0f}s", *map(str, arguments)]
         result = subprocess.run(command, capture_output=True, text=True, env=environment(), check=False)
         if result.returncode != 0:
             raise CommandFailed(result)
@@ -103,10 +105,16 @@ class Cluster:
 @contextmanager
 def running_cluster(directory: Path, ranges: int = 1) -> Iterator[Cluster]:
     """Start and initialise a cluster. Fail at the end if a node has exited by itself or has panicked."""
-    cluster = Cluster(directory)
+    with started(Cluster(directory), ranges) as cluster:
+        yield cluster
+
+
+@contextmanager
+def started(cluster: Cluster, ranges: int = 1, flags: Sequence[str] = ()) -> Iterator[Cluster]:
+    """As `running_cluster`, for a cluster of any size and binary."""
     try:
-        for store in STORES:
-            cluster.start(store)
+        for store in cluster.addresses:
+            cluster.start(store, flags=flags)
         cluster.ask("init", "--ranges", ranges)
         cluster.wait_until_ready()
         yield cluster

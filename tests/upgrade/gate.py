@@ -1,0 +1,244 @@
+"""Upgrades a cluster of a released binary to a new one, node by node and under load (see docs/upgrades.md)."""
+
+import argparse
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from dataset import Dataset, expect
+from harness.cluster import STORES, Cluster, CommandFailed, started
+from harness.process import tail
+from harness.wait import wait_for
+from load import BOUNDS, under_load
+
+# A configuration file as the first release reads it. Both builds are started with it.
+CONFIG = """\
+workers = 1
+[engine]
+block-cache = "32MiB"
+wal-max = 134217728
+[raft]
+lease = "300ms"
+[limits]
+bytes-in-flight-max = "256 MB"
+[log]
+level = "info"
+format = "text"
+"""
+# The node that joins, so that a replica has somewhere to move.
+SPARE = 4
+
+
+def feature_level(cluster: Cluster) -> int:
+    return int(cluster.ask("status")["feature_level"])
+
+
+def agreed_level(cluster: Cluster) -> int:
+    """Return the level of a new cluster, which is 0 until every node has reported."""
+    wait_for("the nodes to agree on a feature level", lambda: feature_level(cluster))
+    return feature_level(cluster)
+
+
+class Gate:
+    """The steps. Commands are given with the old binary unless they need the new one."""
+
+    def __init__(self, cluster: Cluster, old: str, new: str, flags: list[str], gap_max_ms: float) -> None:
+        self.cluster, self.old, self.new, self.flags, self.gap_max_ms = cluster, old, new, flags, gap_max_ms
+        self.builds = dict.fromkeys(STORES, old)
+        self.level = agreed_level(cluster)
+        self.data = Dataset(cluster)
+        # Errors and gaps in planned restarts. They fail the gate at the end, so that one run shows all of them.
+        self.disruptions: list[str] = []
+
+    def run(self, new_level: int) -> None:
+        self.cluster.split(*BOUNDS)
+        self.data.write("o")
+        self.data.leave_locks("o")
+        self.restart(1, self.new)
+        self.restart(1, self.old)
+        self.restart(1, self.new)
+        self.restart(2, self.new)
+        self.mixed()
+        self.restart(3, self.new)
+        # Without hold_features the level would have risen by now, and this would be refused.
+        self.restart(3, self.old)
+        self.restart(3, self.new)
+        self.release_level(new_level)
+        self.data.check_locks()
+        for binary in (self.new, self.old):
+            self.data.check_rows(binary)
+        self.cluster.verify_replicas()
+        print("all data is there, and all replicas are equal")
+
+    @contextmanager
+    def step(self, name: str, is_restart: bool = False) -> Iterator[None]:
+        """Run a step under load. A planned restart must not disturb clients. Only one step may change the level."""
+        began = time.monotonic()
+        with under_load(self.cluster, self.old) as reports:
+            yield
+        operations, errors, unknown = (sum(it[key] for it in reports) for key in ("ops", "errors", "unknown"))
+        gap_ms = max(max(report["max_gap_ms"], report["max_range_gap_ms"]) for report in reports)
+        summary = f"{name}: {operations} operations, {errors + unknown} errors, longest gap {gap_ms:.0f} ms"
+        print(f"{summary} ({time.monotonic() - began:.0f} s)")
+        if is_restart and (errors or unknown or gap_ms > self.gap_max_ms):
+            self.disruptions.append(summary)
+        expect(f"the feature level after '{name}'", feature_level(self.cluster), self.level)
+
+    def start(self, store: int, binary: str) -> None:
+        self.builds[store] = binary
+        self.cluster.start(store, binary, self.flags)
+        self.cluster.wait_until_ready()
+
+    def stop(self, store: int) -> None:
+        """Stop a node as an operator does."""
+        self.cluster.ask("drain", store)
+        node = self.cluster.nodes.pop(store)
+        with node:
+            node.send(signal.SIGTERM)
+            node.finish()
+
+    def restart(self, store: int, binary: str) -> None:
+        with self.step(f"restart node {store} with the {'new' if binary == self.new else 'old'} build", is_restart=True):
+            self.stop(store)
+            self.start(store, binary)
+            self.cluster.ask("drain", store, "--undo")
+
+    def mixed(self) -> None:
+        """Nodes 1 and 2 run the new build, and node 3 the old one."""
+        with self.step("a new node joins"):
+            self.start(SPARE, self.new)
+        with self.step("the new build leads placement: split, merge, move"):
+            self.lead_placement(1)
+            # Only the new build reads these spellings. The old one has to understand what is stored.
+            self.cluster.ask("config", "set", "hold_features", "yes", binary=self.new)
+            self.cluster.ask("config", "set", "split_size", "0.125G", binary=self.new)
+            self.reshape(b"bank\x40")
+        with self.step("the old build leads placement: split, merge, move"):
+            self.lead_placement(3)
+            expect("split_size", self.cluster.ask("config", "get", "split_size")[0]["value"], "128MiB")
+            # This rewrites all stored settings, and must keep the one that the old build does not know.
+            self.cluster.ask("config", "set", "repair_after", "10m")
+            self.reshape(b"bank\xc0")
+        self.data.write("m")
+        for store in (3, 1):
+            self.kill(store)
+        self.cluster.verify_replicas()
+
+    def kill(self, store: int) -> None:
+        def taken_over() -> bool:
+            return all(described["leader_store"] not in (0, store) for described in self.cluster.ask("ranges"))
+
+        with self.step(f"kill node {store}"):
+            self.cluster.stop(store, signal.SIGKILL)
+            wait_for("the other nodes to take over", taken_over)
+            self.start(store, self.builds[store])
+
+    def lead_placement(self, store: int) -> None:
+        """Make a store lead placement, by draining the group's other members."""
+        others = [other for other in self.cluster.ask("status")["placement_stores"] if other != store]
+        for other in others:
+            self.cluster.ask("drain", other)
+        wait_for(f"store {store} to lead placement", lambda: self.cluster.placement_leader() == store)
+        for other in others:
+            self.cluster.ask("drain", other, "--undo")
+
+    def reshape(self, key: bytes) -> None:
+        """Split a range that is under load, merge it again, and move a replica from old to new and back."""
+        leader = self.cluster.placement_leader()
+        halves = self.cluster.ask("split", f"0x{key.hex()}")
+        left, right = halves["left"]["id"], halves["right"]["id"]
+        wait_for("placement to list the new range", lambda: right in (it["id"] for it in self.cluster.ask("ranges")))
+        self.cluster.ask("merge", left)
+        # The range's leader sends the snapshot, so each build sends one to the other.
+        self.move(left, to_old=True, unless_there=True)
+        self.move(left, to_old=False)
+        self.move(left, to_old=True)
+        expect("the placement leader", self.cluster.placement_leader(), leader)
+
+    def move(self, range_id: int, to_old: bool, unless_there: bool = False) -> None:
+        """Move a replica to or from node 3. The balancer moves replicas too, so this tries until one move is done."""
+
+        def moved() -> bool:
+            stores = {replica["store"] for replica in self.cluster.ask("range", range_id)["replicas"]}
+            absent = set(self.builds) - stores
+            if unless_there and 3 in stores:
+                return True
+            if len(absent) != 1:
+                return False
+            (target,) = absent
+            source, sender = (max(stores), min(stores)) if target == 3 else (3, 3)
+            try:
+                self.cluster.ask("transfer-leader", range_id, sender)
+                self.cluster.ask("move-replica", range_id, source, target)
+            except CommandFailed as error:
+                print(f"trying again: {error}")
+                return False
+            return (target == 3) == to_old
+
+        wait_for(f"a replica of range {range_id} to move", moved, interval=0.2)
+
+    def release_level(self, new_level: int) -> None:
+        """All nodes run the new build. Let the level rise, and check that the old build is refused if it does."""
+        old_level, self.level = self.level, new_level
+        with self.step("switch hold_features off"):
+            expect("hold_features", self.cluster.ask("config", "get", "hold_features")[0]["value"], "on")
+            self.cluster.ask("config", "set", "hold_features", "off", binary=self.new)
+            wait_for(f"feature level {new_level}", lambda: feature_level(self.cluster) == new_level)
+        self.data.write("n")
+        if new_level == old_level:
+            print(f"both builds have feature level {new_level}: it cannot rise, so the old build is not refused")
+            return
+        with self.step(f"the old build is refused at level {new_level}"):
+            self.stop(3)
+            self.cluster.start(3, self.old, self.flags)
+            refusal = f"up to level {old_level}, and the cluster uses level {new_level}"
+            wait_for("the old build to be refused", lambda: refusal in self.cluster.nodes[3].output())
+            self.cluster.stop(3, signal.SIGTERM)
+            self.start(3, self.new)
+            self.cluster.ask("drain", 3, "--undo")
+
+
+def upgrade(directory: Path, old: str, new: str, gap_max_ms: float) -> None:
+    (directory / "alone").mkdir()
+    with started(Cluster(directory / "alone", new, [1])) as alone:
+        new_level = agreed_level(alone)
+    (directory / "node.toml").write_text(CONFIG)
+    flags = ["--config", str(directory / "node.toml")]
+    with started(Cluster(directory, old), flags=flags) as cluster:
+        gate = Gate(cluster, old, new, flags, gap_max_ms)
+        print(f"feature levels: old {gate.level}, new {new_level}")
+        if new_level < gate.level:
+            raise AssertionError("the new build has a lower feature level than the release")
+        gate.run(new_level)
+    if gate.disruptions:
+        lines = "\n".join(gate.disruptions)
+        raise AssertionError(f"planned restarts had errors, or gaps over {gap_max_ms:.0f} ms:\n{lines}")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("old", help="the released binary")
+    parser.add_argument("new", help="the binary under test")
+    parser.add_argument("--gap-ms", type=float, default=500, help="the longest gap that a planned restart may cause")
+    arguments = parser.parse_args()
+    # SIGTERM must stop the nodes too.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    directory = Path(tempfile.mkdtemp(prefix="cribwork-upgrade-"))
+    try:
+        upgrade(directory, arguments.old, arguments.new, arguments.gap_ms)
+    except Exception:
+        for log in sorted(directory.glob("*.log")):
+            print(f"--- {log}\n{tail(log, 8)}", file=sys.stderr)
+        print(f"FAILED; the logs and stores are in {directory}", file=sys.stderr)
+        raise
+    shutil.rmtree(directory)
+    print("passed")
+
+
+if __name__ == "__main__":
+    main()
