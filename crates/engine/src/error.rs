@@ -138,6 +138,26 @@ impl EngineError {
     }
 }
 
+/// Tells a wrong path or permission from a failing disk. RocksDB reports the system's error only as text.
+fn io_hint(detail: &str) -> &'static str {
+    let says = |causes: &[&str]| causes.iter().any(|cause| detail.contains(cause));
+    if says(&["Permission denied", "Operation not permitted"]) {
+        "give the user that runs the node write access to the data directory, or choose another \
+         with --data-dir"
+    } else if says(&["Read-only file system"]) {
+        "choose a --data-dir on a writable file system; if this one was writable before, look at \
+         the kernel log"
+    } else if says(&["Not a directory", "File exists"]) {
+        "a file is where a directory must be: check the path in --data-dir"
+    } else if says(&["No such file or directory"]) {
+        "check the path in --data-dir, and that its file system is mounted and writable"
+    } else if says(&["Too many open files"]) {
+        "raise the limit on open files (ulimit -n, LimitNOFILE), then restart the node"
+    } else {
+        "look at the kernel log and the disk's health, then restart the node"
+    }
+}
+
 impl CodedError for EngineError {
     fn code(&self) -> &'static str {
         match self {
@@ -166,9 +186,7 @@ impl CodedError for EngineError {
                 "the disk lost or changed bytes: do not repair in place; look at the disk, then start \
                  the node with --rebuild-damaged: it sets this store aside and joins as a new one"
             }
-            EngineError::Io { .. } => {
-                "look at the kernel log and the disk's health, then restart the node"
-            }
+            EngineError::Io { detail, .. } => io_hint(detail),
             EngineError::DiskFull { .. } => {
                 "free space on the disk or enlarge it, then restart the node"
             }
@@ -203,6 +221,19 @@ impl CodedError for EngineError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_failing_disk_is_blamed_on_the_disk() {
+        let hint = |errno| {
+            let error = std::io::Error::from_raw_os_error(errno);
+            EngineError::from_io("create directory", Path::new("data"), &error).hint()
+        };
+        let (eio, eacces, enotdir, erofs) = (5, 13, 20, 30);
+        assert!(hint(eio).contains("disk's health"));
+        assert!(hint(eacces).contains("write access"));
+        assert!(hint(enotdir).contains("a file is where a directory must be"));
+        assert!(hint(erofs).contains("writable file system"));
+    }
 
     #[test]
     fn stopped_keeps_the_first_failure() {
