@@ -7,15 +7,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_proto::cribwork::admin;
 use cribwork_types::{RangeId, Runtime, RuntimeExt, StoreId};
+use parking_lot::Mutex;
 
 use crate::backoff::Backoff;
 use crate::channel::{AdminChannel, ChannelError, Connector};
+use crate::endpoints::Survey;
 use crate::raw::checked_key;
 use crate::request::Effect;
-use crate::{ClientError, ClientOptions, GrpcConnector};
+use crate::{ClientError, ClientOptions, GrpcConnector, Probed};
 
 /// Ranges in one page.
 const PAGE: u32 = 1024;
+/// The name of the call that makes a cluster.
+const INIT: &str = "init";
 
 /// Asks nodes what they know and tells them what to do. Cheap to clone.
 #[derive(Clone)]
@@ -23,6 +27,9 @@ pub struct AdminClient {
     options: Arc<ClientOptions>,
     connector: Arc<dyn Connector>,
     runtime: Arc<dyn Runtime>,
+    deadline: Option<Duration>,
+    /// Which endpoints are known to belong to the cluster. Shared by all clones.
+    survey: Arc<Mutex<Survey>>,
 }
 
 impl AdminClient {
@@ -39,7 +46,13 @@ impl AdminClient {
         connector: Arc<dyn Connector>,
         runtime: Arc<dyn Runtime>,
     ) -> Self {
-        Self { options: Arc::new(options), connector, runtime }
+        Self {
+            options: Arc::new(options),
+            connector,
+            runtime,
+            deadline: None,
+            survey: Arc::default(),
+        }
     }
 
     /// The same with another limit on the time of a call.
@@ -48,13 +61,26 @@ impl AdminClient {
         Self { options: Arc::new(options), ..self.clone() }
     }
 
+    /// The same with a time, on the clock of [`Runtime::now`], by which every call ends.
+    pub fn with_deadline(&self, deadline: Option<Duration>) -> Self {
+        Self { deadline, ..self.clone() }
+    }
+
+    /// Finds out what runs at `endpoint`, within [`ClientOptions::connect_timeout`]. This needs no quorum.
+    pub async fn probe(&self, endpoint: &str) -> Probed {
+        let left = self.call_deadline().saturating_sub(self.runtime.now());
+        let limit = self.options.connect_timeout.min(left);
+        let probed = self.runtime.timeout(limit, self.connector.probe(endpoint));
+        probed.await.unwrap_or(Probed::Inconclusive)
+    }
+
     /// Makes a cluster out of the node at the first endpoint and those on its join list.
     ///
     /// # Errors
     /// [`ClientError`]; nothing was written unless it is [`ClientError::Unknown`].
     pub async fn init(&self, ranges: u32) -> Result<admin::InitResponse, ClientError> {
         let request = admin::InitRequest { ranges };
-        self.ask("init", Effect::Once, |node| async move { node.init(request).await }).await
+        self.ask(INIT, Effect::Once, |node| async move { node.init(request).await }).await
     }
 
     /// The cluster in numbers.
@@ -106,6 +132,23 @@ impl AdminClient {
         let answer =
             self.ask("range", Effect::Read, move |node| async move { node.range(id).await });
         Ok(answer.await?.range)
+    }
+
+    /// The range whose bounds contain `key`: a raw key as it is, a transactional key
+    /// [encoded](cribwork_types::key::encode). `None` while a split of that range is not fully reported.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn range_of(&self, key: Bytes) -> Result<Option<admin::RangeInfo>, ClientError> {
+        let request = admin::RangesRequest { start_key: key.clone(), limit: 1 };
+        let page = self.ask("ranges", Effect::Read, move |node| {
+            let request = request.clone();
+            async move { node.ranges(request).await }
+        });
+        let holds = |range: &admin::RangeInfo| {
+            range.start <= key && (range.end.is_empty() || key < range.end)
+        };
+        Ok(page.await?.ranges.into_iter().find(holds))
     }
 
     /// Makes a plain user key a bound: the ranges left and right of it.
@@ -275,13 +318,22 @@ impl AdminClient {
     where
         F: Future<Output = Result<T, ChannelError>> + Send,
     {
-        let deadline = self.runtime.now().saturating_add(self.options.timeout);
+        let deadline = self.call_deadline();
         let mut backoff = Backoff::default();
-        let (mut lost, mut why) = (false, "no endpoints".to_owned());
+        let (mut lost, mut why) = (false, "no endpoint answered".to_owned());
         loop {
-            for endpoint in &self.options.endpoints {
-                let left = deadline.saturating_sub(self.runtime.now());
-                let error = match self.ask_one(endpoint, left, &ask).await {
+            let endpoints = self.endpoints(deadline).await;
+            let mut endpoints =
+                endpoints.map_err(|error| ClientError::from_channel(what, error))?;
+            if what == INIT {
+                // The first endpoint decides which join list counts, and only it can resume its own `init`.
+                endpoints = self.options.endpoints.iter().collect();
+            }
+            for endpoint in endpoints {
+                if self.runtime.now() >= deadline {
+                    break;
+                }
+                let error = match self.ask_one(endpoint, deadline, &ask).await {
                     Ok(answer) => return Ok(answer),
                     Err(error) => error,
                 };
@@ -310,24 +362,70 @@ impl AdminClient {
         })
     }
 
+    /// When a call that begins now must end.
+    fn call_deadline(&self) -> Duration {
+        let own = self.runtime.now().saturating_add(self.options.timeout);
+        self.deadline.map_or(own, |deadline| deadline.min(own))
+    }
+
+    /// The endpoints, known members first. Probes all of them until one is a known member.
+    async fn endpoints(&self, deadline: Duration) -> Result<Vec<&String>, ChannelError> {
+        let all = &self.options.endpoints;
+        if self.survey.lock().cluster().is_none() {
+            let left = deadline.saturating_sub(self.runtime.now());
+            // A hung endpoint must leave time for the request itself.
+            let limit = self.options.connect_timeout.min(left / 2);
+            let survey = Survey::take(&*self.runtime, &*self.connector, all, limit).await?;
+            let mut known = self.survey.lock();
+            if known.cluster().is_none() {
+                *known = survey;
+            }
+        }
+        let (survey, mut endpoints) = (self.survey.lock(), all.iter().collect::<Vec<_>>());
+        endpoints.sort_by_key(|endpoint| !survey.is_member(endpoint));
+        Ok(endpoints)
+    }
+
+    /// Checks the cluster of an endpoint that did not answer when the others did.
+    async fn check_late(&self, endpoint: &str) -> Result<(), ChannelError> {
+        let is_late = {
+            let survey = self.survey.lock();
+            survey.cluster().is_some() && !survey.is_member(endpoint)
+        };
+        if !is_late {
+            return Ok(());
+        }
+        match self.connector.probe(endpoint).await {
+            Probed::Member(cluster) => self.survey.lock().add(endpoint, cluster),
+            Probed::Inconclusive => Err(ChannelError::Unsent("it does not answer".to_owned())),
+            _ => Ok(()),
+        }
+    }
+
     async fn ask_one<T, F>(
         &self,
         endpoint: &str,
-        left: Duration,
+        deadline: Duration,
         ask: impl Fn(Arc<dyn AdminChannel>) -> F,
     ) -> Result<T, ChannelError>
     where
         F: Future<Output = Result<T, ChannelError>> + Send,
     {
-        let connecting = self.connector.connect_admin(endpoint);
-        let limit = self.options.connect_timeout.min(left);
+        let left = || deadline.saturating_sub(self.runtime.now());
+        let connecting = async {
+            self.check_late(endpoint).await?;
+            self.connector.connect_admin(endpoint).await.map_err(|error| match error {
+                ChannelError::Unsent(_) => error,
+                error => ChannelError::Unsent(error.to_string()),
+            })
+        };
+        let limit = self.options.connect_timeout.min(left());
         let node = match self.runtime.timeout(limit, connecting).await {
-            Ok(Ok(node)) => node,
-            Ok(Err(error)) => return Err(ChannelError::Unsent(error.to_string())),
+            Ok(node) => node?,
             Err(timed_out) => return Err(ChannelError::Unsent(timed_out.to_string())),
         };
         self.runtime
-            .timeout(left, ask(node))
+            .timeout(left(), ask(node))
             .await
             .unwrap_or_else(|timed_out| Err(ChannelError::Unknown(timed_out.to_string())))
     }

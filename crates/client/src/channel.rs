@@ -13,6 +13,8 @@ use cribwork_types::{
     ClusterId, KeyRange, RangeDescriptor, RangeId, ReplicaDescriptor, StoreId, Timestamp,
 };
 
+use crate::Probed;
+
 /// A command that travels on the batch stream of a store.
 pub type Command = tikvpb::batch_commands_request::request::Cmd;
 /// The answer to a [`Command`], of the same name.
@@ -351,4 +353,10 @@ pub trait Connector: Send + Sync + 'static {
     /// # Errors
     /// [`ChannelError`] if there is none now.
     async fn connect_admin(&self, endpoint: &str) -> Result<Arc<dyn AdminChannel>, ChannelError>;
+
+    /// Finds out what runs at `endpoint`; this needs no quorum. Clients use it to refuse endpoints of different
+    /// clusters. The default finds out nothing.
+    async fn probe(&self, _endpoint: &str) -> Probed {
+        Probed::Inconclusive
+    }
 }

@@ -69,6 +69,14 @@ impl Client {
             core.connector.clone(),
             core.runtime.clone(),
         )
+        .with_deadline(core.deadline())
+    }
+
+    /// Makes every call that this client or a clone begins from now on end by `deadline`, a time on the clock of
+    /// [`Runtime::now`]. This bounds a sequence of calls, where [`ClientOptions::timeout`] bounds each. `None` removes
+    /// the deadline.
+    pub fn set_deadline(&self, deadline: Option<Duration>) {
+        self.core.set_deadline(deadline);
     }
 
     /// A timestamp above every one handed out so far.
@@ -239,7 +247,7 @@ impl Client {
             };
             channel.unary(UnaryRequest::UnsafeDestroyRange(request)).await
         };
-        let answer = core.runtime.timeout(core.options.timeout, work).await;
+        let answer = core.runtime.timeout(core.before_deadline(core.options.timeout), work).await;
         let answer = answer.unwrap_or_else(|timed_out| {
             Err(ChannelError::Unknown(format!("store {}: {timed_out}", store.id)))
         });

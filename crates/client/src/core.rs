@@ -36,6 +36,8 @@ pub(crate) struct Core {
     pub(crate) statuses: StatusCache,
     /// The largest commit timestamp of this client's transactions.
     newest_commit: AtomicU64,
+    /// No call outlasts this time: microseconds on the clock of the runtime.
+    deadline_us: AtomicU64,
     tso: TsoBatcher,
     /// Whatever is under way in the background holds a receiver.
     background: watch::Sender<()>,
@@ -62,6 +64,7 @@ impl Core {
             stores: Stores::default(),
             statuses: StatusCache::default(),
             newest_commit: AtomicU64::new(0),
+            deadline_us: AtomicU64::new(u64::MAX),
             tso,
             background: watch::Sender::default(),
         })
@@ -69,7 +72,22 @@ impl Core {
 
     /// Begins a call with the client's time limit.
     pub(crate) fn call(&self, what: &'static str, effect: Effect) -> Call {
-        Call::new(&*self.runtime, what, effect, self.options.timeout)
+        Call::new(&*self.runtime, what, effect, self.before_deadline(self.options.timeout))
+    }
+
+    pub(crate) fn set_deadline(&self, deadline: Option<Duration>) {
+        let micros = deadline.and_then(|deadline| u64::try_from(deadline.as_micros()).ok());
+        self.deadline_us.store(micros.unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Duration> {
+        let micros = self.deadline_us.load(Ordering::Relaxed);
+        (micros != u64::MAX).then(|| Duration::from_micros(micros))
+    }
+
+    /// `limit`, or the time until the client's deadline if that is less.
+    pub(crate) fn before_deadline(&self, limit: Duration) -> Duration {
+        self.deadline().map_or(limit, |at| limit.min(at.saturating_sub(self.runtime.now())))
     }
 
     /// Asks the placement service until it answers or the call's time is up.

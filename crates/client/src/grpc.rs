@@ -3,6 +3,7 @@
 mod admin;
 mod batch;
 mod pd;
+mod probe;
 mod store;
 
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use cribwork_types::{BoxFuture, Runtime, RuntimeExt};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
+use crate::Probed;
 use crate::channel::{AdminChannel, ChannelError, Connector, PdChannel, StoreChannel};
 
 /// Tells a node that this client reads errors inside answers, which TiKV's clients overlook or misread.
@@ -66,7 +68,7 @@ impl GrpcConnector {
         Self { dial, ..self }
     }
 
-    async fn open(&self, address: &str) -> Result<Channel, ChannelError> {
+    fn endpoint(&self, address: &str) -> Result<Endpoint, ChannelError> {
         let plain = address.trim_start_matches("http://");
         let endpoint = Endpoint::from_shared(format!("http://{plain}"))
             .map_err(|error| ChannelError::refused(format!("bad address {address}: {error}")))?
@@ -78,6 +80,11 @@ impl GrpcConnector {
             .keep_alive_timeout(KEEP_ALIVE)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW);
+        Ok(endpoint)
+    }
+
+    async fn open(&self, address: &str) -> Result<Channel, ChannelError> {
+        let endpoint = self.endpoint(address)?;
         match self.runtime.timeout(self.connect_timeout, self.dial.dial(endpoint)).await {
             Ok(Ok(channel)) => Ok(channel),
             Ok(Err(error)) => Err(ChannelError::Unsent(format!("{address}: {}", chain(&error)))),
@@ -99,6 +106,11 @@ impl Connector for GrpcConnector {
 
     async fn connect_admin(&self, endpoint: &str) -> Result<Arc<dyn AdminChannel>, ChannelError> {
         Ok(Arc::new(admin::GrpcAdmin::new(self.open(endpoint).await?)))
+    }
+
+    async fn probe(&self, endpoint: &str) -> Probed {
+        let probed = self.runtime.timeout(self.connect_timeout, probe::probe(self, endpoint));
+        probed.await.unwrap_or(Probed::Inconclusive)
     }
 }
 

@@ -22,6 +22,7 @@ mod call;
 mod channel;
 mod client;
 mod core;
+mod endpoints;
 mod error;
 mod grpc;
 mod options;
@@ -44,10 +45,11 @@ pub use channel::{
     StoreAddress, StoreChannel, UnaryAnswer, UnaryRequest,
 };
 pub use client::Client;
+pub use endpoints::Probed;
 pub use error::{ClientError, Conflict, Wait};
 pub use grpc::{Dial, GrpcConnector};
 pub use options::ClientOptions;
-pub use raw::{CasOutcome, Checksum, KvPair, RawClient};
+pub use raw::{CasOutcome, Checksum, KvPair, RawClient, RawRow, RawWalk};
 pub use txn::{
     Isolation, KeptVersions, Mode, Progress, ReadFrom, RowsWalk, Snapshot, Traces, TracesWalk,
     TransactOptions, Transacted, Transaction, TransactionOptions,

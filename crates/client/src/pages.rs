@@ -21,6 +21,7 @@ const FIRST_PAGE_ROWS: u32 = 1024;
 const PAGE_BYTES: usize = 4 << 20;
 
 /// Where a scan has got to, and how much it asks for at a time.
+#[derive(Clone)]
 pub(crate) struct Pages {
     /// Plain keys that are left.
     rest: KeyRange,
@@ -29,6 +30,8 @@ pub(crate) struct Pages {
     reverse: bool,
     /// Values are left out.
     pub(crate) keys_only: bool,
+    /// No page has more rows; at least one.
+    pub(crate) rows_max: u32,
     rows: u32,
 }
 
@@ -36,7 +39,7 @@ impl Pages {
     /// From one end of `span` to the other.
     pub(crate) fn new(span: KeyRange, reverse: bool) -> Self {
         let (done, rows) = (span.is_empty(), FIRST_PAGE_ROWS);
-        Self { rest: span, done, reverse, keys_only: false, rows }
+        Self { rest: span, done, reverse, keys_only: false, rows_max: SCAN_LIMIT_MAX, rows }
     }
 
     pub(crate) fn is_reverse(&self) -> bool {
@@ -50,7 +53,7 @@ impl Pages {
 
     /// How many rows to ask for if `wanted` are.
     pub(crate) fn rows(&self, wanted: u32) -> u32 {
-        self.rows.min(wanted)
+        self.rows.min(self.rows_max).min(wanted)
     }
 
     /// The range that the next rows lie in. `encode` makes of a plain key what is compared with bounds.

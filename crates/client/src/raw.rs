@@ -5,6 +5,8 @@
 //! between, and a late repetition would undo that. Such a call ends with
 //! [`ClientError::Unknown`]. Whatever certainly had no effect is repeated until the time is up.
 
+mod walk;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +16,9 @@ use cribwork_types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX, SCAN_LIMIT_MAX, VALU
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{KeyRange, RangeDescriptor};
 
+pub use self::walk::{RawRow, RawWalk};
 use crate::ClientError;
+use crate::call::Call;
 use crate::core::Core;
 use crate::error::{refused, undetermined};
 use crate::pages::{Pages, Sought, halved};
@@ -53,8 +57,9 @@ pub struct RawClient {
     atomic: bool,
 }
 
+/// A pair and its TTL.
 #[derive(Clone)]
-struct RawPair(KvPair);
+struct RawPair(KvPair, Duration);
 
 impl Item for RawPair {
     fn route_key(&self) -> Bytes {
@@ -187,9 +192,18 @@ impl RawClient {
         &self,
         pairs: impl IntoIterator<Item = (impl Into<Bytes>, impl Into<Bytes>)>,
     ) -> Result<(), ClientError> {
-        let pairs = pairs
+        let rows = pairs.into_iter().map(|(key, value)| (key.into(), value.into(), Duration::ZERO));
+        self.batch_put_with_ttl(rows.collect()).await
+    }
+
+    /// As [`Self::batch_put`], with a key, a value and a TTL (zero: none) in each row.
+    ///
+    /// # Errors
+    /// As [`Self::batch_put`].
+    pub async fn batch_put_with_ttl(&self, rows: Vec<RawRow>) -> Result<(), ClientError> {
+        let pairs = rows
             .into_iter()
-            .map(|(key, value)| Ok(RawPair((checked_key(key)?, checked_value(value)?))))
+            .map(|(key, value, ttl)| Ok(RawPair((checked_key(key)?, checked_value(value)?), ttl)))
             .collect::<Result<Vec<_>, ClientError>>()?;
         checked_count(pairs.len())?;
         let mut call = self.core.call("raw batch put", Effect::Once);
@@ -197,6 +211,10 @@ impl RawClient {
             .core
             .send_grouped(&mut call, pairs, |group| kvrpcpb::RawBatchPutRequest {
                 pairs: group.iter().cloned().map(wire_pair).collect(),
+                ttls: match group.iter().all(|pair| pair.1.is_zero()) {
+                    true => Vec::new(),
+                    false => group.iter().map(|pair| seconds(pair.1)).collect(),
+                },
                 cf: self.cf.clone(),
                 for_cas: self.atomic,
                 ..Default::default()
@@ -257,30 +275,57 @@ impl RawClient {
         checked_limit(limit)?;
         let mut call = self.core.call(what, Effect::Read);
         let (mut rows, mut pages) = (Vec::new(), Pages::new(span, reverse));
-        while rows.len() < limit as usize
-            && let Some(rest) = pages.rest()
-        {
-            let route = pages.route(&self.core, &mut call, Bytes::copy_from_slice).await?;
+        while rows.len() < limit as usize && pages.rest().is_some() {
+            let left = limit - rows.len() as u32;
+            rows.extend(self.page(&mut call, &mut pages, left, "").await?.0);
+        }
+        Ok(rows)
+    }
+
+    /// All keys of `span`, in order, a page at a time: for more than fits into memory.
+    pub fn walk(&self, span: KeyRange) -> RawWalk {
+        RawWalk::new(self.clone(), Pages::new(span, false))
+    }
+
+    /// As [`Self::walk`], in descending order.
+    pub fn reverse_walk(&self, span: KeyRange) -> RawWalk {
+        RawWalk::new(self.clone(), Pages::new(span, true))
+    }
+
+    /// The next page of at most `limit` rows, and the `commit_ts` field of each. It is empty if a range holds nothing.
+    async fn page(
+        &self,
+        call: &mut Call,
+        pages: &mut Pages,
+        limit: u32,
+        source: &str,
+    ) -> Result<(Vec<KvPair>, Vec<u64>), ClientError> {
+        while let Some(rest) = pages.rest() {
+            let route = pages.route(&self.core, call, Bytes::copy_from_slice).await?;
             let range = &route.descriptor.span;
-            let asked = pages.rows(limit - rows.len() as u32);
-            let request = self.scan_request(rest.intersection(range), asked, reverse);
-            let response = match self.core.attempt(&call, &route, request).await? {
+            let asked = pages.rows(limit);
+            let mut request =
+                self.scan_request(rest.intersection(range), asked, pages.is_reverse());
+            request.key_only = pages.keys_only;
+            source.clone_into(&mut request.context.get_or_insert_default().request_source);
+            let response = match self.core.attempt(call, &route, request).await? {
                 Ok(response) => response,
                 Err(setback) => {
                     call.pause(&*self.core.runtime, vec![setback]).await?;
                     continue;
                 }
             };
+            let stamps = response.kvs.iter().map(|pair| pair.commit_ts).collect();
             match take_rows(response.kvs) {
                 Ok(found) => {
                     call.progressed();
                     pages.advance(asked, &found, range);
-                    rows.extend(found);
+                    return Ok((found, stamps));
                 }
                 Err(error) => pages.halve(asked, error)?,
             }
         }
-        Ok(rows)
+        Ok(Default::default())
     }
 
     fn scan_request(&self, span: KeyRange, limit: u32, reverse: bool) -> kvrpcpb::RawScanRequest {
@@ -344,6 +389,20 @@ impl RawClient {
         expected: Option<Bytes>,
         value: impl Into<Bytes>,
     ) -> Result<CasOutcome, ClientError> {
+        self.compare_and_swap_with_ttl(key, expected, value, Duration::ZERO).await
+    }
+
+    /// As [`Self::compare_and_swap`]; the new value expires after `ttl` (whole seconds, rounded up; zero: never).
+    ///
+    /// # Errors
+    /// As [`Self::put`].
+    pub async fn compare_and_swap_with_ttl(
+        &self,
+        key: impl Into<Bytes>,
+        expected: Option<Bytes>,
+        value: impl Into<Bytes>,
+        ttl: Duration,
+    ) -> Result<CasOutcome, ClientError> {
         let (key, value) = (checked_key(key)?, checked_value(value)?);
         let mut call = self.core.call("raw compare and swap", Effect::Once);
         let request = kvrpcpb::RawCasRequest {
@@ -351,6 +410,7 @@ impl RawClient {
             value,
             previous_not_exist: expected.is_none(),
             previous_value: expected.unwrap_or_default(),
+            ttl: seconds(ttl),
             cf: self.cf.clone(),
             ..Default::default()
         };
@@ -465,12 +525,12 @@ fn plain(keys: &[RawKey]) -> Vec<Bytes> {
     keys.iter().map(|key| key.0.clone()).collect()
 }
 
-fn wire_pair(RawPair((key, value)): RawPair) -> kvrpcpb::KvPair {
+fn wire_pair(RawPair((key, value), _): RawPair) -> kvrpcpb::KvPair {
     kvrpcpb::KvPair { key, value, ..Default::default() }
 }
 
 fn seconds(ttl: Duration) -> u64 {
-    ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0)
+    ttl.as_secs().saturating_add(u64::from(ttl.subsec_nanos() > 0))
 }
 
 /// The rows of an answer, which has no room for an error but in one of them.

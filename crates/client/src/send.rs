@@ -10,7 +10,7 @@ use cribwork_proto::{errorpb, kvrpcpb, metapb};
 use cribwork_router::Route;
 use cribwork_types::quirk::{Quirk, hold_up};
 use cribwork_types::seeded::{Bug, has};
-use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor, StoreId};
+use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor, RuntimeExt, StoreId};
 use futures::StreamExt;
 
 use crate::ClientError;
@@ -238,7 +238,7 @@ impl Core {
         mut request: R,
     ) -> Result<Attempt<R::Response>, ClientError> {
         hold_up(Quirk::HeldRequest, &*self.runtime).await;
-        let (range, limit) = (&route.descriptor, self.attempt_limit(call));
+        let (range, mut limit) = (&route.descriptor, self.attempt_limit(call));
         let context = request.context().get_or_insert_default();
         let anywhere = context.replica_read || context.stale_read;
         let Some(replica) = self.pick(call, route, anywhere) else {
@@ -250,7 +250,16 @@ impl Core {
         let slot = self.stores.slot(replica.store);
         let opened = match slot.channel.get() {
             Some(Ok(channel)) => Ok(channel),
-            _ => Box::pin(self.open(replica.store, &slot)).await,
+            _ => {
+                let (left, opening) =
+                    (call.remaining(&*self.runtime), self.open(replica.store, &slot));
+                let Ok(opened) = Box::pin(self.runtime.timeout(left, opening)).await else {
+                    let why = format!("connecting to store {} timed out", replica.store);
+                    return Ok(Err(Setback::new(Pause::Grow, why)));
+                };
+                limit = self.attempt_limit(call);
+                opened
+            }
         };
         let outcome = match opened {
             Err(ChannelError::Unsent(why) | ChannelError::Unknown(why)) => {

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cribwork_client::{
     AdminChannel, Answer, ChannelError, Client, ClientError, ClientOptions, Command, Connector,
-    GrpcConnector, Members, PdChannel, Placed, StoreAddress, StoreChannel, UnaryAnswer,
+    GrpcConnector, Members, PdChannel, Placed, Probed, StoreAddress, StoreChannel, UnaryAnswer,
     UnaryRequest,
 };
 use cribwork_server::RunningNode;
@@ -98,6 +98,10 @@ impl Connector for InProcessConnector {
 
     async fn connect_admin(&self, endpoint: &str) -> Result<Arc<dyn AdminChannel>, ChannelError> {
         self.grpc.connect_admin(endpoint).await
+    }
+
+    async fn probe(&self, endpoint: &str) -> Probed {
+        self.grpc.probe(endpoint).await
     }
 }
 

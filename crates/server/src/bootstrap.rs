@@ -47,8 +47,17 @@ const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for one node to take its part of the plan, which may be thousands of ranges.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
+/// Metadata with which an uninitialised node says that its join list names no other node; the value identifies its
+/// process. `cribwork init` uses it to notice nodes that were started without `--join`.
+const STANDALONE_METADATA: &str = "cribwork-standalone";
 
 impl NodeState {
+    /// True if the join list names no other node.
+    fn is_standalone(&self) -> bool {
+        let is_own = |address: &String| *address == self.address || *address == self.config.listen;
+        self.config.join.iter().all(is_own)
+    }
+
     /// Makes a cluster out of this node and its join list, or resumes making it.
     pub(crate) async fn init(self: &Arc<Self>, ranges: u32) -> Result<InitResponse, ServerError> {
         let _one = self.initialising.lock().await;
@@ -349,7 +358,11 @@ impl Admin for InitOnly {
     }
 
     async fn nodes(&self, _: Request<NodesRequest>) -> Result<Response<NodesResponse>, Status> {
-        uninitialised()
+        let mut status = ServerError::Uninitialised.status();
+        if let Some(node) = self.node.upgrade().filter(|node| node.is_standalone()) {
+            status.metadata_mut().insert(STANDALONE_METADATA, node.instance.into());
+        }
+        Err(status)
     }
 
     async fn ranges(&self, _: Request<RangesRequest>) -> Result<Response<RangesResponse>, Status> {

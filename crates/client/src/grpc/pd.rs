@@ -21,6 +21,7 @@ use tonic::{Response, Status, Streaming};
 
 use super::{ANSWER_BYTES_MAX, GrpcConnector, channel_error};
 use crate::channel::{ChannelError, Members, PdChannel, Placed, StoreAddress};
+use crate::endpoints::Survey;
 use crate::silence::unless_silent;
 
 /// Timestamp requests under way on one stream: the client's batcher sends one at a time.
@@ -63,16 +64,18 @@ impl GrpcPd {
         connector: GrpcConnector,
         endpoints: Vec<String>,
     ) -> Result<Self, ChannelError> {
+        let (runtime, limit) = (&*connector.runtime, connector.connect_timeout);
+        let survey = Survey::take(runtime, &connector, &endpoints, limit).await?;
         let mut pd = Self {
             connector,
             members: RwLock::new(Vec::new()),
             endpoints,
-            cluster: ClusterId(0),
+            cluster: survey.cluster().unwrap_or(ClusterId(0)),
             link: RwLock::new(None),
             failed: RwLock::new(None),
             seeking: Mutex::default(),
         };
-        let (link, members) = pd.seek().await?;
+        let (link, members) = pd.seek(&survey).await?;
         pd.cluster = members.cluster;
         pd.adopt(link, members);
         Ok(pd)
@@ -108,8 +111,8 @@ impl GrpcPd {
         Ok((Arc::new(Link { address, client, tso: Mutex::default() }), members))
     }
 
-    /// Finds a node that answers, at best the leader.
-    async fn seek(&self) -> Result<(Arc<Link>, Members), ChannelError> {
+    /// Finds a node that answers, at best the leader. Begins with those that answered in `survey`.
+    async fn seek(&self, survey: &Survey) -> Result<(Arc<Link>, Members), ChannelError> {
         let mut addresses = self.endpoints.clone();
         for member in self.members.read().iter() {
             if !addresses.contains(member) {
@@ -120,7 +123,8 @@ impl GrpcPd {
         let start = self.connector.runtime.random_u64() as usize % addresses.len().max(1);
         addresses.rotate_left(start);
         let failed = self.failed.write().take();
-        addresses.sort_by_key(|address| Some(address) == failed.as_ref());
+        addresses
+            .sort_by_key(|address| (Some(address) == failed.as_ref(), !survey.is_member(address)));
         let mut last = ChannelError::Unsent("no endpoints".to_owned());
         for address in addresses {
             match self.try_node(&address).await {
@@ -147,7 +151,7 @@ impl GrpcPd {
         if let Some(link) = self.link.read().clone() {
             return Ok(link);
         }
-        let (link, members) = self.seek().await?;
+        let (link, members) = self.seek(&Survey::default()).await?;
         self.adopt(link.clone(), members);
         Ok(link)
     }

@@ -1,19 +1,20 @@
 //! Administration by whichever endpoint answers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use cribwork_proto::cribwork::admin;
-use cribwork_types::{RangeId, StoreId};
+use cribwork_types::{ClusterId, RangeId, Runtime, StoreId};
 
 use crate::testing::TestRuntime;
 use crate::{
     AdminChannel, AdminClient, ChannelError, ClientError, ClientOptions, Connector, PdChannel,
-    StoreChannel,
+    Probed, StoreChannel,
 };
 
-/// The endpoint `down` refuses connections, `mute` loses answers, the others serve.
+/// The endpoint `down` refuses connections, `mute` loses answers, `hung` never answers, the others serve.
 struct Nodes;
 
 struct Node(String);
@@ -31,7 +32,21 @@ impl Connector for Nodes {
     async fn connect_admin(&self, endpoint: &str) -> Result<Arc<dyn AdminChannel>, ChannelError> {
         match endpoint {
             "down" => Err(ChannelError::Unsent("connection refused".into())),
+            "hung" => std::future::pending().await,
             endpoint => Ok(Arc::new(Node(endpoint.into()))),
+        }
+    }
+
+    async fn probe(&self, endpoint: &str) -> Probed {
+        match endpoint {
+            "down" => Probed::Unreachable("connection refused".into()),
+            "hung" => std::future::pending().await,
+            "other" => Probed::Member(ClusterId(2)),
+            "slow other" => {
+                tokio::time::sleep(Duration::from_millis(500)).await;
+                Probed::Member(ClusterId(2))
+            }
+            _ => Probed::Member(ClusterId(1)),
         }
     }
 }
@@ -166,4 +181,34 @@ async fn pages_are_put_together() {
     let ranges = client(&["up"]).ranges().await.unwrap();
     let ids: Vec<_> = ranges.iter().map(|range| range.id).collect();
     assert_eq!(ids, [1, 2, 3, 4, 5]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn endpoints_of_two_clusters_are_refused() {
+    for endpoints in [["up", "down", "other"], ["mute", "down", "slow other"]] {
+        let error = client(&endpoints).status().await.unwrap_err();
+        let ClientError::Refused { server_code, .. } = error else { panic!("{error}") };
+        assert_eq!(server_code, "CW-CLIENT-MIXED-CLUSTERS");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_endpoint_delays_only_the_first_call_and_briefly() {
+    let (admin, begun) = (client(&["hung", "up"]), tokio::time::Instant::now());
+    for _ in 0..3 {
+        admin.status().await.unwrap();
+    }
+    assert!(begun.elapsed() < Duration::from_millis(300), "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deadline_bounds_all_calls_together() {
+    let (runtime, options) = (TestRuntime::new(), ClientOptions::new(["hung", "down"]));
+    let deadline = runtime.now() + Duration::from_millis(2500);
+    let admin = AdminClient::with_connector(options, Arc::new(Nodes), runtime.clone());
+    let admin = admin.with_deadline(Some(deadline));
+    for _ in 0..3 {
+        assert!(matches!(admin.status().await, Err(ClientError::Timeout { .. })));
+    }
+    assert!(runtime.now() <= deadline + Duration::from_millis(1), "{:?}", runtime.now());
 }

@@ -26,7 +26,9 @@ const RENEWAL_PERIOD: Duration = Duration::from_secs(20);
 pub struct KeptVersions {
     ts: Timestamp,
     /// Its other end hears when this is gone.
-    _alive: oneshot::Sender<()>,
+    alive: oneshot::Sender<()>,
+    /// Closed when the placement service has been told.
+    released: oneshot::Receiver<()>,
 }
 
 impl KeptVersions {
@@ -45,8 +47,20 @@ impl KeptVersions {
             return Err(ClientError::Invalid { what: "timestamp", why });
         }
         let (alive, ended) = oneshot::channel();
-        core.runtime.spawn(Box::pin(point.hold(until, ended)));
-        Ok(Self { ts, _alive: alive })
+        let (holding, released) = oneshot::channel();
+        core.runtime.spawn(Box::pin(async move {
+            point.hold(until, ended).await;
+            drop(holding);
+        }));
+        Ok(Self { ts, alive, released })
+    }
+
+    /// As dropping it, but waits until the cluster has been told, or that has timed out: for a program that is about to
+    /// end.
+    pub async fn release(self) {
+        drop(self.alive);
+        // It is only ever closed.
+        let _ = self.released.await;
     }
 
     /// The timestamp.

@@ -38,7 +38,7 @@ impl Limits {
             // Whoever names a time for locks gets all of it, however long calls last.
             None => core.options.timeout.saturating_add(self.lock_wait.unwrap_or_default()),
         };
-        Call::new(&*core.runtime, what, Effect::Idempotent, limit)
+        Call::new(&*core.runtime, what, Effect::Idempotent, core.before_deadline(limit))
     }
 
     /// Until when a lock is waited for that was met at `since`; none for as long as the call lasts.

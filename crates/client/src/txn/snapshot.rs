@@ -241,6 +241,11 @@ impl Snapshot {
         RowsWalk::new(self.clone(), Pages::new(span, false))
     }
 
+    /// As [`Self::walk`], in descending order.
+    pub fn reverse_walk(&self, span: KeyRange) -> RowsWalk {
+        RowsWalk::new(self.clone(), Pages::new(span, true))
+    }
+
     /// Either direction, any limit.
     pub(super) async fn scan_any(
         &self,

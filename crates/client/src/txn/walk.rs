@@ -34,6 +34,12 @@ impl RowsWalk {
         self
     }
 
+    /// The same, asking stores for at most `rows` at a time: for a caller that needs only the first few.
+    pub fn page_rows(mut self, rows: u32) -> Self {
+        self.pages.rows_max = rows.max(1);
+        self
+    }
+
     /// The next rows, at least one; `None` at the end. Each page is a call of its own, as far as time limits go.
     ///
     /// # Errors

@@ -1,0 +1,108 @@
+//! What runs at each endpoint, and the check that all endpoints belong to one cluster.
+
+use std::time::Duration;
+
+use cribwork_types::{ClusterId, Runtime, RuntimeExt};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+
+use crate::channel::{ChannelError, Connector};
+
+/// How long the other endpoints get to answer after the first member has. This is all that a hung endpoint adds to
+/// the time of connecting.
+const GRACE: Duration = Duration::from_millis(250);
+
+/// What a probe of one endpoint found. See [`Connector::probe`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Probed {
+    /// A member of this cluster.
+    Member(ClusterId),
+    /// A node that belongs to no cluster yet.
+    Uninitialised {
+        /// Set if its join list names no other node: a number that identifies its process.
+        standalone: Option<u64>,
+    },
+    /// The connection was refused, or the name did not resolve.
+    Unreachable(String),
+    /// The connection was accepted, but not by a node's gRPC port.
+    Foreign(String),
+    /// Nothing is known: the probe timed out, or the connector cannot probe.
+    Inconclusive,
+}
+
+/// The result of probing all endpoints.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Survey {
+    cluster: Option<ClusterId>,
+    /// The endpoints that answered as members of `cluster`.
+    members: Vec<String>,
+}
+
+impl Survey {
+    /// Probes all endpoints at once, for at most `limit`. A single endpoint needs no probe.
+    ///
+    /// # Errors
+    /// A final refusal if two endpoints belong to different clusters.
+    pub(crate) async fn take(
+        runtime: &dyn Runtime,
+        connector: &dyn Connector,
+        endpoints: &[String],
+        limit: Duration,
+    ) -> Result<Self, ChannelError> {
+        let mut survey = Self::default();
+        if endpoints.len() < 2 {
+            return Ok(survey);
+        }
+        let mut probes = FuturesUnordered::new();
+        for endpoint in endpoints {
+            probes.push(async move { (endpoint, connector.probe(endpoint).await) });
+        }
+        let mut until = runtime.now().saturating_add(limit);
+        loop {
+            let left = until.saturating_sub(runtime.now());
+            let Ok(Some((endpoint, probed))) = runtime.timeout(left, probes.next()).await else {
+                return Ok(survey);
+            };
+            if let Probed::Member(cluster) = probed {
+                survey.add(endpoint, cluster)?;
+                until = until.min(runtime.now() + GRACE);
+            }
+        }
+    }
+
+    /// Records that `endpoint` answered as a member of `cluster`.
+    ///
+    /// # Errors
+    /// A final refusal if an earlier endpoint belongs to another cluster.
+    pub(crate) fn add(&mut self, endpoint: &str, cluster: ClusterId) -> Result<(), ChannelError> {
+        if let (Some(known), Some(first)) = (self.cluster, self.members.first())
+            && known != cluster
+        {
+            return Err(ChannelError::Refused {
+                code: "CW-CLIENT-MIXED-CLUSTERS".to_owned(),
+                message: format!(
+                    "the endpoints belong to different clusters: {first} is in cluster {known}, \
+                     {endpoint} is in cluster {cluster}"
+                ),
+                hint: "list the nodes of one cluster only; nodes that were initialised \
+                       separately are separate clusters"
+                    .to_owned(),
+                retryable: false,
+            });
+        }
+        self.cluster = Some(cluster);
+        if !self.is_member(endpoint) {
+            self.members.push(endpoint.to_owned());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        self.cluster
+    }
+
+    pub(crate) fn is_member(&self, endpoint: &str) -> bool {
+        self.members.iter().any(|member| member == endpoint)
+    }
+}
