@@ -155,6 +155,14 @@ impl Cluster {
         self.spawn(args).wait(COMMAND_LIMIT)
     }
 
+    /// Gives a command to the cluster, with `input` on its stdin.
+    #[track_caller]
+    pub fn pipe(&self, args: &[&str], input: &[u8]) -> Finished {
+        let endpoints = self.endpoints().join(",");
+        let args = [args, &["--endpoints", &endpoints]].concat();
+        Process::start_with_input(&args, input).wait(COMMAND_LIMIT)
+    }
+
     /// Gives a command that must succeed, and reads its JSON.
     ///
     /// # Panics

@@ -40,20 +40,31 @@ pub struct Process {
 impl Process {
     /// Starts `cribwork` with `args`; its output goes to new files.
     pub fn start(args: &[&str]) -> Self {
+        Self::start_with_input(args, &[])
+    }
+
+    /// As [`Process::start`], with `input` on its stdin.
+    pub fn start_with_input(args: &[&str], input: &[u8]) -> Self {
         let directory = TempDir::new().unwrap();
-        let (out, err) = (directory.path().join("stdout"), directory.path().join("stderr"));
-        let mut process = Self::start_into(out, err, args);
+        let path = |name| directory.path().join(name);
+        std::fs::write(path("stdin"), input).unwrap();
+        let stdin = File::open(path("stdin")).unwrap();
+        let mut process = Self::spawn(stdin.into(), path("stdout"), path("stderr"), args);
         process._directory = Some(directory);
         process
     }
 
     /// Starts `cribwork` with `args`; its output is appended to the given files.
     pub(crate) fn start_into(stdout: PathBuf, stderr: PathBuf, args: &[&str]) -> Self {
+        Self::spawn(Stdio::null(), stdout, stderr, args)
+    }
+
+    fn spawn(stdin: Stdio, stdout: PathBuf, stderr: PathBuf, args: &[&str]) -> Self {
         let append = |path: &Path| -> File {
             OpenOptions::new().create(true).append(true).open(path).unwrap()
         };
         let mut command = Command::new(binary());
-        command.args(args).stdin(Stdio::null());
+        command.args(args).stdin(stdin);
         command.stdout(append(&stdout)).stderr(append(&stderr));
         // Settings of whoever runs the tests are not those of the tests.
         for (name, _) in std::env::vars_os() {
@@ -118,7 +129,12 @@ impl Process {
 
     /// What it has written to stdout so far.
     pub fn stdout(&self) -> String {
-        String::from_utf8_lossy(&std::fs::read(&self.stdout).unwrap()).into_owned()
+        String::from_utf8_lossy(&self.stdout_bytes()).into_owned()
+    }
+
+    /// The same, byte for byte.
+    pub fn stdout_bytes(&self) -> Vec<u8> {
+        std::fs::read(&self.stdout).unwrap()
     }
 
     /// What it has written to stderr so far.

@@ -1,18 +1,23 @@
 //! Commands that ask about the cluster or change its shape.
 
 use bytes::Bytes;
-use cribwork_types::{RangeId, StoreId};
+use cribwork_types::{ClusterId, RangeId, StoreId};
 
 use crate::args::{ConfigCommand, Init};
 use crate::failure::Failure;
 use crate::output::{print, print_fields};
 use crate::run::Context;
+use crate::setup;
 use crate::shapes::{Created, Range, Setting, Split, Transferred, ranges_table, settings_table};
 
 pub(crate) async fn init(context: &Context, init: Init) -> Result<(), Failure> {
     let admin = context.admin().with_timeout(context.global.init_timeout());
+    setup::check_before_init(context).await?;
     let made = admin.init(init.ranges).await?;
-    print_fields(context.global.output, &Created::from(made))
+    let cluster = ClusterId(made.cluster_id);
+    print_fields(context.global.output, &Created::from(made))?;
+    setup::check_after_init(context, cluster).await;
+    Ok(())
 }
 
 pub(crate) async fn ranges(context: &Context) -> Result<(), Failure> {

@@ -1,6 +1,7 @@
 //! What can be asked for. Help texts are written for somebody who has never seen a cluster; what is
 //! not built is not here, so that clap refuses it.
 
+mod data;
 mod global;
 mod inspect;
 mod start;
@@ -12,6 +13,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{Args, Parser, Subcommand};
 
+pub(crate) use self::data::{
+    Apply, Cas, Data, Delete, Family, Get, Kv, KvCommand, Listing, Put, Show, Span, Txn,
+};
 pub(crate) use self::global::{Format, Global, LogForm};
 pub(crate) use self::inspect::Inspect;
 pub(crate) use self::start::{Serve, Start};
@@ -33,13 +37,13 @@ pub(crate) struct Cli {
 
 const AFTER_HELP: &str = "\
 Examples:
-  cribwork demo                        a cluster in one process, proved by moving money
-  cribwork start --data-dir d1 --join 127.0.0.1:20160,127.0.0.1:20161,127.0.0.1:20162
-  cribwork init                        once, when all nodes of the list are started
+  cribwork demo                      a cluster in one process, under load
+  cribwork start --data-dir d1 --join HOST1:20160,HOST2:20160,HOST3:20160
+  cribwork init                      once, when all these nodes are started
   cribwork kv put greeting hello && cribwork kv get greeting
   cribwork ranges --output json
-  cribwork store compare d1 d2 d3      whether stopped nodes hold the same
-  cribwork store recover d3            what is left if d1 and d2 are lost for good
+  cribwork store compare d1 d2 d3    whether stopped nodes hold the same
+  cribwork store recover d3          what is left if d1 and d2 are lost
 
 Exit status: 0 done, 1 failed, 2 an invariant is violated, 64 wrong usage.";
 
@@ -55,7 +59,7 @@ pub(crate) enum Command {
     Inspect(Inspect),
     /// List the ranges in key order
     Ranges,
-    /// Show one range
+    /// Show one range; `kv locate` and `txn locate` find the range of a key
     Range {
         /// Number of the range, as in `cribwork ranges`
         id: u64,
@@ -128,11 +132,11 @@ pub(crate) enum Command {
         #[arg(long, value_name = "ID")]
         range: Option<u64>,
     },
-    /// Read and write single keys without transactions
-    #[command(subcommand, after_help = KV_HELP)]
-    Kv(Data),
+    /// Read and write keys without transactions
+    #[command(after_help = data::KV_HELP)]
+    Kv(Kv),
     /// Read and write keys, each command one transaction, or see what became of one
-    #[command(subcommand, after_help = TXN_HELP)]
+    #[command(subcommand, after_help = data::TXN_HELP)]
     Txn(Txn),
     /// Load a cluster and measure, or prove that it keeps its promises
     #[command(subcommand)]
@@ -140,7 +144,19 @@ pub(crate) enum Command {
     /// Look at the data directories of stopped nodes, or go on with what is left of a cluster
     #[command(subcommand, after_help = STORE_HELP)]
     Store(Store),
+    /// Print a script that completes commands and options in a shell
+    #[command(after_help = COMPLETION_HELP)]
+    Completion {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
 }
+
+const COMPLETION_HELP: &str = "\
+Examples:
+  source <(cribwork completion bash)
+  cribwork completion zsh > ~/.zfunc/_cribwork
+  cribwork completion fish > ~/.config/fish/completions/cribwork.fish";
 
 const MOVE_HELP: &str = "\
 The new replica receives the data first and votes once it has caught up; then the old one goes. Returns
@@ -231,32 +247,6 @@ pub(crate) enum ConfigCommand {
     },
 }
 
-const KV_HELP: &str = "\
-A KEY is text, or bytes as 0x and hexadecimal digits. Keys written here and by `cribwork txn` are two
-separate worlds.
-
-Examples:
-  cribwork kv put user/1 Ada
-  cribwork kv get user/1
-  cribwork kv scan user/ user0 --limit 10 --output json";
-
-const TXN_HELP: &str = "\
-A KEY is text, or bytes as 0x and hexadecimal digits. Keys written here and by `cribwork kv` are two
-separate worlds.
-
-Examples:
-  cribwork txn put user/1 Ada
-  cribwork txn scan user/ user0
-  cribwork txn show 462872921866502146";
-
-const SHOW_HELP: &str = "\
-Messages name transactions by their start timestamps. Nothing leads from there to the keys, so all ranges are
-read, one after the other; --key looks at one key, and at the one that decides about it.
-
-Examples:
-  cribwork txn show 462872921866502146
-  cribwork txn show 462872921866502146 --key user/1 --output json";
-
 const STORE_HELP: &str = "\
 Works on directories, not on a cluster: no --endpoints. A directory that a node is running on is
 refused; of others nothing is changed, not even a log's torn end, unless `recover` is told to. Every
@@ -323,65 +313,6 @@ cannot be opened or read, or not every range could be compared.")]
     },
 }
 
-/// Commands of `txn`.
-#[derive(Debug, Subcommand)]
-pub(crate) enum Txn {
-    #[command(flatten)]
-    Data(Data),
-    /// Say what became of a transaction, and list what it has left behind
-    #[command(after_help = SHOW_HELP)]
-    Show(Show),
-}
-
-#[derive(Clone, Debug, Args)]
-pub(crate) struct Show {
-    /// Start timestamp of the transaction
-    pub(crate) ts: u64,
-    /// Look at this key only
-    #[arg(long, value_parser = parse::key)]
-    pub(crate) key: Option<Bytes>,
-    /// Most locks and most records to list; all are counted
-    #[arg(long, default_value_t = 100)]
-    pub(crate) limit: usize,
-}
-
-/// Commands of `kv` and of `txn`.
-#[derive(Debug, Subcommand)]
-pub(crate) enum Data {
-    /// Print the value of a key and a newline; exit 1 if there is none
-    Get {
-        /// The key
-        #[arg(value_parser = parse::key)]
-        key: Bytes,
-    },
-    /// Write a key; exit 0 only if the cluster has acknowledged it
-    Put {
-        /// The key
-        #[arg(value_parser = parse::key)]
-        key: Bytes,
-        /// The value, as text
-        value: String,
-    },
-    /// Remove a key, present or not
-    Delete {
-        /// The key
-        #[arg(value_parser = parse::key)]
-        key: Bytes,
-    },
-    /// List the keys from START up to and without END
-    Scan {
-        /// First key; "" begins at the first one
-        #[arg(value_parser = parse::bound)]
-        start: Bytes,
-        /// Where to stop; "" goes on to the last one
-        #[arg(value_parser = parse::bound)]
-        end: Bytes,
-        /// Most keys to list
-        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_240))]
-        limit: u32,
-    },
-}
-
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 Each node has a data directory (removed at the end), an engine, a runtime and metrics of its own; they
@@ -389,7 +320,7 @@ talk over gRPC on free ports of 127.0.0.1. Exit status 0 only if every check hol
 
 Examples:
   cribwork demo --nodes 5 --duration 30s
-  cribwork demo --stay        then point `cribwork --endpoints ...` at it from another terminal")]
+  cribwork demo --stay        then use it from another terminal")]
 pub(crate) struct Demo {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=NODES_MAX))]

@@ -1,97 +1,67 @@
 //! Commands that read and write keys: `kv` without transactions, `txn` with one each.
 
-use bytes::Bytes;
-use cribwork_client::{Client, ClientError, KvPair, TransactOptions};
-use cribwork_types::KeyRange;
+mod apply;
+mod export;
+mod import;
+mod input;
+mod read;
+mod row;
+mod span;
+mod write;
 
-use crate::args::{Data, Format, Txn};
+use cribwork_client::{Client, RawClient};
+
+use crate::args::{Data, Family, Kv, KvCommand, Txn};
+use crate::deadline::{Kind, within};
 use crate::failure::Failure;
-use crate::output::{line, print, print_fields};
 use crate::run::Context;
-use crate::shapes::{Acknowledged, Pair, pairs_table};
 use crate::show;
 
+/// Which of the two sets of keys a command works on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Api {
+    /// With the column family that `--cf` names.
+    Raw(Option<Family>),
+    Txn,
+}
+
 /// The raw API.
-pub(crate) async fn kv(context: &Context, data: Data) -> Result<(), Failure> {
-    let raw = context.connect().await?.raw();
-    match data {
-        Data::Get { key } => {
-            let found = raw.get(key.clone()).await?;
-            print_value(context, key, found)
-        }
-        Data::Put { key, value } => acknowledge(context, raw.put(key, value).await),
-        Data::Delete { key } => acknowledge(context, raw.delete(key).await),
-        Data::Scan { start, end, limit } => {
-            print_pairs(context, raw.scan(KeyRange { start, end }, limit).await?)
-        }
+pub(crate) async fn kv(context: &Context, Kv { cf, command }: Kv) -> Result<(), Failure> {
+    match command {
+        KvCommand::Put { put, ttl } => write::put(context, Api::Raw(cf), put, ttl).await,
+        KvCommand::Cas(cas) => write::cas(context, cf, cas).await,
+        KvCommand::Ttl { key } => read::ttl(context, cf, key).await,
+        KvCommand::Data(data) => shared(context, Api::Raw(cf), data).await,
     }
 }
 
 /// The transactional API.
 pub(crate) async fn txn(context: &Context, command: Txn) -> Result<(), Failure> {
-    let data = match command {
-        Txn::Data(data) => data,
-        Txn::Show(asked) => return show::show(context, asked).await,
-    };
-    let client = context.connect().await?;
+    match command {
+        Txn::Put(put) => write::put(context, Api::Txn, put, None).await,
+        Txn::Apply(apply) => apply::apply(context, apply).await,
+        Txn::Show(asked) => within(context, Kind::BulkRead, show::show(context, asked)).await,
+        Txn::Data(data) => shared(context, Api::Txn, data).await,
+    }
+}
+
+async fn shared(context: &Context, api: Api, data: Data) -> Result<(), Failure> {
     match data {
-        Data::Get { key } => {
-            let found = client.begin().await?.get(key.clone()).await?;
-            print_value(context, key, found)
+        Data::Get(get) if get.prefix => {
+            read::scan(context, api, span::with_prefix(get.key), get.listing).await
         }
-        Data::Put { key, value } => {
-            acknowledge(context, write(context, &client, key, Some(value.into())).await)
+        Data::Get(get) => read::get(context, api, get).await,
+        Data::Delete(delete) => write::delete(context, api, span::to_delete(delete)?).await,
+        Data::Scan { span, listing } => {
+            read::scan(context, api, span::to_read(span)?, listing).await
         }
-        Data::Delete { key } => acknowledge(context, write(context, &client, key, None).await),
-        Data::Scan { start, end, limit } => {
-            let transaction = client.begin().await?;
-            print_pairs(context, transaction.scan(KeyRange { start, end }, limit).await?)
-        }
+        Data::Locate { key } => read::locate(context, api, key).await,
+        Data::Export { span } => export::export(context, api, span::to_read(span)?).await,
+        Data::Import { file } => import::import(context, api, &file).await,
     }
 }
 
-/// Writes or, without a value, removes a key; again if it meets another transaction.
-async fn write(
-    context: &Context,
-    client: &Client,
-    key: Bytes,
-    value: Option<Bytes>,
-) -> Result<(), ClientError> {
-    let options = TransactOptions { timeout: context.global.timeout(), ..Default::default() };
-    let written = client.transact(options, |transaction| {
-        let (key, value) = (key.clone(), value.clone());
-        async move {
-            match value {
-                Some(value) => transaction.put(key, value),
-                None => transaction.delete(key),
-            }
-        }
-    });
-    written.await.map(|_| ())
-}
-
-fn print_value(context: &Context, key: Bytes, found: Option<Bytes>) -> Result<(), Failure> {
-    let Some(value) = found else {
-        let message = format!("key {} does not exist", key.escape_ascii());
-        let hint = "kv and txn keep separate keys: was it written by the other one?";
-        return Err(Failure::new("CW-CLI-ABSENT", message, hint));
-    };
-    match context.global.output {
-        Format::Table => line(&value),
-        Format::Json => print_fields(Format::Json, &Pair::new((key, value))),
-    }
-}
-
-fn print_pairs(context: &Context, pairs: Vec<KvPair>) -> Result<(), Failure> {
-    let pairs: Vec<_> = pairs.into_iter().map(Pair::new).collect();
-    print(context.global.output, &pairs, pairs_table)
-}
-
-/// A write has no data to print, except for a script that expects a document.
-fn acknowledge(context: &Context, written: Result<(), ClientError>) -> Result<(), Failure> {
-    written?;
-    match context.global.output {
-        Format::Table => Ok(()),
-        Format::Json => print_fields(Format::Json, &Acknowledged { acknowledged: true }),
-    }
+/// The raw API for one column family.
+fn raw(client: &Client, family: Option<Family>) -> RawClient {
+    client.raw().with_cf(family.unwrap_or_default().name())
 }

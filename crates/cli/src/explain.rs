@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::args::{Explain, Format};
 use crate::failure::Failure;
-use crate::output::{line, print_fields};
+use crate::output::{escaped_lines, line, print_fields};
 use crate::run::Context;
 
 #[derive(Debug, Serialize)]
@@ -80,7 +80,7 @@ pub(crate) async fn explain(context: &Context, subject: Explain) -> Result<(), F
     let explanation = Explanation::from(context.admin().explain(subject).await?);
     match context.global.output {
         Format::Json => print_fields(Format::Json, &explanation),
-        Format::Table => line(explanation.text().as_bytes()),
+        Format::Table => line(escaped_lines(&explanation.text()).as_bytes()),
     }
 }
 

@@ -8,6 +8,7 @@ use cribwork_workload::WorkloadError;
 use serde::Serialize;
 
 use crate::args::Format;
+use crate::output::escaped_lines;
 use crate::parse::hex;
 
 /// Exit statuses. 0 means done.
@@ -118,9 +119,9 @@ impl Failure {
             eprintln!("{json}");
             return;
         }
-        eprintln!("error: {}", self.message);
+        eprintln!("error: {}", escaped_lines(&self.message));
         if !self.hint.is_empty() {
-            eprintln!(" hint: {}", self.hint);
+            eprintln!(" hint: {}", escaped_lines(&self.hint));
         }
         eprintln!(" code: {}", self.code);
     }

@@ -98,20 +98,29 @@ async fn until_done<F>(
 where
     F: Future<Output = Result<Progress, ClientError>>,
 {
-    let deadline = context.runtime.now() + context.global.move_timeout();
-    let mut asked = false;
-    loop {
-        let progress = ask(asked).await?;
+    let is_late = || context.time_left(PAUSE) < PAUSE;
+    let mut last = None;
+    let text = loop {
+        let progress = match (ask(last.is_some()).await, last) {
+            (Ok(progress), _) => progress,
+            // The deadline cut the last request short.
+            (Err(ClientError::Timeout { .. } | ClientError::Unknown { .. }), Some(text))
+                if is_late() =>
+            {
+                break text;
+            }
+            (Err(error), _) => return Err(error.into()),
+        };
         if progress.done {
             return Ok(());
         }
-        if context.runtime.now() + PAUSE > deadline {
-            let message = format!("not done in time, but under way: {}", progress.text);
-            let failure = Failure::new("CW-CLI-UNDER-WAY", message, hint);
-            return Err(Failure { retryable: true, ..failure });
+        if is_late() {
+            break progress.text;
         }
         tracing::info!("{}", progress.text);
-        asked = true;
+        last = Some(progress.text);
         context.runtime.sleep(PAUSE).await;
-    }
+    };
+    let message = format!("not done in time, but under way: {text}");
+    Err(Failure { retryable: true, ..Failure::new("CW-CLI-UNDER-WAY", message, hint) })
 }

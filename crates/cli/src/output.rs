@@ -1,14 +1,15 @@
 //! Data on stdout: a table for people, one JSON document on one line for scripts.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::io::{ErrorKind, Write};
 
-use comfy_table::{Table, presets};
+use comfy_table::{Row, Table, presets};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-use crate::args::Format;
+use crate::args::{Format, Global, LogForm};
 use crate::failure::Failure;
 
 /// Prints `value`: as JSON, or as the table that `table` makes of it.
@@ -19,7 +20,7 @@ pub(crate) fn print<T: Serialize>(
 ) -> Result<(), Failure> {
     let text = match format {
         Format::Json => json(value)?,
-        Format::Table => table(value).trim_fmt(),
+        Format::Table => render(&table(value)),
     };
     line(text.as_bytes())
 }
@@ -34,17 +35,85 @@ pub(crate) fn print_fields<T: Serialize>(format: Format, value: &T) -> Result<()
     line(text.as_bytes())
 }
 
-/// Prints bytes and a newline. A reader that has gone away wants no more: that is no failure.
-pub(crate) fn line(bytes: &[u8]) -> Result<(), Failure> {
+/// Prints bytes and a newline.
+pub(crate) fn line(text: &[u8]) -> Result<(), Failure> {
+    bytes(text)?;
+    bytes(b"\n")
+}
+
+/// Prints exactly these bytes. A reader that has closed the pipe wants no more: that is no failure.
+pub(crate) fn bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
-    let written =
-        out.write_all(bytes).and_then(|()| out.write_all(b"\n")).and_then(|()| out.flush());
+    let written = out.write_all(bytes).and_then(|()| out.flush());
     match written {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
             Err(Failure::system("stdout", &error))
         }
         _ => Ok(()),
     }
+}
+
+/// Tells the user something on stderr that is neither data nor a failure.
+pub(crate) fn note(global: &Global, text: &str) {
+    remark(global, "note", "INFO", text);
+}
+
+/// As [`note`], for something that is probably a mistake.
+pub(crate) fn warn(global: &Global, text: &str) {
+    remark(global, "warning", "WARN", text);
+}
+
+fn remark(global: &Global, label: &str, level: &str, text: &str) {
+    let line = match global.log_format == Some(LogForm::Json) || global.output == Format::Json {
+        true => serde_json::json!({ "level": level, "message": text }).to_string(),
+        false => format!("{label}: {}", escaped(text)),
+    };
+    // A closed stderr must not fail the command.
+    let _ = writeln!(std::io::stderr(), "{line}");
+}
+
+/// True for characters that a terminal acts on, or that reorder the text around them.
+pub(crate) fn is_control(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202E}' | '\u{2066}'..='\u{2069}')
+}
+
+/// `text` on one line, with control characters written as `\n`, `\x1b` or `\u{202e}`.
+pub(crate) fn escaped(text: &str) -> Cow<'_, str> {
+    escaped_except(text, &[])
+}
+
+/// As [`escaped`], but newlines and tabs stay.
+pub(crate) fn escaped_lines(text: &str) -> Cow<'_, str> {
+    escaped_except(text, &['\n', '\t'])
+}
+
+fn escaped_except<'t>(text: &'t str, kept: &[char]) -> Cow<'t, str> {
+    if !text.contains(is_control) {
+        return Cow::Borrowed(text);
+    }
+    let mut out = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c {
+            c if !is_control(c) || kept.contains(&c) => out.push(c),
+            c if c.is_ascii() => out.extend((c as u8).escape_ascii().map(char::from)),
+            c => out.extend(c.escape_unicode()),
+        }
+    }
+    Cow::Owned(out)
+}
+
+/// The text of a table, with the control characters in its cells escaped.
+pub(crate) fn render(table: &Table) -> String {
+    let cells = |row: &Row| -> Vec<String> {
+        row.cell_iter().map(|cell| escaped(&cell.content()).into_owned()).collect()
+    };
+    let mut safe = Table::new();
+    safe.load_style(table.style());
+    if let Some(header) = table.header() {
+        safe.set_header(cells(header));
+    }
+    safe.add_rows(table.row_iter().map(cells));
+    safe.trim_fmt()
 }
 
 /// A table without lines.
@@ -93,13 +162,13 @@ fn fields(json: &str) -> Result<Table, Failure> {
     table.load_style(presets::NOTHING);
     for (name, value) in fields {
         let value = match value {
-            Value::String(text) => text,
+            Value::String(text) => escaped(&text).into_owned(),
             Value::Null => "-".to_owned(),
             Value::Array(values) => {
                 let lines = values
                     .iter()
                     .map(|value| value.as_str().map_or(value.to_string(), str::to_owned));
-                lines.collect::<Vec<_>>().join("\n")
+                lines.map(|line| escaped(&line).into_owned()).collect::<Vec<_>>().join("\n")
             }
             other => other.to_string(),
         };
@@ -117,6 +186,18 @@ mod tests {
         let text = fields(r#"{"z":1,"a":"text","m":null,"l":["x","y"]}"#).unwrap().trim_fmt();
         let words: Vec<_> = text.split_whitespace().collect();
         assert_eq!(words, ["z", "1", "a", "text", "m", "-", "l", "x", "y"]);
+    }
+
+    #[test]
+    fn tables_escape_control_characters() {
+        let mut rows = table(["KEY", "VALUE"]);
+        rows.add_row(["a\nb", "\x1b[2J\u{9b}\u{202e}ä"]);
+        let text = render(&rows);
+        let words: Vec<_> = text.split_whitespace().collect();
+        assert_eq!(words, ["KEY", "VALUE", r"a\nb", r"\x1b[2J\u{9b}\u{202e}ä"]);
+        let text = fields(r#"{"a":"x\ry","l":["\u0007"]}"#).unwrap().trim_fmt();
+        assert_eq!(text.split_whitespace().collect::<Vec<_>>(), ["a", r"x\ry", "l", r"\x07"]);
+        assert_eq!(escaped_lines("a\n\tb\r"), "a\n\tb\\r");
     }
 
     #[test]

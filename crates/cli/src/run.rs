@@ -3,15 +3,20 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
-use clap::Parser;
+use clap::FromArgMatches;
 use cribwork_client::{AdminClient, Client, ClientOptions};
 use cribwork_server::{TokioRuntime, tokio_runtime};
 use cribwork_types::Runtime;
 
-use crate::args::{Cli, Command, Format, Global, LogForm};
+use crate::args::{Cli, Command, ConfigCommand, Format, Global, Inspect, LogForm, Workload};
+use crate::deadline::{self, Kind, within};
 use crate::failure::{Failure, exit};
-use crate::{admin, data, demo, explain, inspect, logging, moves, start, store, verify, workload};
+use crate::{
+    admin, data, demo, explain, help, inspect, logging, moves, setup, start, store, verify,
+    workload,
+};
 
 /// What a command that talks to a cluster needs.
 pub(crate) struct Context {
@@ -32,11 +37,20 @@ impl Context {
     }
 
     pub(crate) fn admin(&self) -> AdminClient {
-        AdminClient::new(self.options(), self.runtime.clone())
+        AdminClient::new(self.options(), self.runtime.clone()).with_deadline(deadline::current())
     }
 
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {
-        Ok(Client::connect(self.options(), self.runtime.clone()).await?)
+        let timeout = self.time_left(self.global.timeout());
+        let options = ClientOptions { timeout, ..self.options() };
+        let client = Client::connect(options, self.runtime.clone()).await?;
+        client.set_deadline(deadline::current());
+        Ok(client)
+    }
+
+    /// The time until the deadline, but no more than `most`.
+    pub(crate) fn time_left(&self, most: Duration) -> Duration {
+        deadline::current().map_or(most, |at| most.min(at.saturating_sub(self.runtime.now())))
     }
 }
 
@@ -80,7 +94,8 @@ impl End {
 
 /// Runs a command line, the program's name first.
 fn execute(words: impl IntoIterator<Item = OsString>) -> Result<(), End> {
-    let cli = Cli::try_parse_from(words).map_err(End::Arguments)?;
+    let matches = help::command().try_get_matches_from(words).map_err(End::Arguments)?;
+    let cli = Cli::from_arg_matches(&matches).map_err(End::Arguments)?;
     let format = cli.global.output;
     run(cli).map_err(|failure| End::Failed(failure, format))
 }
@@ -96,11 +111,16 @@ fn run(Cli { global, command }: Cli) -> Result<(), Failure> {
             log(&global, "warn")?;
             store::store(&global, &asked)
         }
+        Command::Completion { shell } => help::completion(shell),
         command => {
             log(&global, "warn")?;
             let tokio = tokio_runtime(1).map_err(|error| Failure::system("runtime", &error))?;
             let runtime = Arc::new(TokioRuntime::new(tokio.handle().clone()));
-            tokio.block_on(dispatch(Context { global, runtime }, command))
+            let context = Context { global, runtime };
+            let outcome = tokio.block_on(dispatch(&context, command));
+            // Dropping it would wait for a name lookup that hangs.
+            tokio.shutdown_background();
+            outcome
         }
     }
 }
@@ -110,11 +130,38 @@ fn log(global: &Global, default: &str) -> Result<(), Failure> {
     logging::start(level, global.log_format.unwrap_or(LogForm::Human))
 }
 
-async fn dispatch(context: Context, command: Command) -> Result<(), Failure> {
-    let context = &context;
+async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
+    let kind = match command {
+        // These report on endpoints that do not answer, so they keep their own deadline.
+        Command::Inspect(command @ (Inspect::Status | Inspect::Nodes)) => {
+            return setup::unless_no_cluster(context, inspect::inspect(context, command)).await;
+        }
+        Command::Inspect(command) => return inspect::inspect(context, command).await,
+        // These read their input before their deadline begins.
+        Command::Kv(kv) => return data::kv(context, kv).await,
+        Command::Txn(txn) => return data::txn(context, txn).await,
+        Command::Workload(check @ Workload::Check(_)) => {
+            return workload::workload(context, check).await;
+        }
+        Command::Workload(_) => Kind::Stream,
+        Command::Init(_) => Kind::Init,
+        Command::Verify { .. } => Kind::BulkRead,
+        Command::Split { .. }
+        | Command::TransferLeader { .. }
+        | Command::Config(ConfigCommand::Set { .. }) => Kind::Write,
+        Command::MoveReplica { .. }
+        | Command::Merge { .. }
+        | Command::Scatter { .. }
+        | Command::Drain { .. }
+        | Command::Decommission { .. } => Kind::Move,
+        _ => Kind::Read,
+    };
+    within(context, kind, ask_cluster(context, command)).await
+}
+
+async fn ask_cluster(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::Init(init) => admin::init(context, init).await,
-        Command::Inspect(command) => inspect::inspect(context, command).await,
         Command::Ranges => admin::ranges(context).await,
         Command::Range { id } => admin::range(context, id).await,
         Command::Split { key } => admin::split(context, key).await,
@@ -127,12 +174,14 @@ async fn dispatch(context: Context, command: Command) -> Result<(), Failure> {
         Command::Explain(subject) => explain::explain(context, subject).await,
         Command::Config(command) => admin::config(context, command).await,
         Command::Verify { range } => verify::verify(context, range).await,
-        Command::Kv(data) => data::kv(context, data).await,
-        Command::Txn(data) => data::txn(context, data).await,
         Command::Workload(workload) => workload::workload(context, workload).await,
-        Command::Demo(_) | Command::Serve(_) | Command::Store(_) => {
-            unreachable!("they have runtimes of their own, or need none")
-        }
+        Command::Demo(_)
+        | Command::Serve(_)
+        | Command::Store(_)
+        | Command::Completion { .. }
+        | Command::Inspect(_)
+        | Command::Kv(_)
+        | Command::Txn(_) => unreachable!("`run` and `dispatch` handle them"),
     }
 }
 

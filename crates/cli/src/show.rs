@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::args::{Format, Show};
 use crate::failure::Failure;
-use crate::output::{line, print_fields, table};
+use crate::output::{line, print_fields, render, table};
 use crate::parse::hex;
 use crate::run::Context;
 
@@ -248,7 +248,7 @@ impl Report {
                     primary,
                 ]);
             }
-            parts.push(rows.trim_fmt());
+            parts.push(render(&rows));
         }
         if !self.records.is_empty() {
             let mut rows = table(["ENDED", "RANGE", "KIND", "AT"]);
@@ -260,7 +260,7 @@ impl Report {
                     record.commit_ts.to_string(),
                 ]);
             }
-            parts.push(rows.trim_fmt());
+            parts.push(render(&rows));
         }
         parts.join("\n")
     }

@@ -158,7 +158,7 @@ async fn one(
                 _ => false,
             },
         };
-        if complete || attempt == ATTEMPTS {
+        if complete || attempt == ATTEMPTS || context.time_left(PAUSE) < PAUSE {
             return found.map(Some).map_err(|error| error.to_string());
         }
         attempt += 1;

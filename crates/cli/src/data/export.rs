@@ -1,0 +1,98 @@
+//! `export`: keys as JSON lines on stdout.
+//!
+//! A thread of its own encodes and writes, so that a slow reader of stdout stops neither the connections nor the
+//! renewal of the snapshot. At most three pages are in memory: one being read, one queued, one being written.
+
+use std::io::{BufWriter, ErrorKind, Write};
+use std::time::Duration;
+
+use clap::ValueEnum;
+use cribwork_client::{Client, ClientError};
+use cribwork_types::KeyRange;
+use tokio::sync::{mpsc, oneshot};
+
+use super::row::Row;
+use super::{Api, raw};
+use crate::args::Family;
+use crate::deadline::{Kind, within};
+use crate::failure::Failure;
+use crate::output::note;
+use crate::run::Context;
+
+const QUEUED_PAGES_MAX: usize = 1;
+const BUFFER_BYTES: usize = 256 << 10;
+
+pub(super) async fn export(context: &Context, api: Api, span: KeyRange) -> Result<(), Failure> {
+    within(context, Kind::Stream, async {
+        let client = context.connect().await?;
+        let (pages, queue) = mpsc::channel(QUEUED_PAGES_MAX);
+        let (done, written) = oneshot::channel();
+        let writer = async move { drop(done.send(write_pages(queue).await)) };
+        context.runtime.spawn_worker("export", Box::pin(writer));
+        let read = match api {
+            Api::Raw(family) => read_raw(&client, family, span, pages).await,
+            Api::Txn => read_txn(&client, span, pages).await,
+        };
+        let rows = match written.await.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
+            Ok(rows) => rows,
+            // The reader wants no more, as in `export | head`.
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
+            Err(error) => return Err(Failure::system("the export is incomplete: stdout", &error)),
+        };
+        read.map_err(|error| {
+            let message = format!("the export is incomplete after {rows} rows: {error}");
+            Failure { message, ..error.into() }
+        })?;
+        note(&context.global, &format!("rows exported: {rows}"));
+        Ok(())
+    })
+    .await
+}
+
+async fn read_raw(
+    client: &Client,
+    only: Option<Family>,
+    span: KeyRange,
+    pages: mpsc::Sender<Vec<Row>>,
+) -> Result<(), ClientError> {
+    let families = Family::value_variants().iter().copied().map(Some);
+    for family in families.filter(|family| only.is_none() || only == *family) {
+        let mut walk = raw(client, family).walk(span.clone());
+        while let Some(page) = walk.next_with_ttl().await? {
+            let rows = page.into_iter().map(|(key, value, ttl)| Row { key, value, ttl, family });
+            if pages.send(rows.collect()).await.is_err() {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn read_txn(
+    client: &Client,
+    span: KeyRange,
+    pages: mpsc::Sender<Vec<Row>>,
+) -> Result<(), ClientError> {
+    let kept = client.keep_versions(client.timestamp().await?, Duration::MAX).await?;
+    let mut walk = client.snapshot(kept.ts()).walk(span);
+    while let Some(page) = walk.next().await? {
+        let rows = page.into_iter().map(|(key, value)| Row { key, value, ..Row::default() });
+        if pages.send(rows.collect()).await.is_err() {
+            break;
+        }
+    }
+    // A cluster takes a limited number of these, and would keep this one for another minute.
+    kept.release().await;
+    Ok(())
+}
+
+/// Writes pages until the queue is closed, and gives the number of rows. It blocks its thread.
+async fn write_pages(mut queue: mpsc::Receiver<Vec<Row>>) -> std::io::Result<u64> {
+    let (mut out, mut rows) = (BufWriter::with_capacity(BUFFER_BYTES, std::io::stdout()), 0);
+    while let Some(page) = queue.recv().await {
+        page.iter().try_for_each(|row| row.write(&mut out))?;
+        out.flush()?;
+        rows += page.len() as u64;
+    }
+    Ok(rows)
+}

@@ -1,0 +1,221 @@
+//! `get`, `scan`, `ttl` and `locate`.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cribwork_client::{Client, ClientError, KvPair, RawWalk, RowsWalk};
+use cribwork_types::{KeyRange, key};
+use serde::Serialize;
+
+use super::{Api, raw};
+use crate::args::{Family, Format, Get, Listing};
+use crate::deadline::{Kind, within};
+use crate::failure::Failure;
+use crate::output::{self, escaped, escaped_lines, line, note, print, print_fields, table};
+use crate::run::Context;
+use crate::shapes::{Pair, Range, pairs_table, ranges_table};
+
+/// Keys that a scan lists without `--limit`.
+const LIMIT: u32 = 100;
+/// Pause before `locate` asks again for a range that is being split.
+const SPLIT_PAUSE: Duration = Duration::from_millis(50);
+
+/// A row of `scan --keys-only`.
+#[derive(Serialize)]
+struct Key<'k> {
+    /// Null if it is not UTF-8.
+    key: Option<&'k str>,
+    key_hex: String,
+}
+
+#[derive(Serialize)]
+struct Count {
+    count: u64,
+}
+
+#[derive(Serialize)]
+struct Ttl {
+    ttl: u64,
+}
+
+/// A walk over the keys of either API.
+enum Walk {
+    Raw(RawWalk),
+    Txn(RowsWalk),
+}
+
+impl Walk {
+    async fn new(
+        client: &Client,
+        api: Api,
+        span: KeyRange,
+        listing: Listing,
+    ) -> Result<Self, ClientError> {
+        let keys_only = listing.keys_only || listing.count;
+        let rows = if listing.count { u32::MAX } else { listing.limit.unwrap_or(LIMIT) + 1 };
+        Ok(match api {
+            Api::Raw(family) => {
+                let raw = raw(client, family);
+                let walk = if listing.reverse { raw.reverse_walk(span) } else { raw.walk(span) };
+                Walk::Raw(if keys_only { walk.keys_only() } else { walk }.page_rows(rows))
+            }
+            Api::Txn => {
+                let now = client.snapshot(client.timestamp().await?);
+                let walk = if listing.reverse { now.reverse_walk(span) } else { now.walk(span) };
+                Walk::Txn(if keys_only { walk.keys_only() } else { walk }.page_rows(rows))
+            }
+        })
+    }
+
+    async fn next(&mut self) -> Result<Option<Vec<KvPair>>, ClientError> {
+        match self {
+            Walk::Raw(walk) => walk.next().await,
+            Walk::Txn(walk) => walk.next().await,
+        }
+    }
+}
+
+pub(super) async fn get(context: &Context, api: Api, get: Get) -> Result<(), Failure> {
+    if get.raw && context.global.output == Format::Json {
+        let hint = "leave one out; the JSON has the bytes in value_hex";
+        return Err(Failure::usage("--raw and --output json exclude each other", hint));
+    }
+    within(context, Kind::Read, async {
+        let client = context.connect().await?;
+        let found = match api {
+            Api::Raw(family) => raw(&client, family).get(get.key.clone()).await?,
+            Api::Txn => client.begin().await?.get(get.key.clone()).await?,
+        };
+        let value = found.ok_or_else(|| absent(&get.key))?;
+        match context.global.output {
+            Format::Json => print_fields(Format::Json, &Pair::new((get.key, value))),
+            Format::Table if get.raw => output::bytes(&value),
+            Format::Table if get.listing.hex => line(hex::encode(value).as_bytes()),
+            Format::Table if std::io::stdout().is_terminal() => {
+                line(escaped_lines(&text(&value)).as_bytes())
+            }
+            Format::Table => line(&value),
+        }
+    })
+    .await
+}
+
+pub(super) async fn ttl(context: &Context, cf: Option<Family>, key: Bytes) -> Result<(), Failure> {
+    within(context, Kind::Read, async {
+        let found = raw(&context.connect().await?, cf).get_ttl(key.clone()).await?;
+        let ttl = found.ok_or_else(|| absent(&key))?.as_secs();
+        match context.global.output {
+            Format::Json => print_fields(Format::Json, &Ttl { ttl }),
+            Format::Table => line(ttl.to_string().as_bytes()),
+        }
+    })
+    .await
+}
+
+pub(super) async fn scan(
+    context: &Context,
+    api: Api,
+    span: KeyRange,
+    listing: Listing,
+) -> Result<(), Failure> {
+    let kind = if listing.count { Kind::BulkRead } else { Kind::Read };
+    within(context, kind, async {
+        let mut walk = Walk::new(&context.connect().await?, api, span, listing).await?;
+        if listing.count {
+            return count(context, walk).await;
+        }
+        let (limit, mut rows) = (listing.limit.unwrap_or(LIMIT) as usize, Vec::new());
+        // One more than the limit shows whether the scan is complete.
+        while rows.len() <= limit
+            && let Some(page) = walk.next().await?
+        {
+            rows.extend(page);
+        }
+        let next = rows.get(limit).map(|(key, _)| as_argument(key));
+        rows.truncate(limit);
+        print_rows(context.global.output, rows, listing)?;
+        if let Some(next) = next {
+            let text = format!(
+                "the scan stopped at its limit of {limit}, and more keys follow, from {next}; \
+                 raise --limit, or use --count or export"
+            );
+            note(&context.global, &text);
+        }
+        Ok(())
+    })
+    .await
+}
+
+async fn count(context: &Context, mut walk: Walk) -> Result<(), Failure> {
+    let mut count = 0;
+    while let Some(page) = walk.next().await? {
+        count += page.len() as u64;
+    }
+    match context.global.output {
+        Format::Json => print_fields(Format::Json, &Count { count }),
+        Format::Table => line(count.to_string().as_bytes()),
+    }
+}
+
+fn print_rows(format: Format, rows: Vec<KvPair>, listing: Listing) -> Result<(), Failure> {
+    let hex_key = |key: &Bytes| format!("0x{}", hex::encode(key));
+    match format {
+        Format::Json if listing.keys_only => {
+            let keys = rows.iter().map(|(key, _)| Key {
+                key: std::str::from_utf8(key).ok(),
+                key_hex: hex::encode(key),
+            });
+            print_fields(Format::Json, &keys.collect::<Vec<_>>())
+        }
+        // One key on each line, in the form that other commands take.
+        Format::Table if listing.keys_only => rows.iter().try_for_each(|(key, _)| {
+            line(if listing.hex { hex_key(key) } else { as_argument(key) }.as_bytes())
+        }),
+        Format::Table if listing.hex => {
+            let mut cells = table(["KEY", "VALUE"]);
+            cells.add_rows(rows.iter().map(|(key, value)| [hex_key(key), hex::encode(value)]));
+            line(output::render(&cells).as_bytes())
+        }
+        _ => print(format, &rows.into_iter().map(Pair::new).collect(), pairs_table),
+    }
+}
+
+/// Range bounds are encoded keys. A raw key is compared with them as it is, so the same key may lie in different
+/// ranges for the two APIs.
+pub(super) async fn locate(context: &Context, api: Api, key: Bytes) -> Result<(), Failure> {
+    let routed = match api {
+        Api::Raw(_) => key,
+        Api::Txn => key::encode(&key).into(),
+    };
+    within(context, Kind::Read, async {
+        let admin = context.admin();
+        loop {
+            if let Some(range) = admin.range_of(routed.clone()).await? {
+                let range = Range::from(range);
+                return print(context.global.output, &range, |range| ranges_table([range]));
+            }
+            context.runtime.sleep(SPLIT_PAUSE).await;
+        }
+    })
+    .await
+}
+
+/// UTF-8 as it is, other bytes escaped.
+pub(super) fn text(bytes: &[u8]) -> String {
+    std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
+}
+
+/// A key as a command line takes it.
+fn as_argument(key: &[u8]) -> String {
+    match std::str::from_utf8(key) {
+        Ok(text) if !text.starts_with("0x") && escaped(text) == text => text.to_owned(),
+        _ => format!("0x{}", hex::encode(key)),
+    }
+}
+
+fn absent(key: &[u8]) -> Failure {
+    let message = format!("key {} does not exist", key.escape_ascii());
+    let hint = "kv and txn keep separate keys: was it written by the other one?";
+    Failure::new("CW-CLI-ABSENT", message, hint)
+}

@@ -1,0 +1,85 @@
+//! From arguments to the keys that they name.
+
+use bytes::Bytes;
+use cribwork_types::KeyRange;
+
+use crate::args::{Delete, Span};
+use crate::failure::Failure;
+
+/// What `delete` removes.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    Key(Bytes),
+    Span(KeyRange),
+}
+
+/// All keys that begin with `prefix`.
+pub(super) fn with_prefix(prefix: Bytes) -> KeyRange {
+    let kept = prefix.iter().rposition(|byte| *byte < 0xFF).map_or(0, |last| last + 1);
+    let mut end = prefix[..kept].to_vec();
+    if let Some(last) = end.last_mut() {
+        *last += 1;
+    }
+    KeyRange::new(prefix, end)
+}
+
+pub(super) fn to_read(Span { start, end, prefix }: Span) -> Result<KeyRange, Failure> {
+    match (start, end) {
+        (None, _) => Ok(KeyRange::all()),
+        (Some(start), None) if prefix => Ok(with_prefix(start)),
+        (Some(start), Some(end)) => Ok(KeyRange { start, end }),
+        (Some(_), None) => Err(Failure::usage(
+            "START is given without END",
+            "add --prefix for the keys that begin with it, or \"\" as END for all keys from it on",
+        )),
+    }
+}
+
+/// Only `--all` removes everything: an empty argument is more often an unset shell variable.
+pub(super) fn to_delete(Delete { key, prefix, end, all }: Delete) -> Result<Target, Failure> {
+    let key = key.unwrap_or_default();
+    let span = match end {
+        _ if all => return Ok(Target::Span(KeyRange::all())),
+        Some(end) => KeyRange { start: key, end },
+        None if prefix => with_prefix(key),
+        None if key.is_empty() => {
+            return Err(Failure::usage("a key has at least one byte", "name the key to remove"));
+        }
+        None => return Ok(Target::Key(key)),
+    };
+    if span == KeyRange::all() {
+        return Err(Failure::usage("this would remove all keys", "if you mean that, use --all"));
+    }
+    if span.is_empty() {
+        return Err(Failure::usage("--end is not above KEY", "give the lower bound first"));
+    }
+    Ok(Target::Span(span))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_ends_above_its_last_key() {
+        let end = |prefix: &'static [u8]| with_prefix(Bytes::from_static(prefix)).end;
+        assert_eq!(end(b"user/"), &b"user0"[..]);
+        assert_eq!(end(b"a\xff\xff"), &b"b"[..]);
+        assert_eq!(end(b"\xff"), &b""[..]);
+        assert_eq!(end(b""), &b""[..]);
+    }
+
+    #[test]
+    fn empty_arguments_do_not_remove_everything() {
+        let target = |key: &'static str, prefix, end: Option<&'static str>| {
+            let (key, end) = (Some(key.into()), end.map(Bytes::from));
+            to_delete(Delete { key, prefix, end, all: false }).ok()
+        };
+        assert_eq!(target("", true, None), None);
+        assert_eq!(target("", false, Some("")), None);
+        assert_eq!(target("", false, None), None);
+        assert_eq!(target("b", false, Some("a")), None);
+        assert_eq!(target("", false, Some("a")), Some(Target::Span(KeyRange::new("", "a"))));
+        assert_eq!(target("a", false, None), Some(Target::Key("a".into())));
+    }
+}

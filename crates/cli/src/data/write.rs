@@ -1,0 +1,143 @@
+//! `put`, `delete` and `cas`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cribwork_client::{
+    Client, ClientError, Isolation, TransactOptions, Transacted, Transaction, TransactionOptions,
+};
+use cribwork_types::{KeyRange, RuntimeExt};
+
+use super::span::Target;
+use super::{Api, input, raw};
+use crate::args::{Cas, Family, Format, Put};
+use crate::deadline::{Kind, within};
+use crate::failure::Failure;
+use crate::output::print_fields;
+use crate::run::Context;
+use crate::shapes::Acknowledged;
+
+/// Most bytes of a value that a message shows.
+const SHOWN_BYTES_MAX: usize = 100;
+
+pub(super) async fn put(
+    context: &Context,
+    api: Api,
+    put: Put,
+    ttl: Option<Duration>,
+) -> Result<(), Failure> {
+    let (value, key) = (input::value(&put)?, put.key);
+    within(context, Kind::Write, async {
+        let client = context.connect().await?;
+        match api {
+            // Atomic, so that it cannot slip between the read and the write of a `cas`.
+            Api::Raw(family) => {
+                let raw = raw(&client, family).atomic();
+                raw.put_with_ttl(key, value, ttl.unwrap_or_default()).await?;
+            }
+            Api::Txn => {
+                let (key, value) = (&key, &value);
+                let put = |txn: Transaction| async move { txn.put(key.clone(), value.clone()) };
+                transact(context, &client, Isolation::Snapshot, put).await?;
+            }
+        }
+        acknowledge(context)
+    })
+    .await
+}
+
+pub(super) async fn delete(context: &Context, api: Api, target: Target) -> Result<(), Failure> {
+    let kind = if matches!(target, Target::Key(_)) { Kind::Write } else { Kind::BulkWrite };
+    within(context, kind, async {
+        let client = context.connect().await?;
+        match (api, &target) {
+            (Api::Raw(cf), Target::Key(key)) => {
+                raw(&client, cf).atomic().delete(key.clone()).await?
+            }
+            (Api::Raw(cf), Target::Span(span)) => {
+                raw(&client, cf).delete_range(span.clone()).await?
+            }
+            (Api::Txn, Target::Key(key)) => {
+                let delete = |txn: Transaction| async move { txn.delete(key.clone()) };
+                transact(context, &client, Isolation::Snapshot, delete).await?;
+            }
+            (Api::Txn, Target::Span(span)) => {
+                let delete = |txn| delete_span(txn, span.clone());
+                let deleted = transact(context, &client, Isolation::Snapshot, delete).await;
+                deleted.map_err(|error| match error {
+                    ClientError::Invalid { what: "transaction", .. } => Failure {
+                        hint: "nothing was removed; remove smaller spans, one by one".to_owned(),
+                        ..error.into()
+                    },
+                    error => error.into(),
+                })?;
+            }
+        }
+        acknowledge(context)
+    })
+    .await
+}
+
+async fn delete_span(transaction: Transaction, span: KeyRange) -> Result<(), ClientError> {
+    let mut walk = transaction.walk(span).keys_only();
+    while let Some(page) = walk.next().await? {
+        page.into_iter().try_for_each(|(key, _)| transaction.delete(key))?;
+    }
+    Ok(())
+}
+
+pub(super) async fn cas(context: &Context, cf: Option<Family>, cas: Cas) -> Result<(), Failure> {
+    let expected = cas.expect.filter(|_| !cas.absent);
+    let expected = expected.map(|old| input::argument(old, cas.put.hex)).transpose()?;
+    let (value, key, ttl) = (input::value(&cas.put)?, cas.put.key, cas.ttl.unwrap_or_default());
+    within(context, Kind::Write, async {
+        let raw = raw(&context.connect().await?, cf);
+        let outcome = raw.compare_and_swap_with_ttl(key.clone(), expected, value, ttl).await?;
+        match outcome.swapped {
+            true => acknowledge(context),
+            false => Err(mismatch(&key, outcome.previous.as_ref())),
+        }
+    })
+    .await
+}
+
+/// The failure of a condition on `key`, whose value is `found`.
+pub(super) fn mismatch(key: &[u8], found: Option<&Bytes>) -> Failure {
+    let state = match found {
+        None => "does not exist".to_owned(),
+        Some(value) if value.len() > SHOWN_BYTES_MAX => {
+            format!("has a value of {} bytes", value.len())
+        }
+        Some(value) => format!("has the value \"{}\"", value.escape_ascii()),
+    };
+    let message = format!("comparison failed: key {} {state}", key.escape_ascii());
+    Failure::new("CW-CLI-MISMATCH", message, "nothing was written; read the key and decide again")
+}
+
+/// Runs `body` in a transaction, again after a conflict. Then waits until its locks are gone, because the process is
+/// about to end and other clients would have to wait for them to expire.
+pub(super) async fn transact<T, F>(
+    context: &Context,
+    client: &Client,
+    isolation: Isolation,
+    body: impl FnMut(Transaction) -> F,
+) -> Result<Transacted<T>, ClientError>
+where
+    F: Future<Output = Result<T, ClientError>>,
+{
+    let left = || context.time_left(context.global.timeout());
+    let transaction = TransactionOptions { isolation, ..Default::default() };
+    let options = TransactOptions { timeout: left(), transaction, ..Default::default() };
+    let outcome = client.transact(options, body).await;
+    // The outcome stands, whether or not this finishes.
+    let _ = context.runtime.timeout(left(), client.settled()).await;
+    outcome
+}
+
+/// A write has no data to print, except for a script that expects a document.
+fn acknowledge(context: &Context) -> Result<(), Failure> {
+    match context.global.output {
+        Format::Table => Ok(()),
+        Format::Json => print_fields(Format::Json, &Acknowledged { acknowledged: true }),
+    }
+}

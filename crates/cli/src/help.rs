@@ -1,0 +1,67 @@
+//! Help texts and shell completion, both made from the declaration of the arguments.
+
+use clap::{Command, CommandFactory};
+use clap_complete::Shell;
+
+use crate::args::Cli;
+use crate::failure::Failure;
+use crate::output;
+
+/// The declaration, with help texts that clap alone wraps.
+pub(crate) fn command() -> Command {
+    unwrapped(Cli::command())
+}
+
+/// Prints the completion script for `shell`.
+pub(crate) fn completion(shell: Shell) -> Result<(), Failure> {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut command(), "cribwork", &mut script);
+    output::bytes(&script)
+}
+
+fn unwrapped(command: Command) -> Command {
+    let command = match command.get_after_help().map(ToString::to_string) {
+        Some(text) => command.after_help(join_lines(&text)),
+        None => command,
+    };
+    command.mut_subcommands(unwrapped)
+}
+
+/// Puts each paragraph on one line. Indented lines, such as examples, stay as they are.
+fn join_lines(text: &str) -> String {
+    let is_prose = |line: &str| line.starts_with(|first: char| !first.is_whitespace());
+    let (mut joined, mut previous) = (String::new(), None);
+    for line in text.lines() {
+        if let Some(previous) = previous {
+            joined.push(if is_prose(previous) && is_prose(line) { ' ' } else { '\n' });
+        }
+        joined.push_str(line);
+        previous = Some(line);
+    }
+    joined
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paragraphs_are_joined_and_examples_are_not() {
+        let text = "One\ntwo.\n\nExamples:\n  a\n  b\nEnd\n--of it";
+        assert_eq!(join_lines(text), "One two.\n\nExamples:\n  a\n  b\nEnd --of it");
+    }
+
+    #[test]
+    fn help_fills_its_lines() {
+        let mut root = command();
+        let store = root.find_subcommand_mut("store").unwrap();
+        let recover = store.find_subcommand_mut("recover").unwrap();
+        let help = recover.clone().term_width(80).render_help().to_string();
+        let paragraph = help.split("\n\n").find(|text| text.starts_with("Stop all")).unwrap();
+        let lines: Vec<_> = paragraph.lines().collect();
+        assert!(lines.len() > 2, "{paragraph}");
+        for line in &lines[..lines.len() - 1] {
+            assert!((65..=80).contains(&line.len()), "{paragraph}");
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! Mistakes at set-up: no node at the endpoints, no cluster yet, the wrong port, nodes started without `--join`.
+
+use std::time::Duration;
+
+use cribwork_client::{AdminClient, Probed};
+use cribwork_server::ServerError;
+use cribwork_types::{ClusterId, RuntimeExt};
+use futures::StreamExt;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::failure::Failure;
+use crate::output::{note, warn};
+use crate::run::Context;
+
+/// How long a command without `--timeout` waits for a node that may be starting.
+const START_WAIT: Duration = Duration::from_secs(1);
+/// The same for `init`, which scripts run right after `start`.
+const INIT_START_WAIT: Duration = Duration::from_secs(5);
+/// After this time a command that goes on waiting says what for.
+const NOTE_AFTER: Duration = Duration::from_millis(300);
+/// How long after `init` the other endpoints get to join. A node looks for its cluster twice a second.
+const JOIN_WAIT: Duration = Duration::from_secs(2);
+/// Pause between two rounds of probes.
+const PAUSE: Duration = Duration::from_millis(50);
+/// Time and bytes for the answer of a port that may speak HTTP.
+const HTTP_TIMEOUT: Duration = Duration::from_millis(500);
+const HTTP_BYTES_MAX: u64 = 4096;
+
+/// The code of all failures to find a node.
+const CONNECT: &str = "CW-CLIENT-CONNECT";
+
+/// Returns as soon as one endpoint may be able to serve; `fresh` accepts a node that is not initialised. If every
+/// endpoint is known not to, it waits briefly, or as long as `--timeout` says, and then fails with the cause.
+pub(crate) async fn reach(context: &Context, fresh: bool) -> Result<(), Failure> {
+    let (admin, runtime) = (context.admin(), &context.runtime);
+    let begun = runtime.now();
+    let default = if fresh { INIT_START_WAIT } else { START_WAIT };
+    let wait = context.time_left(context.global.timeout.unwrap_or(default));
+    let (mut noted, mut last) = (false, None);
+    loop {
+        let Some(found) = probe_all(&admin, &context.global.endpoints, fresh).await else {
+            // A probe that the deadline cut short says less than the one before.
+            return last.filter(|_| context.time_left(PAUSE).is_zero()).map_or(Ok(()), Err);
+        };
+        let failure = diagnose(context, &found).await;
+        let waited = runtime.now() - begun;
+        if !failure.retryable || waited + PAUSE >= wait {
+            return Err(failure);
+        }
+        if !noted && waited >= NOTE_AFTER && wait > START_WAIT {
+            note(&context.global, &format!("{}; waiting up to {wait:.0?}", failure.message));
+            noted = true;
+        }
+        last = Some(failure);
+        runtime.sleep(PAUSE).await;
+    }
+}
+
+/// Runs `work`, but fails as [`reach`] does if that happens first. It takes none of the time of `work`.
+pub(crate) async fn unless_no_cluster(
+    context: &Context,
+    work: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    tokio::select! {
+        biased;
+        Err(failure) = reach(context, false) => Err(failure),
+        outcome = work => outcome,
+    }
+}
+
+/// Why each endpoint cannot serve, in their order; `None` as soon as one may.
+async fn probe_all<'e>(
+    admin: &AdminClient,
+    endpoints: &'e [String],
+    fresh: bool,
+) -> Option<Vec<(&'e str, Probed)>> {
+    let probe = |(at, endpoint): (usize, &'e String)| async move {
+        (at, endpoint.as_str(), admin.probe(endpoint).await)
+    };
+    let mut probes: FuturesUnordered<_> = endpoints.iter().enumerate().map(probe).collect();
+    let mut found = Vec::new();
+    while let Some(answer) = probes.next().await {
+        match answer.2 {
+            Probed::Uninitialised { .. } if !fresh => found.push(answer),
+            Probed::Unreachable(_) | Probed::Foreign(_) => found.push(answer),
+            _ => return None,
+        }
+    }
+    found.sort_by_key(|(at, ..)| *at);
+    let found: Vec<_> = found.into_iter().map(|(_, endpoint, probed)| (endpoint, probed)).collect();
+    (!found.is_empty()).then_some(found)
+}
+
+/// The failure for endpoints of which none can serve. It is retryable if waiting may help.
+async fn diagnose(context: &Context, found: &[(&str, Probed)]) -> Failure {
+    let fresh = found.iter().find(|(_, probed)| matches!(probed, Probed::Uninitialised { .. }));
+    if let Some((endpoint, _)) = fresh {
+        let message = format!("the node at {endpoint} is not initialised");
+        let hint = format!(
+            "run `cribwork init --endpoints {endpoint}` once, when all nodes are started; for a \
+             node that is starting or joining, wait with --timeout"
+        );
+        let failure = Failure::from(ServerError::Uninitialised);
+        return Failure { message, hint, retryable: true, ..failure };
+    }
+    let mut hint = "start a node with `cribwork dev` or `cribwork start`, or name a running one \
+                    with --endpoints; for a node that is starting, wait with --timeout"
+        .to_owned();
+    let (mut causes, mut retryable) = (Vec::new(), false);
+    for (endpoint, probed) in found {
+        let (cause, may_pass) = match probed {
+            Probed::Foreign(why) => {
+                hint = "give --endpoints the address that the node has in --listen (port 20160 \
+                        by default)"
+                    .to_owned();
+                let limit = context.time_left(HTTP_TIMEOUT);
+                match context.runtime.timeout(limit, http_answer(endpoint)).await.ok().flatten() {
+                    Some(answer) => (describe_http(endpoint, &answer, &mut hint), false),
+                    // A proxy accepts connections before the node behind it does.
+                    None => (format!("{endpoint} is not a node's gRPC port: {why}"), true),
+                }
+            }
+            Probed::Unreachable(why) => (format!("no node is running at {endpoint}: {why}"), true),
+            _ => continue,
+        };
+        causes.push(cause);
+        retryable |= may_pass;
+    }
+    Failure { retryable, ..Failure::new(CONNECT, causes.join("; "), &hint) }
+}
+
+/// What `endpoint` answers to `GET /`, if that is HTTP.
+async fn http_answer(endpoint: &str) -> Option<String> {
+    let address = endpoint.trim_start_matches("http://");
+    let mut stream = TcpStream::connect(address).await.ok()?;
+    let request = format!("GET / HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.ok()?;
+    let mut answer = Vec::new();
+    stream.take(HTTP_BYTES_MAX).read_to_end(&mut answer).await.ok()?;
+    answer.starts_with(b"HTTP/1.").then(|| String::from_utf8_lossy(&answer).into_owned())
+}
+
+/// A node's HTTP port names its gRPC address, which makes the best hint.
+fn describe_http(endpoint: &str, answer: &str, hint: &mut String) -> String {
+    let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+    let index: serde_json::Value = serde_json::from_str(body).unwrap_or_default();
+    match index["address"].as_str().filter(|_| index["service"] == "cribwork") {
+        Some(grpc) => {
+            *hint = format!("use its gRPC port: --endpoints {grpc}");
+            format!("{endpoint} is a node's HTTP port, not its gRPC port")
+        }
+        None => format!("{endpoint} is an HTTP server, not a node's gRPC port"),
+    }
+}
+
+async fn probe_each<'c>(context: &'c Context) -> Vec<(&'c str, Probed)> {
+    let admin = &context.admin();
+    let probe = |endpoint: &'c String| async move { (&**endpoint, admin.probe(endpoint).await) };
+    join_all(context.global.endpoints.iter().map(probe)).await
+}
+
+/// Refuses an `init` that would certainly leave some of the endpoints out of the new cluster.
+pub(crate) async fn check_before_init(context: &Context) -> Result<(), Failure> {
+    match context.global.endpoints.len() {
+        0 | 1 => Ok(()),
+        _ => judge_init(&probe_each(context).await),
+    }
+}
+
+fn judge_init(found: &[(&str, Probed)]) -> Result<(), Failure> {
+    let is_node =
+        |probed: &Probed| matches!(probed, Probed::Member(_) | Probed::Uninitialised { .. });
+    let Some((first, Probed::Uninitialised { standalone: Some(instance) })) =
+        found.iter().find(|(_, probed)| is_node(probed))
+    else {
+        return Ok(());
+    };
+    let refuse = |message, hint: String| Err(Failure::new("CW-CLI-NOT-JOINED", message, &hint));
+    let mut apart = Vec::new();
+    for (endpoint, probed) in found {
+        match probed {
+            Probed::Uninitialised { standalone: Some(other) } if other != instance => {
+                apart.push(*endpoint);
+            }
+            Probed::Member(cluster) => {
+                let message = format!(
+                    "{endpoint} belongs to cluster {cluster}, and init would make a second \
+                     cluster of {first}; nothing was initialised"
+                );
+                return refuse(
+                    message,
+                    format!("to add {first}, restart it with --join {endpoint}"),
+                );
+            }
+            _ => {}
+        }
+    }
+    if apart.is_empty() {
+        return Ok(());
+    }
+    let all: Vec<_> = found.iter().map(|(endpoint, _)| *endpoint).collect();
+    let message = format!(
+        "the nodes were started without --join, so init would make a one-node cluster of {first} \
+         and leave out {}; nothing was initialised",
+        apart.join(", ")
+    );
+    let hint = format!(
+        "restart every node with --join {}, then run init again; for a one-node cluster, name only \
+         that node in --endpoints",
+        all.join(",")
+    );
+    refuse(message, hint)
+}
+
+/// Warns of endpoints that have not become members of the new `cluster`, after a short wait for them to join.
+pub(crate) async fn check_after_init(context: &Context, cluster: ClusterId) {
+    if context.global.endpoints.len() < 2 {
+        return;
+    }
+    let until = context.runtime.now() + context.time_left(JOIN_WAIT);
+    let is_member = |(_, probed): &(&str, Probed)| *probed == Probed::Member(cluster);
+    let mut found = probe_each(context).await;
+    while !found.iter().all(is_member) && context.runtime.now() + 2 * PAUSE < until {
+        context.runtime.sleep(PAUSE).await;
+        found = probe_each(context).await;
+    }
+    let member = found.iter().find(|found| is_member(found)).map_or("<a member>", |found| found.0);
+    for (endpoint, probed) in found.iter().filter(|found| !is_member(found)) {
+        let state = match probed {
+            Probed::Member(other) => format!("belongs to another cluster, {other}"),
+            Probed::Uninitialised { .. } => "has not joined the new cluster".to_owned(),
+            _ => "does not answer, and may not be part of the new cluster".to_owned(),
+        };
+        let advice = format!("a node with an empty data directory joins with --join {member}");
+        warn(&context.global, &format!("{endpoint} {state}; {advice}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn init_is_refused_only_if_an_endpoint_is_certainly_left_out() {
+        let alone = |instance| Probed::Uninitialised { standalone: Some(instance) };
+        let joining = || Probed::Uninitialised { standalone: None };
+        let member = || Probed::Member(ClusterId(7));
+        let down = || Probed::Unreachable(String::new());
+        let refused = |a, b, c| judge_init(&[("a", a), ("b", b), ("c", c)]).is_err();
+        assert!(refused(alone(1), alone(2), alone(3)));
+        assert!(refused(down(), alone(2), alone(3)));
+        assert!(refused(alone(1), member(), member()));
+        assert!(!refused(alone(1), alone(1), alone(1)), "three names of one node");
+        assert!(!refused(alone(1), joining(), joining()), "the others may join the first");
+        assert!(!refused(joining(), alone(2), alone(3)), "the first may list the others");
+        assert!(!refused(joining(), member(), joining()), "an interrupted init is resumed");
+    }
+}
