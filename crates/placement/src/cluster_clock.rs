@@ -3,6 +3,8 @@
 //! A node uses its own wall clock while that agrees with the median. Otherwise it uses the median, so one wrong clock
 //! among three changes nothing. Between two clocks that disagree the time is an interval, and callers take the end that
 //! is safe for them.
+//!
+//! Each node votes with its [`CheckedClock`], so a time server that makes all clocks jump far does not move the time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +20,7 @@ const OFFSET_MAX_MS: u64 = 5_000;
 const PERIOD: Duration = Duration::from_secs(2);
 /// A peer is silent once the newest reading of another peer is this much newer than its own.
 const SILENT_AFTER: Duration = Duration::from_secs(5);
-/// The same for forgetting the peer, which bounds the table.
+/// How long a reading counts at all: the peer may be gone for good.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 
 /// One peer's wall clock, as offsets from this node's monotonic clock in milliseconds.
@@ -54,8 +56,8 @@ pub struct ClusterTime {
 pub struct ClusterClock {
     own: CheckedClock,
     peers: BTreeMap<StoreId, PeerClock>,
-    /// When any peer was heard last. Peers age by this and not by the present, so that a node that is cut off from all of
-    /// them keeps their verdict on its clock.
+    /// When any peer was heard last. Silence is measured against this and not against the present, so that a node that is
+    /// cut off from all peers keeps their verdict on its clock.
     newest: Duration,
 }
 
@@ -78,25 +80,36 @@ impl ClusterClock {
             false => PeerClock { previous: clock.current, ..first },
         };
         self.newest = now;
+    }
+
+    /// This node's vote, for its peers: the wall clock, unless that has made a jump which no peer confirms.
+    pub fn own_ms(&mut self, wall_ms: u64, now: Duration) -> u64 {
         self.peers.retain(|_, clock| now < clock.heard + FORGOTTEN_AFTER);
+        let confirms =
+            |clock: &PeerClock| !self.is_silent(clock) && agree(clock.time_ms(now), wall_ms);
+        if self.peers.values().any(confirms) {
+            // If the clock has jumped, it was corrected, or the machine was suspended.
+            self.own = CheckedClock::new(wall_ms, now);
+        }
+        self.own.read(wall_ms, now)
+    }
+
+    fn is_silent(&self, clock: &PeerClock) -> bool {
+        self.newest >= clock.heard + SILENT_AFTER
     }
 
     /// The time, given the wall clock in Unix milliseconds and the monotonic clock.
     pub fn read(&mut self, wall_ms: u64, now: Duration) -> ClusterTime {
-        let own_ms = self.own.read(wall_ms, now);
+        let own_ms = self.own_ms(wall_ms, now);
         let mut times = vec![own_ms];
         for clock in self.peers.values() {
             // A silent peer's clock may have been corrected since, so it can support this node but not outvote it.
-            let is_silent = self.newest >= clock.heard + SILENT_AFTER;
-            times.extend(Some(clock.time_ms(now)).filter(|it| !is_silent || agree(*it, own_ms)));
+            let counts = |time_ms: &u64| !self.is_silent(clock) || agree(*time_ms, own_ms);
+            times.extend(Some(clock.time_ms(now)).filter(counts));
         }
         times.sort_unstable();
         let medians = [times[(times.len() - 1) / 2], times[times.len() / 2]];
         let own_clock_is_wrong = !medians.iter().all(|median| agree(*median, wall_ms));
-        if !own_clock_is_wrong {
-            // The peers may have confirmed a jump: the machine was suspended, or the clock was corrected.
-            self.own = CheckedClock::new(wall_ms, now);
-        }
         let [earliest_ms, latest_ms] =
             medians.map(|median| if agree(median, wall_ms) { wall_ms } else { median });
         ClusterTime { earliest_ms, latest_ms, own_clock_is_wrong }
@@ -154,15 +167,30 @@ mod tests {
 
     #[test]
     fn a_corrected_clock_is_trusted_again() {
-        let mut clock = among(NOW + DAY, &[NOW, NOW]);
-        assert!(read(&mut clock, NOW + DAY, 0).2);
-        assert_eq!(read(&mut clock, NOW + 107, 100), (NOW + 107, NOW + 107, false));
+        for (wrong, peers) in
+            [(NOW + DAY, &[NOW, NOW][..]), (NOW + DAY, &[NOW]), (NOW - DAY, &[NOW])]
+        {
+            let mut clock = among(wrong, peers);
+            assert!(read(&mut clock, wrong, 0).2);
+            assert_eq!(read(&mut clock, NOW + 107, 100), (NOW + 107, NOW + 107, false));
+        }
     }
 
     #[test]
-    fn a_node_that_is_cut_off_keeps_the_verdict() {
+    fn a_jump_of_all_clocks_counts_only_once_a_node_has_restarted_with_it() {
+        let mut clock = among(NOW, &[NOW, NOW]);
+        assert_eq!(clock.own_ms(NOW + DAY, at(0)), NOW, "as the peers vote too");
+        assert_eq!(read(&mut clock, NOW + DAY, 0), (NOW, NOW, true));
+        clock.hear(StoreId(2), NOW + DAY, at(0));
+        assert_eq!(read(&mut clock, NOW + DAY, 0), (NOW + DAY, NOW + DAY, false));
+    }
+
+    #[test]
+    fn a_node_that_is_cut_off_keeps_the_verdict_for_a_while() {
         let mut clock = among(NOW + DAY, &[NOW, NOW]);
-        assert_eq!(read(&mut clock, NOW + 2 * DAY, DAY), (NOW + DAY, NOW + DAY, true));
+        let (soon, late) = (NOW + 60_000, NOW + 2 * DAY);
+        assert_eq!(read(&mut clock, soon + DAY, 60_000), (soon, soon, true));
+        assert_eq!(read(&mut clock, late, DAY), (late, late, false));
     }
 
     #[test]

@@ -59,6 +59,12 @@ impl HybridClock {
         self.check();
     }
 
+    /// What this node tells its peers of its clock, Unix milliseconds.
+    pub(crate) fn own_ms(&self) -> u64 {
+        let mut cluster = self.cluster.lock();
+        cluster.own_ms(self.runtime.wall_ms(), self.runtime.now())
+    }
+
     /// Checks the wall clock now.
     pub(crate) fn check(&self) -> ClusterTime {
         let mut cluster = self.cluster.lock();

@@ -348,7 +348,7 @@ fn connect_groups(
     node.gates.peer.open(transport.service());
     node.gates.lineage.open(LineageServer::new(LineageService::new(node)));
     multi.start(sender.clone());
-    node.runtime.spawn(Box::pin(ledger.clone().run(sender.clone(), node.stop.clone())));
+    node.runtime.spawn(Box::pin(ledger.clone().run(transport.clone(), node.stop.clone())));
     (transport, sender)
 }
 

@@ -61,7 +61,11 @@ pub(crate) async fn open(
             let note = note.display();
             tracing::warn!(why, %note, "the store was found damaged: see --rebuild-damaged, or remove the note");
         }
-        return checked(open()?, config, peers, runtime).await;
+        let checked = checked(open()?, config, peers, runtime).await;
+        if let Err(ServerError::Engine(error @ EngineError::Corruption { .. })) = &checked {
+            note_damage(dir, error)?;
+        }
+        return checked;
     }
     finish_set_aside(dir)?;
     let why = match noted {
@@ -70,9 +74,13 @@ pub(crate) async fn open(
             Err(error @ EngineError::Corruption { .. }) if has_database(dir)? => error.to_string(),
             opened => {
                 let engine = opened?;
-                match check_before_start(&*engine, config, peers, runtime).await? {
-                    Some(refusal) => refusal.to_string(),
-                    None => return Ok(engine),
+                match check_before_start(&*engine, config, peers, runtime).await {
+                    Ok(None) => return Ok(engine),
+                    Ok(Some(why))
+                    | Err(why @ ServerError::Engine(EngineError::Corruption { .. })) => {
+                        why.to_string()
+                    }
+                    Err(error) => return Err(error),
                 }
             }
         },

@@ -24,8 +24,8 @@ impl Gap {
             Gap::Forked => "it run from another directory",
         };
         format!(
-            "store {witness} has seen {seen}, so this directory was restored from an older copy, or \
-             cloned, and may lack acknowledged writes and votes"
+            "store {witness} has seen {seen}. Either this directory is an older copy, or a copy of it \
+             has run since; it may lack acknowledged writes and votes"
         )
     }
 }

@@ -10,10 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_engine::{Engine, EngineError, LogWriter, StoreIdentity};
-use cribwork_multiraft::Sender;
 use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::lineage::{Greeting, Mark, PeerMark, SavedMarks};
-use cribwork_transport::{Admission, Class, Denial, Message, MessageHandler};
+use cribwork_transport::{Admission, Class, Denial, Message, MessageHandler, Transport};
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{BoxFuture, RangeId, ReplicaId, Runtime, StoreId, WriteBatch};
 use parking_lot::Mutex;
@@ -106,12 +105,29 @@ impl Ledger {
     }
 
     /// Counts the steps of this run, and tells the peers of each. Runs until `stop`.
-    pub(crate) async fn run(self: Arc<Self>, sender: Arc<dyn Sender>, stop: CancellationToken) {
-        // A failed write stops the node by itself.
-        stop.run_until_cancelled(async { while self.step(&*sender).await.is_ok() {} }).await;
+    pub(crate) async fn run(self: Arc<Self>, transport: Transport, stop: CancellationToken) {
+        let mut called = BTreeSet::new();
+        let steps = async {
+            self.call_new_stores(&transport, &mut called);
+            // A failed write stops the node by itself.
+            while self.step(&transport).await.is_ok() {
+                self.call_new_stores(&transport, &mut called);
+            }
+        };
+        stop.run_until_cancelled(steps).await;
     }
 
-    async fn step(&self, sender: &dyn Sender) -> Result<(), EngineError> {
+    /// Opens a stream to each store once, so that stores which share no range check each other too.
+    fn call_new_stores(&self, transport: &Transport, called: &mut BTreeSet<StoreId>) {
+        for store in self.parts.addresses.all() {
+            if store.state != StoreState::Decommissioned && called.insert(store.id) {
+                // This fails only for this store itself, and during shutdown.
+                drop(transport.connect(store.id));
+            }
+        }
+    }
+
+    async fn step(&self, transport: &Transport) -> Result<(), EngineError> {
         self.parts.runtime.sleep(STEP_PERIOD).await;
         let saving = self.saving.lock().await;
         let next = {
@@ -133,7 +149,7 @@ impl Ledger {
             let payload = self.encode_greeting(peer, 1);
             let message = Message { range, from, to, kind: GREETING_KIND, call: 0, payload };
             // The next greeting replaces one that is lost.
-            drop(sender.send(peer, Class::Control, message));
+            drop(transport.send(peer, Class::Control, message));
         }
         Ok(())
     }
@@ -157,7 +173,7 @@ impl Ledger {
         let greeting = Greeting {
             history: state.history[state.history.len().saturating_sub(runs)..].to_vec(),
             receiver: state.peers.get(&peer).copied(),
-            wall_ms: self.parts.runtime.wall_ms(),
+            wall_ms: self.parts.clock.own_ms(),
         };
         greeting.encode_to_vec().into()
     }

@@ -30,9 +30,9 @@ use crate::ServerError;
 /// The code of a refusal.
 pub(crate) const STALE_CODE: &str = "CW-SERVER-STALE-STORE";
 /// What to do about it.
-pub(crate) const STALE_HINT: &str = "start the current data directory of this store if you have it; \
-     otherwise start with --rebuild-damaged, which sets this copy aside and joins as a new store. \
-     If most nodes were restored from copies, see `cribwork store recover --help`";
+pub(crate) const STALE_HINT: &str = "use the directory that last ran as this store, if you have it \
+     and it is not refused too; otherwise start with --rebuild-damaged, which sets this one aside and \
+     joins as a new store. If most nodes are refused, see `cribwork store recover --help`";
 
 /// The error for a data directory that must not run as `store`. It is the peers' verdict, with a code of its own.
 fn refusal(store: StoreId, reason: &str) -> ServerError {

@@ -17,7 +17,8 @@ use cribwork_types::{Runtime, RuntimeExt, StoreId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
-use super::{history, records, refusal};
+use super::history::{self, Gap};
+use super::{records, refusal};
 use crate::config::Config;
 use crate::identity::Remembered;
 use crate::{PeerClients, ServerError};
@@ -56,9 +57,25 @@ pub(crate) async fn check_before_start(
     let objection = runtime.timeout(ANSWER_LIMIT, first_objection).await.ok().flatten();
     // Some of these connections lead to nodes that are stopping or not yet up.
     addresses.iter().for_each(|address| peers.forget(address));
-    let Some(reason) = objection else { return Ok(None) };
-    records::save_refusal(engine, identity.cluster, &reason)?;
+    let reason = match objection {
+        None => return Ok(None),
+        // Not recorded: the directory that is running may be the copy.
+        Some(Objection::Running { address }) => {
+            format!("that store is already running at {address}, from another copy of it")
+        }
+        Some(Objection::Stale { witness, gap }) => {
+            let reason = gap.explain(witness);
+            records::save_refusal(engine, identity.cluster, &reason)?;
+            reason
+        }
+    };
     Ok(Some(refusal(identity.store, &reason)))
+}
+
+/// Why a store must not start.
+enum Objection {
+    Stale { witness: StoreId, gap: Gap },
+    Running { address: String },
 }
 
 struct Asker<'a> {
@@ -69,7 +86,7 @@ struct Asker<'a> {
 
 impl Asker<'_> {
     /// Why the store must not run, according to the node at `address`.
-    async fn ask(&self, address: &str) -> Option<String> {
+    async fn ask(&self, address: &str) -> Option<Objection> {
         let (cluster_id, store) = (self.identity.cluster.get(), self.identity.store.get());
         let mut client = LineageClient::new(self.peers.channel(address).await.ok()?);
         let Ok(answer) = client.recall(RecallRequest { cluster_id, store }).await else {
@@ -81,19 +98,18 @@ impl Asker<'_> {
             return self.find_duplicate(address).await;
         }
         match answer.mark.map(|seen| history::check(&self.history, seen)) {
-            Some(Err(gap)) => Some(gap.explain(StoreId(answer.witness))),
+            Some(Err(gap)) => Some(Objection::Stale { witness: StoreId(answer.witness), gap }),
             _ => self.find_duplicate(&answer.address).await,
         }
     }
 
     /// Says so if the node at `address` is this very store. This process does not listen yet.
-    async fn find_duplicate(&self, address: &str) -> Option<String> {
+    async fn find_duplicate(&self, address: &str) -> Option<Objection> {
         let (cluster_id, store) = (self.identity.cluster.get(), self.identity.store.get());
         let mut client = self.peers.node_client(address).await.ok()?;
         let answer = client.identify(IdentifyRequest { cluster_id }).await.ok()?.into_inner();
         let is_same = (answer.cluster_id, answer.store_id) == (cluster_id, store);
-        (is_same && !has(Bug::DuplicateUnnoticed)).then(|| {
-            format!("that store is already running at {address}, so this directory is a copy of it")
-        })
+        (is_same && !has(Bug::DuplicateUnnoticed))
+            .then(|| Objection::Running { address: address.to_owned() })
     }
 }

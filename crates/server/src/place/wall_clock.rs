@@ -48,7 +48,7 @@ impl Place {
                 earliest_ms = time.earliest_ms,
                 latest_ms = time.latest_ms,
                 "the wall clock of this node disagrees with the other nodes or has jumped, and is not \
-                 used: synchronise the clocks; if all of them are right, restart this node"
+                 used: synchronise the clocks; if all jumped to the right time, restart one node"
             );
         }
     }
