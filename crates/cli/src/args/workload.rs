@@ -24,7 +24,7 @@ Exit status 0 only if `ok`; 2, with the evidence, if a check fails.
 
 Examples:
   cribwork workload bank --duration 30s
-  cribwork workload bank --mode pessimistic --isolation serializable --accounts 20")]
+  cribwork workload bank --mode pessimistic --isolation serializable")]
     Bank(Bank),
     /// Read, write, delete and swap few keys and prove that each is linearizable
     #[command(after_help = "\
@@ -36,7 +36,7 @@ Exit status 0 only if `ok`; 2, with the evidence, if a check fails.
 
 Examples:
   cribwork workload register --duration 30s
-  cribwork workload register --keys 4 --workers 32 --history register.jsonl --output json")]
+  cribwork workload register --keys 4 --workers 32 --history register.jsonl")]
     Register(History),
     /// Append to few lists in transactions and prove that these are isolated from each other
     #[command(after_help = "\
@@ -49,7 +49,7 @@ Exit status 0 only if `ok`; 2, with the evidence, if a check fails.
 Examples:
   cribwork workload append --duration 30s
   cribwork workload append --isolation serializable --mode pessimistic
-  cribwork workload append --keys 4 --workers 32 --history append.jsonl --output json")]
+  cribwork workload append --keys 4 --workers 32 --history append.jsonl")]
     Append(Append),
     /// Have transactions decide by what others are changing, which only serializability forbids
     #[command(after_help = "\
@@ -61,7 +61,7 @@ order of two writes, and acknowledged writes that are gone, are violations in an
 Exit status 0 only if `ok`; 2, with the evidence, if a check fails.
 
 Examples:
-  cribwork workload skew                                      shows what snapshot isolation allows
+  cribwork workload skew        shows what snapshot isolation allows
   cribwork workload skew --isolation serializable --workers 32")]
     Skew(Skew),
     /// Read and write single keys as fast as possible
@@ -72,9 +72,13 @@ Examples:
     Kv(Kv),
     /// Measure with one of the six core workloads of YCSB
     #[command(after_help = "\
-  a  half reads, half updates               d  95 % reads of what is newest, 5 % inserts
-  b  95 % reads, 5 % updates                e  95 % scans of 1 to 100 keys, 5 % inserts
-  c  reads only                             f  half reads, half read-modify-writes
+Workloads:
+  a  half reads, half updates
+  b  95 % reads, 5 % updates
+  c  reads only
+  d  95 % reads of what is newest, 5 % inserts
+  e  95 % scans of 1 to 100 keys, 5 % inserts
+  f  half reads, half read-modify-writes
 
 All keys are written first. Few keys are hot (zipfian); in d those that were inserted last.
 
