@@ -29,6 +29,7 @@ mod error;
 mod features;
 #[cfg(test)]
 mod fuzz;
+mod growth;
 mod heal;
 mod id_allocator;
 mod members;

@@ -41,8 +41,7 @@ pub fn placement_members(
     let factor = ReplicationFactor::new(wanted as u64).unwrap_or_default();
     let policy = PlacementPolicy { replication_factor: factor, ..policy.clone() };
     let books = Books::new(view, &policy);
-    let all_answer = group.descriptor.voters().all(|it| books.is_live(it.store));
-    match all_answer && repair::is_healthy(&books, group) && zones::crowding(&books, group) > 0 {
+    match repair::unmovable(&books, group).is_none() && zones::crowding(&books, group) > 0 {
         true => zones::look(&books, group, PLACEMENT_MEMBERS),
         false => repair::look(&books, group, PLACEMENT_MEMBERS),
     }

@@ -8,7 +8,9 @@ use cribwork_types::{
     RangeDescriptor, RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole, StoreId,
 };
 
+use crate::growth::{self, Growth};
 use crate::merge::{are_neighbours, is_top};
+use crate::replicas::Books;
 use crate::{ClusterView, PlacementPolicy, RangeView, StoreView};
 
 /// Something to be done to a range.
@@ -24,6 +26,9 @@ pub enum Operator {
         to: StoreId,
     },
     /// Have a voter on one store, none on another, or both.
+    ///
+    /// An even number of voters is skipped where possible: a range with an odd number that only gains a
+    /// voter gains a second one in the same change, and three voters shrink to one in a single change.
     ChangeReplicas {
         /// The range.
         range: RangeId,
@@ -144,7 +149,7 @@ pub fn next_step(
             }
         }
         (Operator::ChangeReplicas { add, remove, .. }, Ok(leader)) => {
-            Change { range, view, policy, leader }.next(add, remove)
+            Change { range, view, policy, leader }.towards(add, remove)
         }
     }
 }
@@ -204,6 +209,60 @@ struct Change<'a> {
 }
 
 impl Change<'_> {
+    /// The next step of [`Operator::ChangeReplicas`].
+    fn towards(&self, add: Option<StoreId>, remove: Option<StoreId>) -> Step {
+        let descriptor = &self.range.descriptor;
+        let votes = |store| descriptor.replica_on(store).is_some_and(|it| it.role.votes());
+        match (add, remove.filter(|store| descriptor.replica_on(*store).is_some())) {
+            (Some(first), None) if !votes(first) && self.is_live(first) => {
+                let books = Books::before(self.view, self.policy, descriptor.id);
+                match growth::plan(&books, self.range, first) {
+                    Growth::Single => self.next(add, None),
+                    Growth::Pair(second) => self.add_pair([first, second]),
+                    Growth::Unsafe(why) => abort(why),
+                }
+            }
+            (None, Some(store)) if votes(store) && self.leader_remains_alone(store) => {
+                let others = descriptor.voters().filter(|voter| voter.store != self.leader);
+                Step::ChangeMembers {
+                    promote: Vec::new(),
+                    remove: others.map(|it| it.id).collect(),
+                }
+            }
+            _ => self.next(add, remove),
+        }
+    }
+
+    /// True if the range shrinks to one voter, and its leader is fit to be that one.
+    fn leader_remains_alone(&self, leaving: StoreId) -> bool {
+        let descriptor = &self.range.descriptor;
+        // The placement group does not follow a replication factor of one.
+        descriptor.id != RangeId::PLACEMENT
+            && self.policy.replication_factor.get() == 1
+            && descriptor.voters().count() == 3
+            && leaving != self.leader
+            && self.view.store(self.leader).is_some_and(|store| store.keeps_leaders(self.policy))
+            && self.view.unsound(descriptor.id, self.leader).is_none()
+            && majority_is_live(descriptor.voters().map(|it| it.store), |it| self.is_live(it))
+    }
+
+    /// Adds a learner on each of two live stores without a voter, then promotes both in one change.
+    fn add_pair(&self, stores: [StoreId; 2]) -> Step {
+        let mut promote = Vec::new();
+        for store in stores {
+            match self.range.descriptor.replica_on(store) {
+                Some(learner) => promote.push(learner.id),
+                None => return Step::AddLearner { store },
+            }
+        }
+        let voters = self.range.descriptor.voters().map(|voter| voter.store);
+        if !majority_is_live(voters, |store| self.is_live(store)) {
+            return abort("too few of its voters answer");
+        }
+        Step::ChangeMembers { promote, remove: Vec::new() }
+    }
+
+    /// The next step towards exactly this change.
     fn next(&self, add: Option<StoreId>, remove: Option<StoreId>) -> Step {
         let descriptor = &self.range.descriptor;
         let added = add.map(|store| (store, descriptor.replica_on(store)));
@@ -259,14 +318,21 @@ impl Change<'_> {
         let votes = |store| source.replica_on(store).is_some_and(|it| it.role.votes());
         let missing = target.replicas.iter().map(|it| it.store).filter(|store| !votes(*store));
         // One that has begun to take it goes on.
-        let coming = missing.min_by_key(|store| (source.replica_on(*store).is_none(), *store));
+        let mut missing: Vec<StoreId> = missing.collect();
+        missing.sort_by_key(|store| (source.replica_on(*store).is_none(), *store));
+        let coming = missing.first().copied();
         let (have, wanted) = (source.voters().count(), target.voters().count());
         match (coming, leaving) {
             (None, None) => None,
             (Some(_), Some(leaving)) if !leaving.role.votes() || have > wanted => {
                 Some(self.next(None, Some(leaving.store)))
             }
-            (Some(coming), _) if have < wanted => Some(self.next(Some(coming), None)),
+            (Some(coming), _) if have < wanted => Some(match missing.get(1) {
+                Some(second) if !have.is_multiple_of(2) && have + 2 <= wanted => {
+                    self.add_pair([coming, *second])
+                }
+                _ => self.next(Some(coming), None),
+            }),
             (coming, leaving) => Some(self.next(coming, leaving.map(|it| it.store))),
         }
     }

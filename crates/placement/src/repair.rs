@@ -6,7 +6,7 @@
 //!
 //! 1. more voters than wanted: the worst goes;
 //! 2. a lost voter: one elsewhere takes its place, in one change;
-//! 3. fewer voters than wanted: one more;
+//! 3. fewer voters than wanted: one or two more, unless that would lower availability (see `growth`);
 //! 4. a learner that no operator owns: it goes, at once from a lost store, else after a while.
 //!
 //! Nothing is done that would leave a majority of the voters silent. Ranges with the fewest voters
@@ -14,6 +14,7 @@
 
 use cribwork_types::{ReplicaDescriptor, ReplicaRole, StoreId};
 
+use crate::growth::{self, Growth};
 use crate::operator::majority_is_live;
 use crate::replicas::{Books, Urgency, Wanted, seconds};
 use crate::{Candidate, Decision, Operator, RangeView, StoreState};
@@ -60,6 +61,16 @@ pub(crate) fn is_healthy(books: &Books<'_>, range: &RangeView) -> bool {
     need(books, range).is_none()
 }
 
+/// Why the replicas of a range must not be moved for balance now, if so. A move needs a quorum of the old
+/// voters and one of the new, so with a silent voter the failure of any store involved could stop the range.
+pub(crate) fn unmovable(books: &Books<'_>, range: &RangeView) -> Option<&'static str> {
+    if !is_healthy(books, range) {
+        return Some("it needs repair first");
+    }
+    let all_answer = range.descriptor.voters().all(|voter| books.is_live(voter.store));
+    (!all_answer).then_some("one of its voters does not answer")
+}
+
 /// What repair does about a range, or why nothing.
 pub(crate) fn look(books: &Books<'_>, range: &RangeView, scheduler: &'static str) -> Decision {
     let id = range.descriptor.id;
@@ -90,11 +101,25 @@ pub(crate) fn look(books: &Books<'_>, range: &RangeView, scheduler: &'static str
         }
         Need::Replace(lost, why) => {
             let why = format!("store {} {why}", lost.store);
+            // Replacing the only voter passes through two voters, which growing first avoids.
+            if have == 1 && wanted > 1 {
+                let grown = add(books, range, scheduler, None, why.clone());
+                if grown.operator.is_some() {
+                    return grown;
+                }
+            }
             add(books, range, scheduler, Some(lost.store), why)
         }
         Need::TooFew => {
-            let why = format!("{have} of {wanted} replicas");
-            add(books, range, scheduler, None, why)
+            let grown = add(books, range, scheduler, None, format!("{have} of {wanted} replicas"));
+            // A learner is kept for later growth, unless its store is lost.
+            match lost_learner(books, range).filter(|_| grown.operator.is_none()) {
+                Some((learner, why)) => {
+                    let why = format!("the learner on store {} goes: {why}", learner.store);
+                    remove(books, range, scheduler, learner, why)
+                }
+                None => grown,
+            }
         }
     }
 }
@@ -119,17 +144,38 @@ fn add(
     if !is_safe(books, range, after) {
         return Decision::nothing(id, scheduler, choice.candidates, unsafe_because(&why));
     }
-    let summary = match lost {
-        Some(_) => format!("range {id}: {why}: replaced by store {store}"),
-        None => format!("range {id}: {why}: one more on store {store}"),
+    let mut candidates = choice.candidates;
+    let summary = match lost.is_none().then(|| growth::plan(books, range, store)) {
+        None => format!("range {id}: {why}: replaced by store {store}"),
+        Some(Growth::Single) => format!("range {id}: {why}: one more on store {store}"),
+        Some(Growth::Pair(second)) if books.store_has_room(second, Urgency::Repair) => {
+            judge(&mut candidates, second, None);
+            format!("range {id}: {why}: two more on stores {store} and {second}")
+        }
+        Some(Growth::Pair(second)) => {
+            judge(&mut candidates, store, Some("waits for a second store"));
+            let why = format!("{why}, but store {second}, the best second place, is busy");
+            return Decision::nothing(id, scheduler, candidates, why);
+        }
+        Some(Growth::Unsafe(because)) => {
+            judge(&mut candidates, store, Some("waits for a second store"));
+            return Decision::nothing(id, scheduler, candidates, format!("{why}, but {because}"));
+        }
     };
     Decision {
         subject: id,
         scheduler,
         operator: Some(Operator::ChangeReplicas { range: id, add: Some(store), remove: lost }),
         chosen: Some(store),
-        candidates: choice.candidates,
+        candidates,
         summary,
+    }
+}
+
+/// Corrects why `store` was rejected; `None` marks it as chosen.
+fn judge(candidates: &mut [Candidate], store: StoreId, rejected_because: Option<&str>) {
+    if let Some(candidate) = candidates.iter_mut().find(|candidate| candidate.store == store) {
+        candidate.rejected_because = rejected_because.map(str::to_owned);
     }
 }
 
@@ -186,17 +232,21 @@ fn need(books: &Books<'_>, range: &RangeView) -> Option<Need> {
     if have < wanted {
         return Some(Need::TooFew);
     }
-    let learners = range.descriptor.replicas.iter();
-    for learner in learners.filter(|replica| replica.role == ReplicaRole::Learner) {
-        if let Some(why) = lost(books, learner.store) {
-            return Some(Need::DropLearner(*learner, format!("its store {why}")));
-        }
-        if range.unchanged_ms >= books.policy.stray_learner_ms {
-            let why = "nobody has made it a voter".to_owned();
-            return Some(Need::DropLearner(*learner, why));
-        }
+    if let Some((learner, why)) = lost_learner(books, range) {
+        return Some(Need::DropLearner(learner, why));
     }
-    None
+    let stray = learners(range).next();
+    let stray = stray.filter(|_| range.unchanged_ms >= books.policy.stray_learner_ms)?;
+    Some(Need::DropLearner(stray, "nobody has made it a voter".to_owned()))
+}
+
+fn learners(range: &RangeView) -> impl Iterator<Item = ReplicaDescriptor> {
+    range.descriptor.replicas.iter().copied().filter(|it| it.role == ReplicaRole::Learner)
+}
+
+/// A learner whose store is lost, and why.
+fn lost_learner(books: &Books<'_>, range: &RangeView) -> Option<(ReplicaDescriptor, String)> {
+    learners(range).find_map(|it| Some((it, format!("its store {}", lost(books, it.store)?))))
 }
 
 /// The lost voter to see to first, and why it is lost: silent ones before those that still serve.

@@ -161,7 +161,7 @@ fn movable<'b, 'a>(
         range.descriptor.replica_on(to).is_none()
             && books.zone_mates(range, to, Some(from)) <= books.zone_mates(range, from, None)
             && books.blocked(range).is_none()
-            && repair::is_healthy(books, range)
+            && repair::unmovable(books, range).is_none()
     };
     held.get(&from).into_iter().flatten().copied().filter(may_move)
 }

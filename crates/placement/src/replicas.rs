@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cribwork_types::{RangeId, ReplicaDescriptor, StoreId};
 
+use crate::growth::{self, Growth};
 use crate::{ClusterView, Operator, PlacementPolicy, RangeView, StoreState, StoreView};
 
 pub(crate) use choice::Wanted;
@@ -45,6 +46,23 @@ pub(crate) struct Books<'a> {
 
 impl<'a> Books<'a> {
     pub(crate) fn new(view: &'a ClusterView, policy: &'a PlacementPolicy) -> Self {
+        Self::counting(view, policy, view.operators.iter())
+    }
+
+    /// The books as they were when the operator of `range` was planned: without it and later ones.
+    pub(crate) fn before(
+        view: &'a ClusterView,
+        policy: &'a PlacementPolicy,
+        range: RangeId,
+    ) -> Self {
+        Self::counting(view, policy, view.operators.iter().take_while(|it| it.range() != range))
+    }
+
+    fn counting(
+        view: &'a ClusterView,
+        policy: &'a PlacementPolicy,
+        operators: impl Iterator<Item = &'a Operator>,
+    ) -> Self {
         let mut books = Self {
             view,
             policy,
@@ -60,7 +78,7 @@ impl<'a> Books<'a> {
                 *books.held.entry(replica.store).or_default() += 1;
             }
         }
-        for operator in &view.operators {
+        for operator in operators {
             books.note(operator, view.range(operator.range()));
         }
         books
@@ -75,9 +93,17 @@ impl<'a> Books<'a> {
             Operator::TransferLeader { .. } => return,
         };
         self.changes_total += 1;
+        let second = match (add, remove, range) {
+            (Some(first), None, Some(range)) => match growth::plan(self, range, first) {
+                Growth::Pair(second) => Some(second),
+                Growth::Single | Growth::Unsafe(_) => None,
+            },
+            _ => None,
+        };
         // A dead store is no busier for what it loses.
         let live = |store: &StoreId| self.is_live(*store);
-        let stores: Vec<StoreId> = [add, remove].into_iter().flatten().filter(live).collect();
+        let stores: Vec<StoreId> =
+            [add, second, remove].into_iter().flatten().filter(live).collect();
         for store in stores {
             *self.changes.entry(store).or_default() += 1;
         }
@@ -85,7 +111,7 @@ impl<'a> Books<'a> {
             return;
         };
         let (weight, on) = (self.weight(range), |store| range.descriptor.replica_on(store));
-        if let Some(store) = add.filter(|store| on(*store).is_none()) {
+        for store in [add, second].into_iter().flatten().filter(|store| on(*store).is_none()) {
             *self.loads.entry(store).or_default() += weight;
             *self.held.entry(store).or_default() += 1;
         }

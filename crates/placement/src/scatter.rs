@@ -100,7 +100,7 @@ fn shift(counts: &mut Counts, from: Option<StoreId>, to: Option<StoreId>) {
 
 fn move_replica(books: &Books<'_>, range: &RangeView, held: &Counts) -> Option<Decision> {
     if books.blocked(range).is_some()
-        || !repair::is_healthy(books, range)
+        || repair::unmovable(books, range).is_some()
         || !books.has_room(Urgency::Balance)
     {
         return None;

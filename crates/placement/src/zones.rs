@@ -59,8 +59,8 @@ pub(crate) fn look(books: &Books<'_>, range: &RangeView, scheduler: &'static str
     if let Some(why) = books.blocked(range) {
         return nothing(Vec::new(), why);
     }
-    if !repair::is_healthy(books, range) {
-        return nothing(Vec::new(), "it needs repair first".to_owned());
+    if let Some(why) = repair::unmovable(books, range) {
+        return nothing(Vec::new(), why.to_owned());
     }
     if !books.has_room(Urgency::Balance) {
         return nothing(Vec::new(), "as many changes as allowed are in flight".to_owned());

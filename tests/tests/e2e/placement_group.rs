@@ -5,6 +5,8 @@ use std::time::Duration;
 use cribwork_tests::{Cluster, wait_until};
 use serde_json::{Value, json};
 
+use crate::factor::voters;
+
 const LIMIT: Duration = Duration::from_secs(90);
 
 pub(crate) fn status(cluster: &Cluster) -> Value {
@@ -69,4 +71,37 @@ fn placement_grows_with_the_cluster_and_outlives_its_first_node() {
     let status = wait_for_members(&cluster, 3, &[1, leader]);
     assert_ne!(status["placement_leader"], leader);
     assert_eq!(cluster.run(&["kv", "get", "after"]).ok().trim(), "2");
+}
+
+#[test]
+fn a_second_node_may_fail_and_three_survive_the_first() {
+    let mut cluster = Cluster::with_ranges(1, 2);
+    let write = |cluster: &Cluster, value| {
+        for key in ["0x01", "0xf0"] {
+            cluster.run(&["kv", "put", key, value]).ok();
+        }
+    };
+    cluster.grow(1);
+    let range = cluster.json(&["ranges"])[0]["id"].to_string();
+    wait_until("repair to decline the second node", LIMIT, || {
+        let explained = cluster.json(&["explain", "range", &range]).to_string();
+        if explained.contains("waits for one more store") { Ok(()) } else { Err(explained) }
+    });
+    cluster.node(1).kill9();
+    write(&cluster, "one of two");
+
+    cluster.node(1).restart();
+    cluster.grow(1);
+    wait_until("every range to have three voters", LIMIT, || match voters(&cluster)? {
+        voters if voters.iter().all(|stores| stores.len() == 3) => Ok(()),
+        voters => Err(format!("{voters:?}")),
+    });
+    wait_until("the placement group to have three voters", LIMIT, || {
+        let status = status(&cluster);
+        let is_grown = members(&status).len() == 3 && status["operators"] == 0;
+        if is_grown { Ok(()) } else { Err(status.to_string()) }
+    });
+    cluster.node(0).kill9();
+    assert_eq!(cluster.run(&["kv", "get", "0xf0"]).ok().trim(), "one of two");
+    write(&cluster, "two of three");
 }

@@ -80,7 +80,7 @@ fn follower(
         && range.descriptor.replica_on(to).is_none()
         && held.view.store(to).is_some_and(fits)
         && held.blocked(range).is_none()
-        && repair::is_healthy(held, range);
+        && repair::unmovable(held, range).is_none();
     let followers = range.descriptor.voters().map(|voter| voter.store);
     let followers = followers.filter(|store| ready && Some(*store) != item.leader_store);
     let may_leave = |from: &StoreId| {

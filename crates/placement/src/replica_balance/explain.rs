@@ -79,8 +79,8 @@ pub(crate) fn look(books: &Books<'_>, range: &RangeView) -> Decision {
     if let Some(why) = books.blocked(range) {
         return nothing(Vec::new(), why);
     }
-    if !repair::is_healthy(books, range) {
-        return nothing(Vec::new(), "it needs repair first".to_owned());
+    if let Some(why) = repair::unmovable(books, range) {
+        return nothing(Vec::new(), why.to_owned());
     }
     let planned = schedule(&mut books.clone());
     let count = planned.len();

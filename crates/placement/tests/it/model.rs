@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_placement::{
-    ClusterView, Decision, Operator, PlacementPolicy, RangeView, SlowDisks, Step, StoreState,
-    StoreView, next_step, schedule,
+    ClusterView, Decision, HEAL, Operator, PlacementPolicy, REPAIR, RangeView, SlowDisks, Step,
+    StoreState, StoreView, next_step, schedule,
 };
 use cribwork_types::{
     KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole,
@@ -40,6 +40,10 @@ pub(crate) struct Model {
     pub(crate) view: ClusterView,
     pub(crate) policy: PlacementPolicy,
     running: Vec<Running>,
+    /// The operator whose step is being carried out.
+    stepping: Option<Operator>,
+    /// Ranges whose latest operator began above the replication factor, or replaces a differing replica.
+    shrinking: BTreeSet<RangeId>,
     next_replica: u64,
     slow_disks: SlowDisks,
     now_ms: u64,
@@ -87,6 +91,8 @@ impl Model {
             view,
             policy,
             running: Vec::new(),
+            stepping: None,
+            shrinking: BTreeSet::new(),
             next_replica: 1_000_000,
             slow_disks: SlowDisks::default(),
             now_ms: 0,
@@ -216,7 +222,9 @@ impl Model {
                 }
                 (Step::Wait { .. }, _) | (_, Fate::Slow) => self.running.push(running),
                 (_, fate) => {
+                    self.stepping = Some(running.operator);
                     self.carry_out(id, &step, fate == Fate::Joint);
+                    self.stepping = None;
                     steps.push((id, text));
                     self.running.push(running);
                 }
@@ -228,6 +236,7 @@ impl Model {
 
     /// Begins what was decided.
     pub(crate) fn start(&mut self, decisions: &[Decision]) {
+        decisions.iter().for_each(|decision| self.note_decision(decision));
         for operator in decisions.iter().filter_map(|decision| decision.operator) {
             let mut busy = self.view.operators.iter().flat_map(Operator::ranges);
             assert!(!busy.any(|it| operator.ranges().any(|range| range == it)), "{operator:?}");
@@ -235,6 +244,18 @@ impl Model {
             self.view.operators.push(operator);
         }
         self.check_bounds();
+    }
+
+    /// Only repair and heal change the replicas of a range with a silent voter.
+    fn note_decision(&mut self, decision: &Decision) {
+        let Some(Operator::ChangeReplicas { range, .. }) = decision.operator else { return };
+        let voters: Vec<_> = self.view.range(range).unwrap().descriptor.voters().collect();
+        let all_answer = voters.iter().all(|voter| self.is_live(voter.store));
+        assert!(all_answer || [REPAIR, HEAL].contains(&decision.scheduler), "{decision:?}");
+        match voters.len() > self.policy.replication_factor.get() || decision.scheduler == HEAL {
+            true => self.shrinking.insert(range),
+            false => self.shrinking.remove(&range),
+        };
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -256,6 +277,7 @@ impl Model {
         if let Step::Merge { into } = step {
             return self.merge(id, *into);
         }
+        let before = self.view.range(id).unwrap().descriptor.clone();
         self.next_replica += 1;
         let new = ReplicaId(self.next_replica);
         let range = self.range_mut(id);
@@ -293,6 +315,44 @@ impl Model {
             self.end_joint();
         }
         self.check_range(id);
+        self.check_availability(&before);
+    }
+
+    /// How many more stores may fail before a range with these voters loses its quorum.
+    fn tolerance(&self, voters: &BTreeSet<StoreId>) -> i64 {
+        let live = voters.iter().filter(|store| self.is_live(**store)).count();
+        live as i64 - (voters.len() / 2 + 1) as i64
+    }
+
+    /// After every step a range survives as many store failures as before, and if it gained voters, it
+    /// survives the failure of any new one. Only what a user asked for is exempt: a lower replication factor,
+    /// the replacement of a differing replica, or moving a range that has a single voter.
+    fn check_availability(&self, before: &RangeDescriptor) {
+        let stores = |range: &RangeDescriptor| -> BTreeSet<StoreId> {
+            let stay = range.voters().filter(|voter| voter.role != ReplicaRole::Outgoing);
+            stay.map(|voter| voter.store).collect()
+        };
+        let after = &self.view.range(before.id).unwrap().descriptor;
+        let (old, new) = (stores(before), stores(after));
+        let factor = self.policy.replication_factor.get();
+        let operator = self.stepping.filter(|operator| operator.range() == before.id);
+        let asked_for = match operator {
+            Some(Operator::ChangeReplicas { add: None, .. }) => self.shrinking.contains(&before.id),
+            Some(Operator::ChangeReplicas { remove: Some(_), .. } | Operator::Merge { .. }) => {
+                old.len().min(new.len()) == 1 || old.len() > factor
+            }
+            Some(_) => false,
+            // A test drives the steps itself, as an operator that a user ordered would.
+            None => true,
+        };
+        if asked_for {
+            return;
+        }
+        let (was, is) = (self.tolerance(&old), self.tolerance(&new));
+        assert!(is >= was, "survives {is} failures after {was}: {before:?} became {after:?}");
+        // A move may promote before it removes; the new store then takes over the role of the old one.
+        let moves = matches!(operator, Some(Operator::ChangeReplicas { remove: Some(_), .. }));
+        assert!(new.len() <= old.len() || is > 0 || moves, "a new store can stop it: {after:?}");
     }
 
     /// The left neighbour absorbs a range, all at once. What a merge needs of both must hold.

@@ -6,7 +6,7 @@ use cribwork_placement::{
     Decision, Operator, REPLICA_BALANCE, ReplicationFactor, StoreState, ZONE_SPREAD, explain_range,
     explain_store,
 };
-use cribwork_types::{RangeId, ReplicaRole, StoreId};
+use cribwork_types::{RangeId, StoreId};
 use proptest::prelude::*;
 
 use crate::model::{Fate, Model, Round, range, stores};
@@ -19,10 +19,10 @@ const ROUNDS: u32 = 1_000;
 const RECOVERY: u32 = 200;
 
 /// A small linear congruential generator: the same numbers on every run.
-struct Numbers(u64);
+pub(crate) struct Numbers(pub(crate) u64);
 
 impl Numbers {
-    fn below(&mut self, limit: u64) -> u64 {
+    pub(crate) fn below(&mut self, limit: u64) -> u64 {
         self.0 =
             self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % limit
@@ -122,13 +122,24 @@ fn check_zones(model: &mut Model, round: &Round) {
     }
 }
 
+/// True if a store without a voter of the range is in a zone that holds exactly one.
+fn shares_a_zone_with_one_voter(model: &Model, range: RangeId) -> bool {
+    let voters: Vec<_> = model.view.range(range).unwrap().descriptor.voters().collect();
+    let (inside, outside): (Vec<_>, Vec<_>) =
+        model.view.stores.iter().partition(|store| voters.iter().any(|it| it.store == store.id));
+    let mates = |zone: &str| inside.iter().filter(|store| store.zone == zone).count();
+    outside.iter().any(|store| !store.zone.is_empty() && mates(&store.zone) == 1)
+}
+
 fn check_at_rest(model: &Model, seed: u64) {
     let wanted = model.policy.replication_factor.get().min(model.view.stores.len());
     for range in &model.view.ranges {
         let id = range.descriptor.id;
         let voters = range.descriptor.voters().count();
-        assert_eq!(voters, wanted, "seed {seed}: range {id}: {:?}", range.descriptor);
-        assert!(range.descriptor.replicas.iter().all(|it| it.role == ReplicaRole::Voter));
+        // A fourth voter is not added if the failure of its zone would then stop the range.
+        let held_back = (voters, wanted) == (3, 4) && shares_a_zone_with_one_voter(model, id);
+        assert!(voters == wanted || held_back, "seed {seed}: range {id}: {:?}", range.descriptor);
+        assert!(held_back || range.descriptor.replicas.iter().all(|it| it.role.votes()));
         for decision in explain_range(&model.view, &model.policy, id) {
             assert_eq!(decision.operator, None, "seed {seed}: {}", decision.summary);
             assert!(!decision.summary.is_empty());
