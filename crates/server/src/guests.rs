@@ -7,6 +7,9 @@
 //! Invariants: at most [`Guests::new`]'s number of connections are kept, and as many requests whose
 //! message has not arrived as a port has room for; beyond, the connection ends that has been silent
 //! longest, or holds the most such requests.
+//!
+//! A connection counts as a peer's from its first call of a service that only nodes use. Peers have a budget of
+//! their own, and only another peer can evict one.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -20,13 +23,16 @@ use tokio_util::sync::CancellationToken;
 
 /// A connection that has said nothing for this long goes before any that has: clients speak at once.
 const FIRST_WORDS: Duration = Duration::from_secs(1);
+/// One in this many connections is left to clients, however many peers there are. A new connection counts as a
+/// client's until its first call, so it needs that room too.
+const CLIENT_PART: usize = 4;
 
 /// How much a port takes on.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GuestLimits {
-    /// Connections.
+    /// Connections, those of peers included.
     pub(crate) connections_max: usize,
-    /// Requests of all connections whose body has not ended.
+    /// Requests whose body has not ended: this many of clients, and as many of peers.
     pub(crate) open_requests_max: usize,
 }
 
@@ -42,6 +48,13 @@ pub(crate) struct Guests {
 #[derive(Default)]
 struct Present {
     next: u64,
+    clients: Group,
+    peers: Group,
+}
+
+/// Connections that share one budget.
+#[derive(Default)]
+struct Group {
     staying: BTreeMap<u64, Seat>,
     open_requests: usize,
 }
@@ -80,6 +93,26 @@ impl Stay {
 }
 
 impl Present {
+    /// The group of connection `number`; the clients if it has left.
+    fn group_of(&mut self, number: u64) -> &mut Group {
+        match self.peers.staying.contains_key(&number) {
+            true => &mut self.peers,
+            false => &mut self.clients,
+        }
+    }
+}
+
+impl Group {
+    /// Takes away a connection that never spoke, or else the one that has been silent longest.
+    fn show_out_idlest(&mut self, now_ms: u64) -> Option<Arc<Stay>> {
+        let silent_ms = now_ms.saturating_sub(FIRST_WORDS.as_millis() as u64);
+        self.show_out(|seat| {
+            let heard = seat.stay.heard_ms.load(Ordering::Relaxed);
+            let mute = !seat.stay.spoken.load(Ordering::Relaxed) && heard <= silent_ms;
+            (!mute, heard)
+        })
+    }
+
     /// Takes away the one with the lowest rank; what is returned is to be told.
     fn show_out<K: Ord>(&mut self, rank: impl Fn(&Seat) -> K) -> Option<Arc<Stay>> {
         let seat = self.staying.values().min_by_key(|seat| rank(seat))?;
@@ -88,10 +121,10 @@ impl Present {
         Some(stay)
     }
 
-    fn leave(&mut self, number: u64) {
-        if let Some(seat) = self.staying.remove(&number) {
-            self.open_requests -= seat.open_requests;
-        }
+    fn leave(&mut self, number: u64) -> Option<Seat> {
+        let seat = self.staying.remove(&number)?;
+        self.open_requests -= seat.open_requests;
+        Some(seat)
     }
 }
 
@@ -117,17 +150,13 @@ impl Guests {
             spoken: AtomicBool::new(false),
             heard_ms: AtomicU64::new(now_ms),
         });
-        present.staying.insert(number, Seat { stay: stay.clone(), open_requests: 0 });
+        // Before the new connection is entered, so that busy clients cannot have it turned away.
         let mut leaver = None;
-        if present.staying.len() > self.limits.connections_max {
-            let silent_ms = now_ms.saturating_sub(FIRST_WORDS.as_millis() as u64);
-            leaver = present.show_out(|seat| {
-                let heard = seat.stay.heard_ms.load(Ordering::Relaxed);
-                let mute = !seat.stay.spoken.load(Ordering::Relaxed) && heard <= silent_ms;
-                // Mute ones first, then those heard longest ago.
-                (!mute, heard)
-            });
+        let count = present.clients.staying.len() + present.peers.staying.len();
+        if count >= self.limits.connections_max {
+            leaver = present.clients.show_out_idlest(now_ms);
         }
+        present.clients.staying.insert(number, Seat { stay: stay.clone(), open_requests: 0 });
         drop(present);
         if let Some(leaver) = leaver {
             leaver.end("too many connections");
@@ -158,18 +187,36 @@ impl Guest {
         self.stay.heard_ms.store(self.guests.now_ms(), Ordering::Relaxed);
     }
 
+    /// Moves the connection to the peers' budget.
+    pub(crate) fn mark_as_peer(&self) {
+        let mut present = self.guests.present.lock();
+        let Some(seat) = present.clients.leave(self.number) else { return };
+        let most = self.guests.limits.connections_max;
+        let mut leaver = None;
+        if present.peers.staying.len() >= most - most.div_ceil(CLIENT_PART) {
+            leaver = present.peers.show_out_idlest(self.guests.now_ms());
+        }
+        present.peers.open_requests += seat.open_requests;
+        present.peers.staying.insert(self.number, seat);
+        drop(present);
+        if let Some(leaver) = leaver {
+            leaver.end("too many connections of peers");
+        }
+    }
+
     /// Begins a request whose body has not ended; none if the connection has to leave, as it may by this
     /// very request.
     pub(crate) fn open_request(self: &Arc<Self>) -> Option<OpenRequest> {
         let mut present = self.guests.present.lock();
-        let seat = present.staying.get_mut(&self.number)?;
+        let group = present.group_of(self.number);
+        let seat = group.staying.get_mut(&self.number)?;
         seat.open_requests += 1;
-        present.open_requests += 1;
+        group.open_requests += 1;
         let mut leaver = None;
-        if present.open_requests > self.guests.limits.open_requests_max {
-            leaver = present.show_out(|seat| Reverse(seat.open_requests));
+        if group.open_requests > self.guests.limits.open_requests_max {
+            leaver = group.show_out(|seat| Reverse(seat.open_requests));
         }
-        let stays = present.staying.contains_key(&self.number);
+        let stays = group.staying.contains_key(&self.number);
         drop(present);
         if let Some(leaver) = leaver {
             leaver.end("too many open requests");
@@ -180,7 +227,7 @@ impl Guest {
 
 impl Drop for Guest {
     fn drop(&mut self) {
-        self.guests.present.lock().leave(self.number);
+        self.guests.present.lock().group_of(self.number).leave(self.number);
     }
 }
 
@@ -190,9 +237,10 @@ pub(crate) struct OpenRequest(Arc<Guest>);
 impl Drop for OpenRequest {
     fn drop(&mut self) {
         let mut present = self.0.guests.present.lock();
-        if let Some(seat) = present.staying.get_mut(&self.0.number) {
+        let group = present.group_of(self.0.number);
+        if let Some(seat) = group.staying.get_mut(&self.0.number) {
             seat.open_requests -= 1;
-            present.open_requests -= 1;
+            group.open_requests -= 1;
         }
     }
 }
@@ -225,7 +273,7 @@ mod tests {
         let d = guests.admit(&stop);
         let left = |guests: [&Guest; 4]| guests.map(|guest| guest.leave().is_cancelled());
         assert_eq!(left([&a, &b, &c, &d]), [false, true, false, false]);
-        assert_eq!(guests.present.lock().staying.len(), 3, "before it is gone");
+        assert_eq!(guests.present.lock().clients.staying.len(), 3, "before it is gone");
         drop(b);
 
         // One that has never said a word goes first, once it had the time to.
@@ -251,8 +299,44 @@ mod tests {
         assert!(more.iter().all(Option::is_none), "none of it is begun");
         let third = modest.open_request();
         assert!(!modest.leave().is_cancelled());
-        assert_eq!(guests.present.lock().open_requests, 3);
+        assert_eq!(guests.present.lock().clients.open_requests, 3);
         drop((one, many, another, more, third));
-        assert_eq!(guests.present.lock().open_requests, 0);
+        assert_eq!(guests.present.lock().clients.open_requests, 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn clients_never_evict_a_peer() {
+        let (guests, stop) = (guests(4, 5), CancellationToken::new());
+        let peer = guests.admit(&stop);
+        let early = peer.open_request();
+        peer.mark_as_peer();
+        let streams: Vec<_> = (0..4).map(|_| peer.open_request().unwrap()).collect();
+        tokio::time::advance(FIRST_WORDS * 2).await;
+        // The peer is the idlest connection, and holds the most requests.
+        let clients: Vec<_> = (0..20).map(|_| guests.admit(&stop)).collect();
+        let staying = || clients.iter().filter(|client| !client.is_shown_out());
+        assert_eq!(staying().count(), 3);
+        let requests: Vec<_> = staying().flat_map(|it| [it, it]).map(Guest::open_request).collect();
+        assert_eq!(staying().count(), 2, "six requests are one too many");
+        assert!(!peer.is_shown_out());
+        drop((early, streams, requests));
+        assert_eq!(guests.present.lock().peers.open_requests, 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn peers_get_in_past_busy_clients_and_leave_them_a_quarter() {
+        let (guests, stop) = (guests(8, 9), CancellationToken::new());
+        let clients: Vec<_> = (0..8).map(|_| guests.admit(&stop)).collect();
+        clients.iter().for_each(|client| heard_at(client, u64::MAX));
+        let peers = [(); 6].map(|()| {
+            let peer = guests.admit(&stop);
+            peer.mark_as_peer();
+            peer
+        });
+        assert!(peers.iter().all(|peer| !peer.is_shown_out()));
+        assert_eq!(clients.iter().filter(|client| !client.is_shown_out()).count(), 2);
+        let seventh = guests.admit(&stop);
+        seventh.mark_as_peer();
+        assert!(peers[0].is_shown_out() && !seventh.is_shown_out());
     }
 }

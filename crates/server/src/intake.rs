@@ -11,8 +11,9 @@
 //! streams at a time. tonic keeps what has come. Here it is counted, and when there is too much,
 //! the oldest message is refused: one that is sent in earnest is whole in a moment and therefore young.
 //!
-//! Large `BatchCommands` messages have a bound of their own, `limits.batch-bytes-max`, so that they push out neither other
-//! requests nor the messages of peers. They count with their announced length, which is what is allocated for them.
+//! Large `BatchCommands` messages have a bound of their own, `limits.batch-bytes-max`, so that they do not push out other
+//! requests. They count with their announced length, which is what is allocated for them. Calls between nodes have
+//! their own bound too, so that no client pushes them out.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -31,7 +32,7 @@ use tonic::body::Body;
 use crate::guests::{Guest, OpenRequest};
 use crate::kv::gateway::BATCH_PATH;
 
-/// Bytes of unfinished messages that the node holds: one of the largest, and many of usual size.
+/// Bytes of unfinished messages that the node holds for clients, and again for peers: one of the largest, and many of usual size.
 const UNFINISHED_BYTES_MAX: usize = 24 << 20;
 /// Up to this much of a message is not counted: most messages come in one piece, and the number of open
 /// requests bounds the rest.
@@ -40,6 +41,12 @@ const SMALL_BYTES: usize = 4 * 1024;
 const LARGE_BYTES: usize = 1 << 20;
 /// What precedes a message in gRPC: a flag, and the length in four bytes.
 const PREFIX_BYTES: usize = 5;
+
+/// True for the path of a call that nodes make to each other: any Cribwork service but the two for users.
+fn is_peer_call(path: &str) -> bool {
+    let service = path.strip_prefix("/cribwork.").and_then(|rest| rest.split_once('/'));
+    service.is_some_and(|(service, _)| !matches!(service, "admin.Admin" | "txn.Txn"))
+}
 
 /// The connection that a request came in on; its connect info.
 #[derive(Clone)]
@@ -52,6 +59,7 @@ pub(crate) struct Visitor {
 pub(crate) struct Intake {
     ordinary: Arc<Pool>,
     large_batches: Arc<Pool>,
+    peers: Arc<Pool>,
 }
 
 /// Unfinished messages that share one bound.
@@ -73,13 +81,18 @@ impl Intake {
         Self {
             ordinary: Pool::new(UNFINISHED_BYTES_MAX),
             large_batches: Pool::new(batch_bytes_max),
+            peers: Pool::new(UNFINISHED_BYTES_MAX),
         }
     }
 
     /// Puts the count in the way of a request's body.
     pub(crate) fn watch(self: &Arc<Self>, mut request: Request<Body>) -> Request<Body> {
         let visitor = request.extensions_mut().remove::<Visitor>();
+        let is_peer = is_peer_call(request.uri().path());
         if let Some(visitor) = &visitor {
+            if is_peer {
+                visitor.guest.mark_as_peer();
+            }
             request.extensions_mut().insert(visitor.address);
             request.extensions_mut().insert(visitor.guest.clone());
         }
@@ -101,6 +114,7 @@ impl Intake {
                 counted: None,
                 intake: self.clone(),
                 is_batch,
+                is_peer,
                 refused,
                 _open: open,
             })
@@ -210,6 +224,7 @@ struct Arriving {
     counted: Option<Counted>,
     intake: Arc<Intake>,
     is_batch: bool,
+    is_peer: bool,
     /// Why nothing of it is taken: its service hears so at once, and holds nothing for it.
     refused: Option<&'static str>,
     _open: Option<OpenRequest>,
@@ -229,6 +244,7 @@ impl Arriving {
             self.is_batch && (LARGE_BYTES..=large_batches.bytes_max).contains(&announced);
         let (pool, bytes) = match is_large {
             true => (large_batches, announced),
+            false if self.is_peer => (&self.intake.peers, held),
             false => (&self.intake.ordinary, held),
         };
         if bytes > SMALL_BYTES {
@@ -298,6 +314,49 @@ mod tests {
         assert_eq!(framing.take(&stream[..8 + 5 + 5 + 100]), 105);
         assert_eq!(framing.take(&[0; 199]), 304);
         assert_eq!(framing.take(&[0; 1]), 0);
+    }
+
+    #[test]
+    fn only_the_services_between_nodes_count_as_peers() {
+        let peers =
+            ["/cribwork.peer.Peer/Deliver", "/cribwork.admin.Node/X", "/cribwork.new.New/X"];
+        let clients =
+            ["/cribwork.admin.Admin/Status", "/cribwork.txn.Txn/Refresh", BATCH_PATH, "/"];
+        assert!(peers.into_iter().all(is_peer_call) && !clients.into_iter().any(is_peer_call));
+    }
+
+    /// One piece of a message, and then nothing.
+    struct Stalled(Option<Bytes>);
+
+    impl http_body::Body for Stalled {
+        type Data = Bytes;
+        type Error = Status;
+
+        fn poll_frame(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+        ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+            self.0.take().map_or(Poll::Pending, |bytes| Poll::Ready(Some(Ok(Frame::data(bytes)))))
+        }
+    }
+
+    #[test]
+    fn unfinished_messages_of_clients_do_not_push_out_a_peer() {
+        let intake = Arc::new(Intake::new(UNFINISHED_BYTES_MAX));
+        let piece = Bytes::from(message(2 << 20)).slice(..1 << 20);
+        let is_refused = |body: &mut Body| {
+            let context = &mut Context::from_waker(std::task::Waker::noop());
+            matches!(Pin::new(body).poll_frame(context), Poll::Ready(Some(Err(_))))
+        };
+        let begin = |path: &str| {
+            let request = Request::post(path).body(Body::new(Stalled(Some(piece.clone()))));
+            let mut body = intake.watch(request.unwrap()).into_body();
+            assert!(!is_refused(&mut body));
+            body
+        };
+        let mut peer = begin("/cribwork.peer.Peer/Deliver");
+        let mut clients: Vec<Body> = (0..40).map(|_| begin("/tikvpb.Tikv/RawPut")).collect();
+        assert!(is_refused(&mut clients[0]) && !is_refused(&mut peer));
     }
 
     #[test]

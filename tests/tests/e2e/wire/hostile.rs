@@ -80,6 +80,28 @@ fn many(open: impl Fn() -> std::io::Result<Connection>) -> Vec<Connection> {
 }
 
 #[test]
+fn a_crowd_of_clients_evicts_no_peer() {
+    let mut wire = Wire::configured("[limits]\nconnections-max = 64");
+    let address = wire.cluster.node(0).flags().listen.clone();
+    let calling = |path| {
+        let mut connection = Connection::open(&address).unwrap();
+        connection.send(&frame(HEADERS, END_HEADERS, 1, &call(path)));
+        connection.wait_for_headers();
+        connection
+    };
+    // Both are older and idler than the crowd.
+    let mut peer = calling("/cribwork.admin.Node/NoSuchMethod");
+    let mut client = calling("/cribwork.admin.Admin/NoSuchMethod");
+    let crowd: Vec<_> = (0..200).map(|_| calling("/tikvpb.Tikv/NoSuchMethod")).collect();
+    wait_until("the idle client is evicted", ANSWER_LIMIT, || match client.is_closed() {
+        true => Ok(()),
+        false => Err("it is connected".to_owned()),
+    });
+    assert!(!peer.is_closed());
+    drop(crowd);
+}
+
+#[test]
 fn crowds_make_room_for_others() {
     let mut scene = Scene::new();
     let silent = many(|| Connection::silent(&scene.grpc));

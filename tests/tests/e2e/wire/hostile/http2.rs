@@ -76,6 +76,19 @@ impl Connection {
         self.0.write_all(bytes).is_ok()
     }
 
+    /// Reads frames up to the headers of an answer.
+    pub(super) fn wait_for_headers(&mut self) {
+        let mut head = [0; 9];
+        loop {
+            self.0.read_exact(&mut head).unwrap();
+            let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
+            self.0.read_exact(&mut vec![0; length as usize]).unwrap();
+            if head[3] == HEADERS {
+                return;
+            }
+        }
+    }
+
     /// Whether the node has ended the connection: what it has sent so far is read.
     pub(super) fn is_closed(&mut self) -> bool {
         self.0.set_nonblocking(true).unwrap();
