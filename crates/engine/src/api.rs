@@ -78,6 +78,22 @@ pub trait Engine: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Spans of `cf`, a family of user data, in which large values or intervals may have been deleted since the
+    /// last call. The first call also covers what earlier processes deleted and did not compact. Empty for an
+    /// engine that frees space at once.
+    fn take_deleted_spans(&self, _cf: Cf) -> Vec<KeyRange> {
+        Vec::new()
+    }
+
+    /// True if deleted rows take at least a quarter of the space of `range`, and at least 1 MiB. Reads the live
+    /// rows to find out, so it may block for seconds.
+    ///
+    /// # Errors
+    /// [`EngineError`] on I/O failure or corruption.
+    fn is_worth_compacting(&self, _cf: Cf, _range: &KeyRange) -> Result<bool, EngineError> {
+        Ok(false)
+    }
+
     /// Writes memtables out and makes everything durable. The last call of a clean shutdown.
     ///
     /// # Errors

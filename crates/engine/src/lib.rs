@@ -18,6 +18,7 @@
 
 mod api;
 mod damage;
+mod deletions;
 mod error;
 mod format;
 #[cfg(test)]

@@ -11,6 +11,7 @@ use rocksdb::{
 };
 
 use crate::api::check_keys;
+use crate::deletions::Deletions;
 use crate::format::DataDir;
 use crate::log_check::check_logs;
 use crate::recent_locks::RecentLocks;
@@ -26,6 +27,10 @@ const RECORD_OVERHEAD_BYTES: usize = 12;
 /// Sorts behind every key that can be stored: stands for "to the end of the family" where RocksDB
 /// wants a key.
 const BEHIND_ALL_KEYS: &[u8] = &[0xFF; KEY_STORED_BYTES_MAX + 1];
+/// Less garbage than this is not worth a compaction, which rewrites whole files.
+const GARBAGE_BYTES_MIN: u64 = 1 << 20;
+/// Nor is less than one part in this many of what a span takes.
+const GARBAGE_PART: u64 = 4;
 
 /// The open database and its directory. Shared with snapshots, so the last of them closes it.
 pub(crate) struct Database {
@@ -60,6 +65,7 @@ pub struct RocksEngine {
     write_options: [WriteOptions; 2],
     /// The first failed write or sync. Set once; from then on only reads are served.
     failure: OnceLock<EngineError>,
+    deletions: Deletions,
     _reclaimer: Reclaimer,
 }
 
@@ -91,7 +97,10 @@ impl RocksEngine {
         // deletes nothing.
         hinted.set_memtable_insert_hint_per_batch(true);
         let write_options = [hinted, WriteOptions::default()];
+        let files =
+            db.live_files().map_err(|error| EngineError::from_rocks("list files", error))?;
         Ok(Arc::new(RocksEngine {
+            deletions: Deletions::in_files(&files),
             _reclaimer: Reclaimer::start(dir.database()),
             database: Arc::new(Database::new(db, dir)),
             write_options,
@@ -134,12 +143,8 @@ impl RocksEngine {
     /// Bytes of the keys and values of `range` that are in memtables. RocksDB has an estimate of its
     /// own, but not in its C interface.
     fn memtable_size_bytes(&self, cf: Cf, range: &KeyRange) -> u64 {
-        let mut options = ReadOptions::default();
+        let mut options = within(range);
         options.set_read_tier(ReadTier::Memtable);
-        options.set_iterate_lower_bound(&range.start[..]);
-        if let Some(end) = bound(&range.end) {
-            options.set_iterate_upper_bound(end);
-        }
         let mut rows = self.database.db.raw_iterator_cf_opt(&self.database.family(cf), options);
         rows.seek_to_first();
         let mut bytes = 0;
@@ -149,6 +154,16 @@ impl RocksEngine {
         }
         bytes
     }
+}
+
+/// Options for an iterator over `range`.
+fn within(range: &KeyRange) -> ReadOptions {
+    let mut options = ReadOptions::default();
+    options.set_iterate_lower_bound(&range.start[..]);
+    if let Some(end) = bound(&range.end) {
+        options.set_iterate_upper_bound(end);
+    }
+    options
 }
 
 impl Engine for RocksEngine {
@@ -164,7 +179,9 @@ impl Engine for RocksEngine {
         self.database.recent_locks.follow(batch, || {
             let written = self.database.db.write_opt(self.batch(batch), options);
             written.map_err(|error| self.fail("write", error))
-        })
+        })?;
+        self.deletions.note(batch);
+        Ok(())
     }
 
     /// `FlushWAL(sync)`: hands what writes have gathered to the kernel, which holds them up for no longer than that
@@ -221,6 +238,33 @@ impl Engine for RocksEngine {
         let (family, end) = (self.database.family(cf), bound(&range.end));
         self.database.db.compact_range_cf_opt(&family, Some(&range.start[..]), end, &options);
         Ok(())
+    }
+
+    fn take_deleted_spans(&self, cf: Cf) -> Vec<KeyRange> {
+        self.deletions.take(cf)
+    }
+
+    /// Compares uncompressed live rows with compressed files, so compression never passes for garbage.
+    fn is_worth_compacting(&self, cf: Cf, range: &KeyRange) -> Result<bool, EngineError> {
+        let stored = self.approximate_size_bytes(cf, range);
+        let Some(live_max) = stored.checked_sub(GARBAGE_BYTES_MIN.max(stored / GARBAGE_PART))
+        else {
+            return Ok(false);
+        };
+        let mut options = within(range);
+        options.fill_cache(false);
+        let mut rows = self.database.db.raw_iterator_cf_opt(&self.database.family(cf), options);
+        rows.seek_to_first();
+        let mut live = 0;
+        while let Some((key, value)) = rows.item() {
+            live += (key.len() + value.len() + RECORD_OVERHEAD_BYTES) as u64;
+            if live > live_max {
+                return Ok(false);
+            }
+            rows.next();
+        }
+        rows.status().map_err(|error| EngineError::from_rocks("read", error))?;
+        Ok(true)
     }
 
     fn flush(&self) -> Result<(), EngineError> {

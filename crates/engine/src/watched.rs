@@ -102,6 +102,14 @@ impl Engine for Watched {
         self.alarm.hear(self.engine.compact(cf, range))
     }
 
+    fn take_deleted_spans(&self, cf: Cf) -> Vec<KeyRange> {
+        self.engine.take_deleted_spans(cf)
+    }
+
+    fn is_worth_compacting(&self, cf: Cf, range: &KeyRange) -> Result<bool, EngineError> {
+        self.alarm.hear(self.engine.is_worth_compacting(cf, range))
+    }
+
     fn flush(&self) -> Result<(), EngineError> {
         self.alarm.hear(self.engine.flush())
     }

@@ -1,5 +1,6 @@
-//! The room of versions that nobody can read comes back, and readers hardly notice.
+//! The space of old versions and deleted values comes back, and readers hardly notice.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -7,6 +8,7 @@ use bytes::Bytes;
 use cribwork_client::{Client, ClientOptions};
 use cribwork_server::TokioRuntime;
 use cribwork_tests::{Cluster, Load, wait_until};
+use cribwork_types::KeyRange;
 use tokio::runtime::Handle;
 
 const KEYS: u32 = 1000;
@@ -20,6 +22,11 @@ fn versions() -> usize {
 
 fn key(number: u32) -> Bytes {
     Bytes::copy_from_slice(&(number * (u32::MAX / KEYS)).to_be_bytes())
+}
+
+async fn connect(cluster: &Cluster) -> Client {
+    let runtime = Arc::new(TokioRuntime::new(Handle::current()));
+    Client::connect(ClientOptions::new(cluster.endpoints()), runtime).await.unwrap()
 }
 
 async fn write_all(client: &Client, version: usize) {
@@ -54,10 +61,7 @@ async fn read(client: &Client, count: u32) -> Duration {
 fn the_room_of_old_versions_comes_back() {
     let cluster = Cluster::with_ranges(3, 1);
     let clients = Load::new();
-    let client = clients.block_on(async {
-        let runtime = Arc::new(TokioRuntime::new(Handle::current()));
-        Client::connect(ClientOptions::new(cluster.endpoints()), runtime).await.unwrap()
-    });
+    let client = clients.block_on(connect(&cluster));
     for version in 0..versions() {
         clients.block_on(write_all(&client, version));
     }
@@ -83,4 +87,101 @@ fn the_room_of_old_versions_comes_back() {
     eprintln!(
         "{count} versions, {full} bytes: {took:?}; p99 of reads {quiet:?}, {busy:?} meanwhile"
     );
+}
+
+/// Bytes of one set of [`blobs`].
+const BLOBS_BYTES: u64 = 6 << 20;
+
+/// 24 large, incompressible values under keys that begin with `prefix`.
+fn blobs(prefix: u8) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut state = u64::from(prefix);
+    let mut byte = || {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (state >> 33) as u8
+    };
+    let mut value = || (0..BLOBS_BYTES / 24).map(|_| byte()).collect();
+    (0..24).map(|number| (vec![prefix, number], value())).collect()
+}
+
+/// Bytes of a node's table files and write-ahead log.
+fn disk_bytes(data: &Path) -> u64 {
+    let files = std::fs::read_dir(data.join("db")).unwrap().flatten();
+    let files =
+        files.filter(|it| it.path().extension().is_some_and(|it| it == "sst" || it == "log"));
+    files.flat_map(|file| file.metadata()).map(|metadata| metadata.len()).sum()
+}
+
+fn wait_for_space(data: &Path, bytes_max: u64) {
+    wait_until("the space to come back", LIMIT, || match disk_bytes(data) {
+        bytes if bytes <= bytes_max => Ok(()),
+        bytes => Err(format!("{bytes} bytes on disk")),
+    });
+}
+
+#[test]
+fn the_space_of_large_values_comes_back_across_a_crash() {
+    let mut cluster = Cluster::with_ranges(1, 4);
+    let clients = Load::new();
+    let client = clients.block_on(connect(&cluster));
+    let (deleted, trimmed, expiring, versioned) = (0x10, 0x50, 0x90, 0xD0);
+    clients.block_on(async {
+        client.raw().batch_put(blobs(deleted)).await.unwrap();
+        client.raw().batch_put(blobs(trimmed)).await.unwrap();
+        let transaction = client.begin().await.unwrap();
+        blobs(versioned).into_iter().for_each(|(key, value)| transaction.put(key, value).unwrap());
+        transaction.commit().await.unwrap();
+        for (key, value) in blobs(expiring) {
+            client.raw().put_with_ttl(key, value, Duration::from_secs(5)).await.unwrap();
+        }
+    });
+    // A clean stop moves the values to table files.
+    cluster.node(0).stop("TERM");
+    cluster.node(0).restart();
+    cluster.wait_ready();
+    let data = cluster.node(0).flags().data.clone();
+    let full = disk_bytes(&data);
+    assert!(full >= 3 * BLOBS_BYTES);
+    let client = clients.block_on(connect(&cluster));
+    clients.block_on(async {
+        let keys = |prefix| blobs(prefix).into_iter().map(|(key, _)| key);
+        client.raw().put("kept", "value").await.unwrap();
+        client.raw().batch_delete(keys(deleted)).await.unwrap();
+        client.raw().delete_range(KeyRange::new(vec![trimmed], vec![trimmed + 1])).await.unwrap();
+        let transaction = client.begin().await.unwrap();
+        keys(versioned).for_each(|key| transaction.delete(key).unwrap());
+        transaction.commit().await.unwrap();
+        client.update_gc_safe_point(client.timestamp().await.unwrap()).await.unwrap();
+    });
+    // The crash must not replay the deletions from the Raft log, which would count them again.
+    cluster.run(&["kv", "put", "synced", "value"]).ok();
+    cluster.node(0).kill9();
+    cluster.node(0).restart();
+    // The Raft logs may still hold a copy of everything, and the expiring values may never have reached a file.
+    wait_for_space(&data, full - 3 * BLOBS_BYTES + BLOBS_BYTES / 2);
+    wait_until("all four sets to leave the table files", LIMIT, || match size_bytes(&cluster) {
+        bytes if bytes < BLOBS_BYTES / 2 => Ok(()),
+        bytes => Err(format!("{bytes} bytes in ranges")),
+    });
+    assert_eq!(cluster.run(&["kv", "get", "kept"]).ok().trim(), "value");
+}
+
+#[test]
+fn the_space_of_a_replica_that_moved_away_comes_back() {
+    let mut cluster = Cluster::with_ranges(1, 1);
+    cluster.run(&["config", "set", "replication_factor", "1"]).ok();
+    let clients = Load::new();
+    let client = clients.block_on(connect(&cluster));
+    clients.block_on(client.raw().batch_put(blobs(1))).unwrap();
+    cluster.node(0).stop("TERM");
+    cluster.node(0).restart();
+    cluster.wait_ready();
+    let data = cluster.node(0).flags().data.clone();
+    assert!(disk_bytes(&data) >= BLOBS_BYTES);
+    cluster.grow(1);
+    cluster.wait_ready();
+    cluster.spawn(&["decommission", "1", "--timeout", "60s"]).wait(LIMIT).ok();
+    wait_for_space(&data, BLOBS_BYTES / 2);
+    let (key, value) = blobs(1).remove(7);
+    let client = clients.block_on(connect(&cluster));
+    assert_eq!(clients.block_on(client.raw().get(key)).unwrap(), Some(value.into()));
 }

@@ -5,6 +5,7 @@
 mod conformance;
 mod differential;
 mod recovery;
+mod space;
 mod stopped;
 mod support;
 mod watched;

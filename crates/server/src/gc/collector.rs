@@ -89,13 +89,16 @@ impl Collector {
         let locks = async {
             loop {
                 self.rest().await;
+                self.parts.kv.core.forget_departed_ranges();
                 self.look_at_locks().await;
             }
         };
         let sweeps = async {
             loop {
+                // A value is counted before it is applied, so a sweep may have missed those counted since this.
+                let settled = self.parts.kv.core.mortal_values();
                 self.rest().await;
-                self.sweep().await;
+                self.sweep(settled).await;
             }
         };
         tokio::select! {
@@ -140,12 +143,12 @@ impl Collector {
         self.parts.metrics.held_back.set(held_back);
     }
 
-    async fn sweep(&self) {
+    async fn sweep(&self, settled: u64) {
         let mut now_ms = None;
         for replica in self.led().iter().filter(|replica| is_led(replica)) {
             let done = self.sweep_versions(replica).await;
             self.note(replica, "versions", done);
-            let done = self.sweep_expired(replica, &mut now_ms).await;
+            let done = self.sweep_expired(replica, settled, &mut now_ms).await;
             self.note(replica, "expired values", done);
         }
     }
@@ -188,10 +191,12 @@ impl Collector {
         Ok(())
     }
 
-    /// `now_ms` is the time of the cluster, once somebody has needed it.
+    /// `settled` counts the values with a TTL that were written before the last pause. `now_ms` is the time of
+    /// the cluster, fetched on first use.
     async fn sweep_expired(
         &self,
         replica: &Arc<Replica>,
+        settled: u64,
         now_ms: &mut Option<u64>,
     ) -> Result<(), Failure> {
         let (range, before) = (replica.range_id(), self.known(replica.range_id()).expired);
@@ -207,7 +212,8 @@ impl Collector {
                 None => *now_ms.insert(self.parts.leaders.now().await?.physical_ms()),
             };
             let mut swept = self.collect_expired(replica, now, now_ms).await?;
-            swept.up_to = mortal;
+            swept.up_to = settled;
+            swept.expiry_walks = now.expiry_walks(before.as_ref());
             self.change(range, |known| known.expired = Some(swept));
         }
         Ok(())

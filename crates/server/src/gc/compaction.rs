@@ -1,5 +1,8 @@
 //! Giving the room of deleted rows back to the disk. A deletion is a row itself until a compaction takes both
 //! away, and where nothing is written any more, none comes by itself.
+//!
+//! Two things start a compaction: many deleted rows in a range, which slow down scans, and deleted values that
+//! take a large share of its space ([`space`](super::space)).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,10 +10,11 @@ use std::time::Duration;
 
 use cribwork_engine::{Engine, EngineError};
 use cribwork_multiraft::{MultiRaft, Replica};
-use cribwork_types::{Cf, RangeId, Runtime};
+use cribwork_types::{Cf, KeyRange, RangeId, Runtime};
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::GcMetrics;
+use super::space::{Unchecked, part_starts};
 
 /// Time between two looks.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -25,6 +29,10 @@ const ROWS_MANY: u64 = 64 * ROWS_MIN;
 const AGAIN_MIN: Duration = Duration::from_secs(300);
 /// A pause is so many times as long as the compaction before it.
 const PAUSE_FACTOR: u32 = 2;
+/// The same after a check that found too little garbage: such checks take a twentieth of a core at most.
+const CHECK_PAUSE_FACTOR: u32 = 19;
+/// Least time between two compactions of the logs.
+const LOGS_AGAIN_MIN: Duration = Duration::from_secs(60);
 
 /// What is known of one range here.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,23 +69,72 @@ pub(crate) struct Compaction {
 impl Compaction {
     /// Works until `stop`. Blocks its thread while the store compacts.
     pub(crate) async fn run(self, stop: CancellationToken) {
-        let mut known = BTreeMap::new();
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => {}
+            () = self.work() => {}
+        }
+    }
+
+    async fn work(&self) {
+        let (mut known, mut unchecked) = (BTreeMap::new(), Unchecked::default());
+        // Whether user data was compacted since the logs were, and when they may be again.
+        let (mut logs_due, mut logs_at) = (false, Duration::ZERO);
         loop {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = self.runtime.sleep(PERIOD) => {}
-            }
+            self.runtime.sleep(PERIOD).await;
             for replica in self.due(&mut known) {
-                if stop.is_cancelled() {
-                    return;
-                }
-                let begun = self.runtime.now();
-                if let Err(error) = self.compact(&replica) {
-                    tracing::warn!(range = %replica.range_id(), %error, "cannot compact");
-                }
-                self.runtime.sleep((self.runtime.now() - begun) * PAUSE_FACTOR).await;
+                let span = replica.descriptor().span.clone();
+                self.paced(|| self.compact(&Cf::DATA, &span)).await;
+            }
+            self.note_deletions(&mut unchecked);
+            for (cf, span) in unchecked.take_due(self.runtime.now()) {
+                let reclaim = || match self.engine.is_worth_compacting(cf, &span)? {
+                    true => self.compact(&[cf], &span),
+                    false => Ok(false),
+                };
+                logs_due |= self.paced(reclaim).await;
+            }
+            if logs_due && self.runtime.now() >= logs_at {
+                (logs_due, logs_at) = (false, self.runtime.now() + LOGS_AGAIN_MIN);
+                self.paced(|| self.shrink_logs()).await;
             }
         }
+    }
+
+    /// Runs `step`, which says whether it compacted anything, and pauses in proportion to the time it took.
+    async fn paced(&self, step: impl FnOnce() -> Result<bool, EngineError>) -> bool {
+        let begun = self.runtime.now();
+        let compacted = step().unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot compact");
+            false
+        });
+        let factor = if compacted { PAUSE_FACTOR } else { CHECK_PAUSE_FACTOR };
+        self.runtime.sleep((self.runtime.now() - begun) * factor).await;
+        compacted
+    }
+
+    fn note_deletions(&self, unchecked: &mut Unchecked) {
+        let deleted = Cf::DATA.map(|cf| (cf, self.engine.take_deleted_spans(cf)));
+        if deleted.iter().all(|(_, spans)| spans.is_empty()) {
+            return;
+        }
+        let replicas = self.multi.replicas();
+        let ranges = replicas.iter().filter(|it| it.range_id() != RangeId::PLACEMENT);
+        let ranges = ranges.filter(|it| it.is_initialised());
+        let starts = part_starts(ranges.map(|it| it.descriptor().span.clone()));
+        for (cf, spans) in deleted {
+            unchecked.note(cf, &spans, &starts, self.runtime.now());
+        }
+    }
+
+    /// Deleted values also passed through the Raft logs and the write-ahead log. Both are bounded, but an idle
+    /// store never reaches their bounds.
+    fn shrink_logs(&self) -> Result<bool, EngineError> {
+        self.engine.flush()?;
+        if self.engine.is_worth_compacting(Cf::Raft, &KeyRange::all())? {
+            self.engine.compact(Cf::Raft, &KeyRange::all())?;
+        }
+        Ok(true)
     }
 
     fn due(&self, known: &mut BTreeMap<RangeId, Known>) -> Vec<Arc<Replica>> {
@@ -98,11 +155,10 @@ impl Compaction {
         due
     }
 
-    fn compact(&self, replica: &Replica) -> Result<(), EngineError> {
-        let span = replica.descriptor().span.clone();
-        Cf::DATA.into_iter().try_for_each(|cf| self.engine.compact(cf, &span))?;
+    fn compact(&self, families: &[Cf], span: &KeyRange) -> Result<bool, EngineError> {
+        families.iter().try_for_each(|cf| self.engine.compact(*cf, span))?;
         self.metrics.compactions.inc();
-        Ok(())
+        Ok(true)
     }
 }
 

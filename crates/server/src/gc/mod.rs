@@ -15,6 +15,7 @@ mod collector;
 mod compaction;
 mod locks;
 mod metrics;
+mod space;
 mod sweep;
 
 pub(crate) use collector::{Collector, CollectorParts};

@@ -67,6 +67,8 @@ pub(super) struct Swept {
     pub(super) more_later: bool,
     /// When the first of the values that were left ends, Unix milliseconds.
     pub(super) next_end_ms: Option<u64>,
+    /// Walks in a row, up to this one, that were made only because values had expired.
+    pub(super) expiry_walks: u32,
 }
 
 impl Pass {
@@ -85,10 +87,32 @@ impl Pass {
         let left_ms = before.pass.clock_ms.saturating_sub(up_to_ms);
         let open_ms = safe_point.physical_ms().saturating_sub(up_to_ms);
         let ripe = before.more_later && open_ms > 0 && open_ms >= left_ms / 2;
-        let much =
-            ripe || self.size_bytes <= SMALL_BYTES || written >= self.size_bytes / WRITTEN_PART;
+        let pause = if ripe || self.is_cheap_after(before) {
+            AGAIN_MIN
+        } else if self.has_expired_since(before) {
+            // Values written together are gone soon after they expire. A steady trickle backs off.
+            AGAIN_MIN.saturating_mul(2_u32.saturating_pow(before.expiry_walks)).min(AGAIN_SELDOM)
+        } else {
+            AGAIN_SELDOM
+        };
         let anything = written > 0 || before.more_later || before.next_end_ms.is_some();
-        anything && since >= if much { AGAIN_MIN } else { AGAIN_SELDOM }
+        anything && since >= pause
+    }
+
+    /// [`Swept::expiry_walks`] of a walk that begins now.
+    pub(super) fn expiry_walks(&self, before: Option<&Swept>) -> u32 {
+        let before = before.filter(|it| self.has_expired_since(it) && !self.is_cheap_after(it));
+        before.map_or(0, |before| before.expiry_walks.saturating_add(1))
+    }
+
+    /// True if the range is small, or a walk costs little beside what was written since the one `before`.
+    fn is_cheap_after(&self, before: &Swept) -> bool {
+        let written = self.written_bytes.saturating_sub(before.pass.written_bytes);
+        self.size_bytes <= SMALL_BYTES || written >= self.size_bytes / WRITTEN_PART
+    }
+
+    fn has_expired_since(&self, before: &Swept) -> bool {
+        before.next_end_ms.is_some_and(|end_ms| end_ms <= self.clock_ms)
     }
 }
 
@@ -221,6 +245,30 @@ mod tests {
     }
 
     #[test]
+    fn expired_values_of_an_idle_range_go_soon_and_a_trickle_backs_off() {
+        let at = |second: u64| Pass {
+            at: Duration::from_secs(second),
+            clock_ms: second * 1000,
+            size_bytes: 1 << 30,
+            ..Pass::default()
+        };
+        let mut before = Swept { pass: at(0), next_end_ms: Some(10_000), ..Swept::default() };
+        let mut walks = Vec::new();
+        for second in 0..2000 {
+            let pass = at(second);
+            if pass.is_due(Some(&before), Timestamp::ZERO) {
+                let expiry_walks = pass.expiry_walks(Some(&before));
+                before =
+                    Swept { pass, expiry_walks, next_end_ms: Some(pass.clock_ms + 1), ..before };
+                walks.push(second);
+            }
+        }
+        assert_eq!(walks, [10, 16, 28, 52, 100, 196, 388, 772, 1372, 1972]);
+        let refilled = Pass { written_bytes: 1 << 29, ..at(2000) };
+        assert_eq!(refilled.expiry_walks(Some(&before)), 0);
+    }
+
+    #[test]
     fn what_had_to_wait_is_collected_as_soon_as_it_may() {
         let seconds = Duration::from_secs;
         let pass = Pass {
@@ -231,7 +279,7 @@ mod tests {
             size_bytes: 1 << 30,
         };
         let up_to = Timestamp::new(40_000, 0).get();
-        let before = Swept { pass, up_to, more_later: true, next_end_ms: None };
+        let before = Swept { pass, up_to, more_later: true, ..Swept::default() };
         let is_due = |after, safe_point_ms| {
             let now = Pass { at: pass.at + seconds(after), ..pass };
             now.is_due(Some(&before), Timestamp::new(safe_point_ms, 0))

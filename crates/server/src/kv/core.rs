@@ -16,7 +16,6 @@ use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{
     Cf, ClusterId, RangeDescriptor, RangeId, Runtime, RuntimeExt, StoreId, Timestamp, WriteBatch,
 };
-use dashmap::DashMap;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock, oneshot};
 
@@ -34,6 +33,7 @@ use crate::kv::lock_waits::{LockWaits, Release};
 use crate::kv::max_ts::{Decision, MaxTs, Reading, Reign};
 use crate::kv::metrics::KvMetrics;
 use crate::kv::parts::{KvLimits, KvParts, RangeOps};
+use crate::kv::span_locks::SpanLocks;
 use crate::kv::view::View;
 
 /// How long the deletion of a span waits until no transactional write of its range is under way, and
@@ -63,10 +63,7 @@ pub(crate) struct Core {
     pub(crate) metrics: KvMetrics,
     pub(crate) lock_waits: Arc<LockWaits>,
     pub(crate) latches: Arc<Latches>,
-    /// By range: shared by transactional writes, exclusive to the deletion of a span, whose keys are
-    /// not known beforehand: a command evaluated before it must not take effect after it. One for
-    /// each range that was ever written here.
-    spans: DashMap<RangeId, Arc<RwLock<()>>>,
+    spans: SpanLocks,
     in_flight: InFlight,
     pub(crate) answers: Arc<AnswerBudget>,
     /// Raw values with an end that clients have written here.
@@ -213,7 +210,7 @@ impl Core {
             lock_waits: parts.lock_waits,
             limits: parts.limits,
             metrics: parts.metrics,
-            spans: DashMap::new(),
+            spans: SpanLocks::default(),
             in_flight: InFlight::default(),
             mortal_values: AtomicU64::new(0),
             written_rows: AtomicU64::new(0),
@@ -429,6 +426,13 @@ impl Core {
         Ok(())
     }
 
+    /// Drops what is kept for ranges that have no replica here any more.
+    pub(crate) fn forget_departed_ranges(&self) {
+        let is_local = |range| self.multi.replica(range).is_some();
+        self.spans.retain(is_local);
+        self.max_ts.retain(is_local);
+    }
+
     /// Somebody waits for writes to `range`: none of them is to wait for company.
     fn hurry(&self, range: RangeId) {
         if let Some(replica) = self.multi.replica(range) {
@@ -440,7 +444,7 @@ impl Core {
     async fn hold(&self, range: RangeId, locking: Locking) -> Result<Hold, Failure> {
         let mut hold = Hold::default();
         let mut deciding = None;
-        let span = || self.spans.entry(range).or_default().clone();
+        let span = || self.spans.of(range);
         let slots = match locking {
             Locking::Nothing => return Ok(hold),
             Locking::Span => {
@@ -473,7 +477,7 @@ impl Core {
 
     /// Waits until the transactional writes of `range` that are under way have had their effect, or none.
     pub(crate) async fn drain(&self, range: RangeId) -> Result<(), Failure> {
-        let Some(span) = self.spans.get(&range).map(|span| span.clone()) else { return Ok(()) };
+        let Some(span) = self.spans.existing(range) else { return Ok(()) };
         self.alone(range, span, DRAIN_WAIT).await.map(drop)
     }
 

@@ -92,6 +92,12 @@ impl MaxTs {
         self.covered.insert(range, reign);
     }
 
+    /// Forgets the coverage of other ranges than those to `keep`. This is always safe: `newest` stays, and
+    /// a range without coverage decides no commit until it has fetched a new timestamp.
+    pub(crate) fn retain(&self, keep: impl Fn(RangeId) -> bool) {
+        self.covered.retain(|range, _| keep(*range));
+    }
+
     /// Begins to commit `keys` (plain, latched) above every snapshot read, and not below `at_least`.
     pub(crate) fn decide(
         self: &Arc<Self>,
@@ -236,6 +242,17 @@ mod tests {
         let woken = max_ts.blocker(Reading::Keys(&all), Timestamp(20)).unwrap();
         drop(decision);
         assert!(woken.now_or_never().is_some() && !blocks(&["b", "d"], 20));
+    }
+
+    #[test]
+    fn a_forgotten_range_has_to_be_covered_again_and_max_ts_does_not_fall() {
+        let max_ts = Arc::new(MaxTs::default());
+        max_ts.cover(RANGE, (1, 1), Timestamp(50));
+        max_ts.cover(RangeId(2), (1, 1), Timestamp(40));
+        max_ts.retain(|range| range != RANGE);
+        assert!(!max_ts.covers(RANGE, (1, 1)) && max_ts.covers(RangeId(2), (1, 1)));
+        let decision = max_ts.decide(RANGE, &keys(&["a"]), Timestamp::ZERO);
+        assert_eq!((decision.reign, decision.commit_ts), (None, Timestamp(51)));
     }
 
     #[test]

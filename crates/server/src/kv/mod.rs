@@ -69,6 +69,7 @@ mod relay;
 mod resolve;
 mod service;
 mod settled;
+mod span_locks;
 mod split;
 #[cfg(test)]
 pub(crate) mod testing;

@@ -1,0 +1,134 @@
+//! Where values were deleted, so that a store knows where to look for space to reclaim.
+//!
+//! Nothing is persisted: after a restart the tombstones in table files say the same. The record may cover
+//! more than was deleted, never less.
+
+use bytes::Bytes;
+use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch};
+use parking_lot::Mutex;
+use rocksdb::LiveFile;
+
+/// Spans kept for one family. Beyond that, neighbours are joined.
+const SPANS_MAX: usize = 1024;
+/// Bytes kept of a bound. Longer bounds are rounded outwards.
+const BOUND_BYTES_MAX: usize = 64;
+/// Families whose values can be large. The others hold short rows, and only range deletions are noted for them.
+const LARGE_VALUES: [Cf; 4] = [Cf::Default, Cf::Raw, Cf::RawLock, Cf::RawWrite];
+
+/// The spans of user data with deletions since they were last taken.
+#[derive(Default)]
+pub(crate) struct Deletions {
+    /// Indexed by family.
+    spans: Mutex<[Vec<KeyRange>; Cf::ALL.len()]>,
+}
+
+impl Deletions {
+    /// Starts from the table files that may hold tombstones.
+    pub(crate) fn in_files(files: &[LiveFile]) -> Self {
+        let deletions = Self::default();
+        for cf in Cf::DATA {
+            let files = files.iter().filter(|file| file.column_family_name == cf.name());
+            let last_level = files.clone().map(|file| file.level).max().unwrap_or_default();
+            // RocksDB loads the counts of only some files at start, and reports no entries for the others.
+            let is_unknown = |file: &LiveFile| {
+                file.num_entries == 0 && (file.level < last_level || file.level == 0)
+            };
+            for file in files.filter(|file| file.num_deletions > 0 || is_unknown(file)) {
+                let start = file.start_key.as_deref().unwrap_or_default();
+                let end = file.end_key.as_deref().map_or_else(Bytes::new, bound_above);
+                deletions.add(cf, start, end);
+            }
+        }
+        deletions
+    }
+
+    /// Notes what a written batch deleted.
+    pub(crate) fn note(&self, batch: &WriteBatch) {
+        for mutation in &batch.mutations {
+            match mutation {
+                Mutation::Delete { cf, key } if LARGE_VALUES.contains(cf) => {
+                    self.add(*cf, key, bound_above(key));
+                }
+                Mutation::DeleteRange { cf, range } if Cf::DATA.contains(cf) => {
+                    let end = match range.end.len() <= BOUND_BYTES_MAX {
+                        true => Bytes::copy_from_slice(&range.end),
+                        false => bound_above(&range.end),
+                    };
+                    self.add(*cf, &range.start, end);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns the spans of `cf`, and forgets them.
+    pub(crate) fn take(&self, cf: Cf) -> Vec<KeyRange> {
+        std::mem::take(&mut self.spans.lock()[cf as usize])
+    }
+
+    fn add(&self, cf: Cf, start: &[u8], end: Bytes) {
+        // A copy, because a key shares its allocation with the whole Raft entry.
+        let start = Bytes::copy_from_slice(&start[..start.len().min(BOUND_BYTES_MAX)]);
+        let spans = &mut self.spans.lock()[cf as usize];
+        if spans.len() >= SPANS_MAX {
+            spans.sort_unstable_by(|a, b| a.start.cmp(&b.start));
+            *spans = spans.chunks(2).map(|pair| join(&pair[0], &pair[pair.len() - 1])).collect();
+        }
+        spans.push(KeyRange { start, end });
+    }
+}
+
+/// The smallest span that covers both; `left` starts first.
+fn join(left: &KeyRange, right: &KeyRange) -> KeyRange {
+    let end = match left.end.is_empty() || right.end.is_empty() {
+        true => Bytes::new(),
+        false => (&left.end).max(&right.end).clone(),
+    };
+    KeyRange { start: left.start.clone(), end }
+}
+
+/// A short exclusive bound above `key`; empty for the end of the family.
+fn bound_above(key: &[u8]) -> Bytes {
+    if key.len() < BOUND_BYTES_MAX {
+        return [key, &[0]].concat().into();
+    }
+    match key[..BOUND_BYTES_MAX].iter().rposition(|byte| *byte < u8::MAX) {
+        Some(last) => [&key[..last], &[key[last] + 1]].concat().into(),
+        None => Bytes::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_record_is_bounded_and_covers_every_deleted_key() {
+        let deletions = Deletions::default();
+        let key = |number: u32| {
+            let head = number.wrapping_mul(2_654_435_761).to_be_bytes();
+            [&head[..], &vec![0xFF; number as usize % 100]].concat()
+        };
+        let mut keys: Vec<Vec<u8>> = (0..3 * SPANS_MAX as u32).map(key).collect();
+        keys.push(vec![0xFF; 200]);
+        let mut batch = WriteBatch::new();
+        keys.iter().for_each(|key| batch.delete(Cf::Raw, key.clone()));
+        deletions.note(&batch);
+        let spans = deletions.take(Cf::Raw);
+        assert!(spans.len() <= SPANS_MAX);
+        assert!(spans.iter().all(|it| it.start.len().max(it.end.len()) <= BOUND_BYTES_MAX));
+        assert!(keys.iter().all(|key| spans.iter().any(|span| span.contains(key))));
+        assert_eq!(deletions.take(Cf::Raw), []);
+    }
+
+    #[test]
+    fn releasing_locks_and_purging_logs_are_not_noted() {
+        let (deletions, mut batch) = (Deletions::default(), WriteBatch::new());
+        batch.delete(Cf::Lock, "key");
+        batch.delete_range(Cf::Raft, KeyRange::all());
+        batch.delete_range(Cf::Write, KeyRange::new("a", ""));
+        deletions.note(&batch);
+        assert_eq!((deletions.take(Cf::Lock), deletions.take(Cf::Raft)), (vec![], vec![]));
+        assert_eq!(deletions.take(Cf::Write), [KeyRange::new("a", "")]);
+    }
+}
