@@ -1,4 +1,7 @@
-//! Requests that are too large, and bounds that make no sense.
+//! Requests that are too large, bounds that make no sense, and the limit on open files.
+
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_proto::errorpb;
@@ -7,6 +10,7 @@ use cribwork_proto::kvrpcpb::{
     RawBatchGetRequest, RawBatchPutRequest, RawBatchScanRequest, RawDeleteRangeRequest,
     RawGetRequest, RawPutRequest, RawScanRequest, ScanLockRequest, ScanRequest,
 };
+use cribwork_tests::{free_address, wait_until};
 use cribwork_types::limits::{
     BATCH_KEYS_MAX, ENTRY_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_BYTES_MAX, SCAN_LIMIT_MAX,
     VALUE_BYTES_MAX,
@@ -231,4 +235,33 @@ fn limits_of_nothing_and_of_everything_are_limits() {
     let answer = wire.ask(tikv.raw_batch_scan(scans(3, 0))).unwrap().into_inner();
     assert!(answer.kvs.is_empty() && answer.region_error.is_none(), "{answer:?}");
     wire.lives();
+}
+
+/// Killed when dropped.
+struct Started(Child);
+
+impl Drop for Started {
+    fn drop(&mut self) {
+        self.0.kill().unwrap();
+        self.0.wait().unwrap();
+    }
+}
+
+#[test]
+fn a_node_raises_its_soft_limit_of_open_files() {
+    let (data, listen) = (tempfile::tempdir().unwrap(), free_address());
+    let tests = std::env::current_exe().unwrap();
+    let mut shell = Command::new("sh");
+    shell.args(["-c", "ulimit -Sn 200 && exec \"$@\"", "sh"]);
+    shell.arg(tests.ancestors().nth(2).unwrap().join("cribwork"));
+    shell.args(["start", "--listen", &listen, "--http", "127.0.0.1:0", "--data-dir"]);
+    shell.arg(data.path()).stdout(Stdio::null()).stderr(Stdio::null());
+    let node = Started(shell.spawn().unwrap());
+    wait_until("the node to listen", Duration::from_secs(60), || {
+        std::net::TcpStream::connect(&listen).map(drop).map_err(|error| error.to_string())
+    });
+    let limits = std::fs::read_to_string(format!("/proc/{}/limits", node.0.id())).unwrap();
+    let files = limits.lines().find_map(|line| line.strip_prefix("Max open files")).unwrap();
+    let words: Vec<&str> = files.split_whitespace().collect();
+    assert_eq!(words[0], words[1], "the soft limit and the hard one");
 }
