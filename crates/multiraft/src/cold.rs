@@ -95,7 +95,7 @@ impl Replica {
         let replica = self.clone();
         self.shared().runtime.spawn(Box::pin(async move {
             if let Err(error) = replica.go_cold(after).await {
-                tracing::warn!(range = %replica.range_id(), %error, "cannot put the replica to rest");
+                error.log(replica.range_id(), "cannot put the replica to rest");
             }
         }));
     }

@@ -458,7 +458,7 @@ async fn campaign_live(replica: &Arc<Replica>) {
             live.raft.campaign().await;
             let _ = runtime.timeout(Duration::from_millis(RETRY_MS), decided).await;
         }
-        Err(error) => tracing::warn!(range = %replica.range_id(), %error, "cannot campaign"),
+        Err(error) => error.log(replica.range_id(), "cannot campaign"),
     }
 }
 

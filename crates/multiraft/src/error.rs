@@ -150,6 +150,18 @@ impl From<EngineError> for RaftError {
     }
 }
 
+impl RaftError {
+    /// Logs a failure of background work. It is no warning if the node is stopping or the replica has moved away.
+    pub(crate) fn log(&self, range: RangeId, what: &str) {
+        match self {
+            RaftError::Shutdown | RaftError::RangeNotFound { .. } | RaftError::Merging { .. } => {
+                tracing::debug!(%range, error = %self, "{what}");
+            }
+            _ => tracing::warn!(%range, error = %self, "{what}"),
+        }
+    }
+}
+
 impl CodedError for RaftError {
     fn code(&self) -> &'static str {
         match self {

@@ -34,6 +34,7 @@ mod fate;
 mod fence;
 mod fingerprint;
 mod follow;
+mod followers;
 #[cfg(test)]
 mod fuzz;
 mod inbound;
@@ -80,6 +81,7 @@ pub use compare::{Comparison, Outcome, RangeComparison, ReplicaComparison, Store
 pub use error::RaftError;
 pub use fate::Applied;
 pub use fingerprint::{Fingerprint, fingerprints};
+pub use followers::Replication;
 pub use leadership::LeaderView;
 pub use load::{LoadMeter, REQUEST_BYTES};
 pub use log_view::{StoredEntry, StoredLog, has_open_split, stored_logs};

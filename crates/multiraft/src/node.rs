@@ -282,7 +282,7 @@ impl NodeShared {
             }
             Beginning::Lead => self.runtime.spawn(Box::pin(async move {
                 if let Err(error) = replica.build(true).await {
-                    tracing::warn!(range = %replica.range_id(), %error, "cannot start as leader");
+                    error.log(replica.range_id(), "cannot start as leader");
                 }
             })),
             Beginning::Follow(_) | Beginning::Wait => {}
@@ -581,6 +581,13 @@ impl MultiRaft {
     /// True if the store was heard from lately.
     pub fn store_is_live(&self, store: StoreId) -> bool {
         self.shared.liveness.is_live(store)
+    }
+
+    /// The stores that this one exchanges liveness messages with, by id. Each comes with the random number of its
+    /// process, or with `None` if it was not heard from lately.
+    pub fn peers(&self) -> Vec<(StoreId, Option<u64>)> {
+        let process = |store| (store, self.shared.liveness.incarnation(store));
+        self.shared.peers().into_iter().map(process).collect()
     }
 
     /// Closes a range's instance; the replica is cold then and comes back on demand.

@@ -138,7 +138,7 @@ impl Replica {
         let replica = self.clone();
         self.shared().runtime.spawn(Box::pin(async move {
             if let Err(error) = replica.stop_and_forget().await {
-                tracing::warn!(range = %replica.range_id(), %error, "cannot forget a replica");
+                error.log(replica.range_id(), "cannot forget a replica");
                 let stays_so = replica.absorbed_by.lock().is_some()
                     || replica.shared().is_half_installed(replica.range_id());
                 replica.removing.store(stays_so, Ordering::Release);

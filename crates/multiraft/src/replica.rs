@@ -425,7 +425,7 @@ impl Replica {
             if let Err(error) = &built
                 && !replica.shared.is_installing(replica.range)
             {
-                tracing::warn!(range = %replica.range, %error, "cannot start the replica");
+                error.log(replica.range, "cannot start the replica");
             }
             loop {
                 let mut waking = replica.waking.lock();

@@ -164,7 +164,8 @@ impl Replica {
     }
 
     async fn recover_from_transfer(self: &Arc<Self>, term: u64) {
-        tracing::warn!(range = %self.range_id(), "transfer of leadership failed, restarting");
+        // Routine when the target stops at the same time.
+        tracing::info!(range = %self.range_id(), "transfer of leadership failed, restarting");
         self.shared().metrics.transfers_failed.inc();
         let restarted = match self.close().await {
             Ok(()) => self.build(false).await,
@@ -178,7 +179,7 @@ impl Replica {
         self.changed.notify_waiters();
         match restarted {
             Ok(live) => live.raft.campaign().await,
-            Err(error) => tracing::warn!(range = %self.range_id(), %error, "cannot restart"),
+            Err(error) => error.log(self.range_id(), "cannot restart"),
         }
     }
 }

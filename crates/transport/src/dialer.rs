@@ -176,7 +176,8 @@ impl Dialer {
         self.logged = Some(error.code());
         let (code, hint) = (error.code(), error.hint());
         match error.is_retryable() {
-            true => tracing::warn!(%peer, code, %error, hint, "not connected"),
+            // A peer that stops or has not started yet is routine. The node warns if it stays silent.
+            true => tracing::info!(%peer, code, %error, "not connected"),
             false => tracing::error!(%peer, code, %error, hint, "not connected"),
         }
     }
