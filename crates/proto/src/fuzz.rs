@@ -16,6 +16,7 @@ use crate::cribwork::admin::{
     RegisterResponse, SplitRangeRequest, SplitRangeResponse, SplitRequest, StatusResponse,
     TransferLeaderOperator, TransferLeaderRequest, TransferRangeLeaderRequest, operator,
 };
+use crate::cribwork::monitor::{AnnounceStopRequest, NodeReport, ReportRequest};
 use crate::cribwork::peer::{Ack, Frame};
 use crate::cribwork::txn::{RefreshRequest, RefreshResponse, TracesRequest, TracesResponse};
 use crate::kvrpcpb::*;
@@ -66,7 +67,8 @@ messages! {
     HeartbeatResponse, IdentifyResponse, NodesResponse, Progress, RangesResponse, RegisterResponse,
     SplitRangeResponse, StatusResponse, pdpb::GetRegionResponse, pdpb::ScanRegionsResponse,
     BatchCommandsResponse, RefreshRequest, RefreshResponse, TracesRequest, TracesResponse,
-    etcdserverpb::RangeRequest, pdpb::SplitRegionsRequest,
+    etcdserverpb::RangeRequest, pdpb::SplitRegionsRequest, ReportRequest, NodeReport,
+    AnnounceStopRequest,
 }
 
 fn context() -> Option<Context> {

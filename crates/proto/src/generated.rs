@@ -54,6 +54,11 @@ pub mod cribwork {
         tonic::include_proto!("cribwork.lineage");
     }
 
+    /// What a node knows about itself.
+    pub mod monitor {
+        tonic::include_proto!("cribwork.monitor");
+    }
+
     /// The message stream between stores.
     pub mod peer {
         tonic::include_proto!("cribwork.peer");

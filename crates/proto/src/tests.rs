@@ -197,7 +197,7 @@ fn a_batch_of_commands_is_as_tikv_encodes_it() {
 
 #[test]
 fn descriptors_name_every_service() {
-    let services = ["Tikv", "PD", "Admin", "Node", "Peer"];
+    let services = ["Tikv", "PD", "Admin", "Node", "Peer", "Monitor"];
     for service in services {
         let found =
             FILE_DESCRIPTOR_SET.windows(service.len()).any(|part| part == service.as_bytes());

@@ -3,7 +3,7 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use cribwork_proto::FILE_DESCRIPTOR_SET;
 use cribwork_proto::cribwork::admin::admin_server::AdminServer;
 use cribwork_proto::cribwork::admin::node_server::NodeServer;
 use cribwork_proto::cribwork::lineage::lineage_server::LineageServer;
+use cribwork_proto::cribwork::monitor::monitor_server::MonitorServer;
 use cribwork_proto::cribwork::peer::peer_server::PeerServer;
 use cribwork_proto::cribwork::txn::txn_server::TxnServer;
 use cribwork_proto::etcdserverpb::cluster_server::ClusterServer;
@@ -38,7 +39,9 @@ use crate::intake::Intake;
 use crate::kv::KvService;
 use crate::kv::gateway::{Forwarder, Gateway};
 use crate::lineage::LineageService;
+use crate::monitor::MonitorService;
 use crate::node_service::NodeService;
+use crate::node_state::NodeState;
 use crate::pd::PdService;
 use crate::process_metrics;
 
@@ -150,11 +153,13 @@ pub(crate) struct Gates {
     etcd_kv: Gate<KvServer<PdService>>,
     etcd_cluster: Gate<ClusterServer<PdService>>,
     pub(crate) admin: Gate<AdminServer<AdminService>, AdminServer<InitOnly>>,
+    /// Has no gate: a node reports on itself before it is a member.
+    monitor: MonitorServer<MonitorService>,
 }
 
 impl Gates {
     /// All closed; `init` makes the cluster.
-    pub(crate) fn new(init: InitOnly) -> Self {
+    pub(crate) fn new(node: &Weak<NodeState>) -> Self {
         Self {
             peer: Gate::new(Refuse),
             lineage: Gate::new(Refuse),
@@ -163,7 +168,8 @@ impl Gates {
             pd: Gate::new(Refuse),
             etcd_kv: Gate::new(Refuse),
             etcd_cluster: Gate::new(Refuse),
-            admin: Gate::new(AdminServer::new(init)),
+            admin: Gate::new(AdminServer::new(InitOnly::new(node.clone()))),
+            monitor: MonitorServer::new(MonitorService(node.clone())),
         }
     }
 
@@ -215,6 +221,7 @@ pub(crate) async fn serve<H: Health>(
         .add_service(gates.etcd_kv)
         .add_service(gates.etcd_cluster)
         .add_service(gates.admin)
+        .add_service(gates.monitor)
         .add_service(node)
         .add_service(health);
     let reflection = || {

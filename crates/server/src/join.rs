@@ -7,9 +7,10 @@ use std::time::Duration;
 use cribwork_engine::StoreIdentity;
 use cribwork_placement::{BootstrapPlan, IdAllocator, PlannedStore};
 use cribwork_proto::cribwork::admin::{RegisterRequest, RegisterResponse};
-use cribwork_types::{ClusterId, FeatureLevel, RangeDescriptor, RuntimeExt, StoreId};
+use cribwork_types::{ClusterId, CodedError, FeatureLevel, RangeDescriptor, RuntimeExt, StoreId};
 
 use crate::node_state::NodeState;
+use crate::place::AWAITS_INIT;
 use crate::{ServerError, StoreInfo, member};
 
 /// Pause between two rounds over the join list.
@@ -26,13 +27,24 @@ pub(crate) async fn find_cluster(node: Arc<NodeState>) {
     while node.member.get().is_none() && !node.stop.is_cancelled() {
         for address in node.config.join.iter().filter(|address| **address != node.address) {
             let Err(error) = try_join(&node, address).await else { continue };
-            if rounds % ROUNDS_PER_LINE == 1 {
+            if is_refusal(&error) {
+                if node.monitor.note_join_refusal(&error.to_string()) {
+                    tracing::warn!(address, %error, "the cluster refuses to register this node");
+                }
+            } else if rounds % ROUNDS_PER_LINE == 1 {
                 tracing::info!(address, %error, "no member of a cluster yet");
             }
         }
         rounds += 1;
         node.runtime.sleep(ROUND_PAUSE).await;
     }
+}
+
+/// True if placement has rejected the request itself, so that asking again is unlikely to help.
+fn is_refusal(error: &ServerError) -> bool {
+    // During `init`, a node of the plan may ask before it has received its part.
+    let awaits_init = error.to_string().contains(AWAITS_INIT);
+    matches!(error, ServerError::Remote { .. }) && !error.is_retryable() && !awaits_init
 }
 
 async fn try_join(node: &Arc<NodeState>, address: &str) -> Result<(), ServerError> {

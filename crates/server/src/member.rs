@@ -22,6 +22,7 @@ use crate::kv::leaders::Leaders;
 use crate::kv::{KvMetrics, KvParts, KvService, LockWaits};
 use crate::lineage::{Ledger, LedgerParts, LineageService};
 use crate::loadsplit::{LoadSplitMetrics, LoadSplitter};
+use crate::monitor::{self, Monitor};
 use crate::node_state::NodeState;
 use crate::pd::PdService;
 use crate::place::{Place, PlaceMetrics, PlaceParts};
@@ -79,6 +80,7 @@ impl Sender for DetachableSender {
 struct Observers {
     reports: Arc<ReportQueue>,
     lock_waits: Arc<LockWaits>,
+    monitor: Arc<Monitor>,
 }
 
 impl Observer for Observers {
@@ -91,6 +93,7 @@ impl Observer for Observers {
     ) {
         self.reports.leader_changed(range, leader, term, is_self);
         self.lock_waits.leader_changed(range, leader, term, is_self);
+        self.monitor.leader_changed(range, leader, term, is_self);
     }
 
     fn range_changed(&self, descriptor: Arc<RangeDescriptor>) {
@@ -110,7 +113,8 @@ pub(crate) async fn start(
     fill_addresses(node, store, &plan)?;
     let queue = Arc::new(ReportQueue::default());
     let lock_waits = Arc::new(LockWaits::default());
-    let observers = Observers { reports: queue.clone(), lock_waits: lock_waits.clone() };
+    let (reports, monitor) = (queue.clone(), node.monitor.clone());
+    let observers = Observers { reports, lock_waits: lock_waits.clone(), monitor };
     let (multi, writer) = open_groups(node, store, observers)?;
     if !node.records.ranges_made()? {
         // Before any peer is let in: a message for a range that is not there yet would make an
@@ -163,6 +167,7 @@ pub(crate) async fn start(
         sender,
     };
     node.set_member(member).await;
+    monitor::start(node);
     tracing::info!(cluster = %identity.cluster, %store, "member of the cluster");
     Ok(())
 }

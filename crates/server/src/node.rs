@@ -28,7 +28,7 @@ use crate::place::Place;
 use crate::process_metrics::ProcessMetrics;
 use crate::{
     AddressBook, HybridClock, Network, PeerClients, ServerError, TokioRuntime, admin::InitHook,
-    http, join, store,
+    http, join, monitor, store,
 };
 
 /// How long leaderships may take to move away before the node stops anyway.
@@ -100,8 +100,9 @@ impl Node {
             addresses: Arc::new(AddressBook::new()),
             peers,
             connector,
-            gates: Gates::new(InitOnly::new(node.clone())),
+            gates: Gates::new(node),
             health,
+            monitor: Arc::default(),
             on_fatal,
             http: reachable_http(&address, http_address),
             address,
@@ -271,6 +272,7 @@ impl RunningNode {
         let state = &self.state;
         state.set_stopping().await;
         if let Some(member) = state.member.get() {
+            monitor::announce_stop(state, member).await;
             let handed_over = state.runtime.timeout(HAND_OVER_MAX, member.multi.shutdown()).await;
             if handed_over.is_err() {
                 tracing::warn!("stopping although not all leaderships have moved");

@@ -18,6 +18,7 @@ use crate::config::Config;
 use crate::grpc::Gates;
 use crate::identity::NodeRecords;
 use crate::member::Member;
+use crate::monitor::Monitor;
 use crate::report::DECOMMISSIONED;
 use crate::{AddressBook, HybridClock, PeerClients, ServerError, StoreInfo};
 
@@ -41,6 +42,7 @@ pub(crate) struct NodeState {
     pub(crate) connector: Arc<dyn Connector>,
     pub(crate) gates: Gates,
     pub(crate) health: HealthReporter,
+    pub(crate) monitor: Arc<Monitor>,
     pub(crate) on_fatal: FatalHook,
     /// gRPC address under which others reach this node.
     pub(crate) address: String,
@@ -121,8 +123,12 @@ impl NodeState {
                 return Err("the placement group has no leader".to_owned());
             }
             Some(range) => {
-                let count = 1 + leaderless.count();
-                return Err(format!("{count} ranges have no leader, the first is range {range}"));
+                return Err(match leaderless.count() {
+                    0 => format!("range {range} has no leader"),
+                    more => {
+                        format!("{} ranges have no leader, the first is range {range}", 1 + more)
+                    }
+                });
             }
         }
         match member.reporter.placement_leader() {
@@ -132,7 +138,7 @@ impl NodeState {
     }
 }
 
-fn is_leaderless(replica: &Replica) -> bool {
+pub(crate) fn is_leaderless(replica: &Replica) -> bool {
     let view = replica.leader();
     let leads = view.leader.is_some_and(|leader| leader.id == replica.replica_id());
     // A leader that has not applied what earlier ones committed serves nothing yet.

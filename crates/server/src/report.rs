@@ -17,7 +17,7 @@ use cribwork_engine::LogWriter;
 use cribwork_multiraft::{MultiRaft, Observer, Replica, unhurried};
 use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::admin::{
-    DoubtfulReplica, HeartbeatRequest, HeartbeatResponse, Operator, RangeReport,
+    DoubtfulReplica, HeartbeatRequest, HeartbeatResponse, NodeInfo, Operator, RangeReport,
     ReportDifferingRequest, operator,
 };
 use cribwork_types::{
@@ -183,6 +183,18 @@ impl Reporter {
             _ if age > FRESH.as_millis() as u64 => None,
             store => Some(StoreId(store)),
         }
+    }
+
+    /// Where this store is in its life, as placement said last.
+    pub(crate) fn state(&self) -> Option<StoreState> {
+        *self.state.lock()
+    }
+
+    /// Fills in what heartbeats say about the disk.
+    pub(crate) fn describe_disk(&self, node: &mut NodeInfo) {
+        node.used_bytes = self.parts.sizes.used_bytes();
+        node.capacity_bytes = self.parts.disk.space().capacity_bytes;
+        node.disk_full = self.parts.disk.is_full();
     }
 
     /// True if this store has left the cluster for good.

@@ -1,5 +1,7 @@
 //! `cribwork.admin.Admin`: what people and scripts ask, on any node.
 
 mod service;
+mod status;
 
 pub use service::{AdminService, InitHook};
+pub(crate) use status::placement_view;

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::admin::admin_client::AdminClient;
 use cribwork_proto::cribwork::admin::admin_server::Admin;
 use cribwork_proto::cribwork::admin::{
     CompareReplicasRequest, ConfigRequest, ConfigResponse, DecommissionRequest, DrainRequest,
     ExplainRequest, ExplainResponse, GetRangeRequest, GetRangeResponse, InitRequest, InitResponse,
-    MergeRequest, MoveReplicaRequest, NodeInfo, NodesRequest, NodesResponse, Progress, RangeInfo,
+    MergeRequest, MoveReplicaRequest, NodesRequest, NodesResponse, Progress, RangeInfo,
     RangesRequest, RangesResponse, ReplicaInfo, ScatterRequest, SplitRangeRequest, SplitRequest,
     SplitResponse, StatusRequest, StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
     VerifyRangeRequest, VerifyRangeResponse, explain_request,
@@ -18,9 +17,10 @@ use cribwork_types::{BoxFuture, KeyRange, RangeId, StoreId, limits};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
+use super::status::{node_info, placement_view};
 use crate::ServerError;
 use crate::place::forward::{forwarded, is_forwarded};
-use crate::place::view::{StoreRow, encoded};
+use crate::place::view::encoded;
 use crate::place::{Place, RangeRow};
 
 /// Ranges that one answer holds at most; the caller goes on behind the last.
@@ -84,32 +84,6 @@ impl AdminService {
             self.place.route_slow(passed_on, ADMIN_PATIENCE, here, ask).await?
         };
         Ok(Response::new(answer))
-    }
-
-    fn status_here(&self) -> Result<StatusResponse, ServerError> {
-        let (stores, ranges) = (self.place.stores()?, self.place.all_ranges()?);
-        let (operators, tso_physical_ms) = self.place.running()?;
-        let stays = |store: &&StoreRow| store.info.state != StoreState::Decommissioned;
-        let up = stores.iter().filter(stays).filter(|store| store.is_live).count();
-        let all = stores.iter().filter(stays).count();
-        let full = stores.iter().filter(stays).filter(|store| store.disk_full).count();
-        let count = |wanted: &dyn Fn(&RangeRow) -> bool| {
-            ranges.iter().filter(|range| wanted(range)).count() as u64
-        };
-        Ok(StatusResponse {
-            cluster_id: self.place.cluster().get(),
-            nodes_up: up as u32,
-            nodes_down: (all - up) as u32,
-            ranges: ranges.len() as u64,
-            under_replicated: count(&|range| range.missing > 0),
-            leaderless: count(&|range| range.leader.is_none()),
-            operators,
-            tso_physical_ms,
-            placement_stores: self.place.members().into_iter().map(StoreId::get).collect(),
-            placement_leader: self.place.parts().store.get(),
-            nodes_full: full as u32,
-            feature_level: self.place.features()?.0,
-        })
     }
 
     /// Splits at a user's key: finds the range, has its leader split it, again while it moves.
@@ -218,21 +192,6 @@ fn range_info(row: &RangeRow) -> RangeInfo {
     }
 }
 
-fn node_info(row: StoreRow) -> NodeInfo {
-    NodeInfo {
-        store: row.info.id.get(),
-        address: row.info.address,
-        http: row.info.http,
-        zone: row.info.zone,
-        state: row.info.state.name().to_owned(),
-        leaders: row.leaders,
-        replicas: row.replicas,
-        used_bytes: row.used_bytes,
-        capacity_bytes: row.capacity_bytes,
-        disk_full: row.disk_full,
-    }
-}
-
 /// Has the leader's `Admin` service run a method.
 macro_rules! remote {
     ($method:ident) => {
@@ -257,7 +216,10 @@ impl Admin for AdminService {
         &self,
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
-        let local = local!(|it, _query: StatusRequest| it.status_here());
+        let local = local!(|it, _query: StatusRequest| {
+            it.place.await_heartbeats().await;
+            Ok(placement_view(&it.place)?.status)
+        });
         self.answer(request, local, remote!(status)).await
     }
 
@@ -266,6 +228,7 @@ impl Admin for AdminService {
         request: Request<NodesRequest>,
     ) -> Result<Response<NodesResponse>, Status> {
         let local = local!(|it, _query: NodesRequest| {
+            it.place.await_heartbeats().await;
             let nodes = it.place.stores()?.into_iter().map(node_info).collect();
             Ok(NodesResponse { nodes })
         });
@@ -281,6 +244,7 @@ impl Admin for AdminService {
                 0 => RANGES_PER_ANSWER_MAX,
                 limit => limit.min(RANGES_PER_ANSWER_MAX),
             };
+            it.place.await_heartbeats().await;
             let span = KeyRange::new(query.start_key, bytes::Bytes::new());
             let ranges = it.place.ranges(&span, limit)?.iter().map(range_info).collect();
             Ok(RangesResponse { ranges })

@@ -15,6 +15,7 @@ use super::garbage::Unlocked;
 use super::rows::{self, MergeRow, Row, ServicePoint, Stored};
 use super::scatter::Scattering;
 use super::settings::Settings;
+use super::view::Findings;
 use crate::{ServerError, StoreInfo};
 
 /// What a store said of itself last.
@@ -111,6 +112,8 @@ pub(super) struct Lead {
     /// When this leader gave a store its id, runtime clock.
     pub(super) arrived: BTreeMap<StoreId, Duration>,
     pub(super) heard: BTreeMap<StoreId, Heard>,
+    /// What the last poll of the stores found.
+    pub(super) findings: Findings,
     /// Stores that lead nothing because their disks are slow.
     pub(super) slow_disks: SlowDisks,
     pub(super) directory: Directory,
@@ -170,6 +173,7 @@ impl Lead {
             newcomers: stored.newcomers,
             arrived: BTreeMap::new(),
             heard: BTreeMap::new(),
+            findings: Findings::default(),
             slow_disks: SlowDisks::default(),
             directory,
             sizes: BTreeMap::new(),

@@ -44,9 +44,10 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 pub use metrics::PlaceMetrics;
+pub(crate) use register::AWAITS_INIT;
 pub(crate) use view::RangeRow;
 
-use crate::{AddressBook, HybridClock, PeerClients};
+use crate::{AddressBook, HybridClock, PeerClients, ServerError};
 use lead::Lead;
 use waits::OpenWaits;
 
@@ -192,6 +193,14 @@ impl Place {
         let _ = self.parts().runtime.timeout(pause, self.inner.news.notified()).await;
     }
 
+    /// A write of the leader fails routinely when its leadership moves or its node stops.
+    fn log_failure(&self, what: &str, error: &ServerError) {
+        match error.is_transient() || !self.serves() {
+            true => tracing::info!(%error, "{what}"),
+            false => tracing::warn!(%error, "{what}"),
+        }
+    }
+
     /// One look at everything that is due.
     async fn tick(&self) {
         self.look_at_clock();
@@ -205,13 +214,13 @@ impl Place {
         }
         if self.inner.lead.lock().is_none() {
             if let Err(error) = self.take_over().await {
-                tracing::warn!(%error, "cannot take over placement yet");
+                self.log_failure("cannot take over placement yet", &error);
                 return;
             }
             tracing::info!("this node leads placement");
         }
         if let Err(error) = self.renew_window().await {
-            tracing::warn!(%error, "cannot extend the timestamp window");
+            self.log_failure("cannot extend the timestamp window", &error);
         }
         self.look_for_garbage().await;
         self.drive_merges();

@@ -16,6 +16,28 @@ use crate::{ServerError, StoreInfo};
 /// In place of a process that registered: a store of the cluster's first plan, which has been heard of.
 const PLANNED: u64 = 0;
 
+/// Why a store of the first plan cannot register as a newcomer.
+pub(crate) const AWAITS_INIT: &str = "waits for its part of `init`";
+/// Longest zone and HTTP address, in bytes. Every answer to a heartbeat repeats those of all stores.
+const LABEL_BYTES_MAX: usize = 300;
+
+/// Refuses a zone or an HTTP address that is too long, unless the store has it already.
+fn check_labels(said: &StoreInfo, known: Option<&StoreInfo>) -> Result<(), ServerError> {
+    let labels = [
+        ("zone", &said.zone, known.map(|it| &it.zone)),
+        ("HTTP address", &said.http, known.map(|it| &it.http)),
+    ];
+    for (name, label, before) in labels {
+        let bytes = label.len();
+        if bytes > LABEL_BYTES_MAX && before != Some(label) {
+            let why =
+                format!("the {name} has {bytes} bytes, at most {LABEL_BYTES_MAX} are allowed");
+            return Err(ServerError::Invalid(why));
+        }
+    }
+    Ok(())
+}
+
 /// Refuses what cannot be an address of another node.
 fn check_address(address: &str) -> Result<(), ServerError> {
     let port = address.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>()));
@@ -70,8 +92,8 @@ impl Lead {
         let (id, address) = (last.id, &last.address);
         match self.newcomers.get(&id) {
             None => Err(ServerError::Invalid(format!(
-                "{address} is store {id} of this cluster and waits for its part of `init`; if it had \
-                 that and has lost it, decommission store {id}"
+                "{address} is store {id} of this cluster and {AWAITS_INIT}; if it had that and has \
+                 lost it, decommission store {id}"
             ))),
             Some(instance) if *instance == request.instance && *instance != PLANNED => {
                 Ok(Caller::Known(last.clone()))
@@ -104,6 +126,7 @@ impl Lead {
         };
         let (address, http) = (request.address.clone(), request.http.clone());
         let info = StoreInfo { id, address, http, zone: request.zone.clone(), state };
+        check_labels(&info, self.stores.get(&id))?;
         // What it held is made anew from the others, under new replica ids.
         let replaced = replaces.map(|it| StoreInfo { state: StoreState::Decommissioning, ..it });
         Ok(Registered { info, replaced, ids, is_new })
@@ -195,6 +218,7 @@ impl Place {
     /// Notes where a store is; what it was told to do is not its own to say.
     pub(super) async fn note_store(&self, said: StoreInfo) -> Result<(), ServerError> {
         check_address(&said.address)?;
+        self.with_lead(|lead| check_labels(&said, lead.stores.get(&said.id)))??;
         self.parts().addresses.set(said.clone());
         let row = |lead: &Lead| {
             let known = lead.stores.get(&said.id);

@@ -193,7 +193,7 @@ impl Place {
         orders.into_iter().for_each(|order| self.carry_out(order));
         for store in gone {
             if let Err(error) = self.set_state(store, StoreState::Decommissioned).await {
-                tracing::warn!(%store, %error, "cannot note that a store is gone");
+                self.log_failure(&format!("cannot note that store {store} is gone"), &error);
             }
         }
     }

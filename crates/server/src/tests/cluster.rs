@@ -1,5 +1,7 @@
 //! Several nodes that make, join and keep a cluster.
 
+mod health;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;

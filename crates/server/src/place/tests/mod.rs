@@ -3,6 +3,7 @@
 mod features;
 pub(crate) mod harness;
 mod heartbeats;
+mod labels;
 mod merges;
 mod orders;
 mod tables;

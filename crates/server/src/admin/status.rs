@@ -1,0 +1,53 @@
+//! The cluster in numbers and the list of nodes, from the placement leader's tables.
+
+use cribwork_placement::StoreState;
+use cribwork_proto::cribwork::admin::{NodeInfo, StatusResponse};
+use cribwork_types::StoreId;
+
+use crate::ServerError;
+use crate::health::{PlacementView, UNREACHABLE};
+use crate::place::view::StoreRow;
+use crate::place::{Place, RangeRow};
+
+/// Fails on a node that does not lead placement.
+pub(crate) fn placement_view(place: &Place) -> Result<PlacementView, ServerError> {
+    let (stores, ranges) = (place.stores()?, place.all_ranges()?);
+    let (operators, tso_physical_ms) = place.running()?;
+    let staying = stores.iter().filter(|store| store.info.state != StoreState::Decommissioned);
+    let nodes = |wanted: fn(&&StoreRow) -> bool| staying.clone().filter(wanted).count() as u32;
+    let count = |wanted: fn(&&RangeRow) -> bool| ranges.iter().filter(wanted).count() as u64;
+    let status = StatusResponse {
+        cluster_id: place.cluster().get(),
+        nodes_up: nodes(|store| store.is_live && !store.is_unreachable),
+        nodes_down: nodes(|store| !store.is_live || store.is_unreachable),
+        ranges: ranges.len() as u64,
+        under_replicated: count(|range| range.missing > 0),
+        leaderless: count(|range| range.leader.is_none()),
+        operators,
+        tso_physical_ms,
+        placement_stores: place.members().into_iter().map(StoreId::get).collect(),
+        placement_leader: place.parts().store.get(),
+        nodes_full: nodes(|store| store.disk_full),
+        feature_level: place.features()?.0,
+    };
+    Ok(PlacementView { status, nodes: stores.into_iter().map(node_info).collect() })
+}
+
+pub(super) fn node_info(row: StoreRow) -> NodeInfo {
+    let state = match row.info.state {
+        StoreState::Up | StoreState::Draining if row.is_unreachable => UNREACHABLE,
+        state => state.name(),
+    };
+    NodeInfo {
+        store: row.info.id.get(),
+        address: row.info.address,
+        http: row.info.http,
+        zone: row.info.zone,
+        state: state.to_owned(),
+        leaders: row.leaders,
+        replicas: row.replicas,
+        used_bytes: row.used_bytes,
+        capacity_bytes: row.capacity_bytes,
+        disk_full: row.disk_full,
+    }
+}

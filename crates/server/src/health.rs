@@ -1,0 +1,22 @@
+//! Whether a cluster can serve, and what to do if it cannot.
+//!
+//! ```text
+//!  nodes --Monitor/Report--> Prober --> Survey --judge--> Health: a verdict, problems and notes
+//! ```
+//!
+//! The command line and the placement leader both survey a cluster and call the same pure [`judge()`]. So
+//! `cribwork health` and the metrics agree, except that each sees the network from its own place.
+
+mod judge;
+mod probe;
+mod survey;
+mod verdict;
+
+pub(crate) use judge::count;
+pub use judge::judge;
+pub use probe::Prober;
+pub use survey::{Contact, NoAnswer, PlacementView, Survey};
+pub use verdict::{Health, Problem, ProblemKind, Verdict};
+
+/// The state of a store that runs, but does not answer at the address that it advertises.
+pub const UNREACHABLE: &str = "unreachable";

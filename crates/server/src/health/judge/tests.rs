@@ -1,0 +1,244 @@
+//! Each fault, applied to the survey of a healthy cluster.
+
+use cribwork_proto::cribwork::admin::{StatusResponse, StoreInfo};
+use cribwork_proto::cribwork::monitor::{LaggingReplica, PlacementFigures};
+
+use super::*;
+use crate::health::PlacementView;
+
+fn row(store: u64) -> NodeInfo {
+    NodeInfo { store, address: format!("n{store}:1"), state: "up".into(), ..NodeInfo::default() }
+}
+
+/// Stores 1 to `stores`, all of them endpoints. Store 1 leads placement.
+fn healthy(stores: u64) -> Survey {
+    let placement_stores: Vec<u64> = (1..=stores.min(3)).collect();
+    let remembered = |it: NodeInfo| StoreInfo {
+        id: it.store,
+        address: it.address,
+        state: it.state,
+        ..StoreInfo::default()
+    };
+    let figures =
+        PlacementFigures { replication_factor: 3, slow_sync_ms: 100, ..Default::default() };
+    let contact = |store| {
+        let report = NodeReport {
+            cluster_id: 7,
+            instance: store,
+            version: "1".into(),
+            node: Some(row(store)),
+            stores: (1..=stores).map(row).map(remembered).collect(),
+            placement_stores: placement_stores.clone(),
+            placement_leader: 1,
+            sync_ms: Some(2),
+            placement: (store == 1).then_some(figures),
+            ..NodeReport::default()
+        };
+        Contact { address: row(store).address, is_endpoint: true, answer: Ok(report) }
+    };
+    let contacts = (1..=stores).map(contact).collect();
+    let status = StatusResponse {
+        cluster_id: 7,
+        ranges: 10,
+        placement_leader: 1,
+        placement_stores,
+        ..StatusResponse::default()
+    };
+    let nodes = (1..=stores).map(row).collect();
+    Survey { contacts, placement: Some(PlacementView { status, nodes }) }
+}
+
+fn report(survey: &mut Survey, store: usize) -> &mut NodeReport {
+    survey.contacts[store - 1].answer.as_mut().unwrap()
+}
+
+fn view(survey: &mut Survey) -> &mut PlacementView {
+    survey.placement.as_mut().unwrap()
+}
+
+fn kill(survey: &mut Survey, store: usize) {
+    survey.contacts[store - 1].answer = Err(NoAnswer::NoConnection("refused".into()));
+    for report in survey.contacts.iter_mut().filter_map(|it| it.answer.as_mut().ok()) {
+        report.silent_peers.push(store as u64);
+    }
+}
+
+type Found = (Verdict, Vec<(Kind, Option<u64>)>);
+
+fn found(survey: &Survey) -> Found {
+    let health = judge(survey);
+    assert!(health.problems.iter().all(|problem| !problem.hint.is_empty()));
+    (health.verdict, health.problems.iter().map(|it| (it.kind, it.store)).collect())
+}
+
+fn after(fault: impl FnOnce(&mut Survey)) -> Found {
+    let mut survey = healthy(3);
+    fault(&mut survey);
+    found(&survey)
+}
+
+fn degraded(kind: Kind, store: u64) -> Found {
+    (Verdict::Degraded, vec![(kind, Some(store))])
+}
+
+fn states(survey: &Survey) -> Vec<String> {
+    survey.nodes().into_iter().map(|node| node.state).collect()
+}
+
+#[test]
+fn one_node_is_healthy_and_told_that_it_has_no_redundancy() {
+    let three = judge(&healthy(3));
+    assert_eq!((three.verdict, &*three.summary), (Verdict::Healthy, "3 nodes, 10 ranges"));
+    assert_eq!(three.notes, [""; 0]);
+    let one = judge(&healthy(1));
+    assert_eq!((one.verdict, &*one.summary), (Verdict::Healthy, "1 node, 10 ranges"));
+    assert!(one.notes[0].starts_with("no redundancy: 1 node"), "{one:?}");
+}
+
+#[test]
+fn a_dead_store_is_one_problem_before_placement_misses_it() {
+    let mut survey = healthy(3);
+    kill(&mut survey, 3);
+    report(&mut survey, 1).lagging.push(LaggingReplica { range: 4, store: 3 });
+    assert_eq!(found(&survey), degraded(Kind::Down, 3));
+    assert_eq!(states(&survey), ["up", "up", "down"]);
+    assert!(judge(&survey).problems[0].hint.contains("cribwork decommission 3"));
+    view(&mut survey).nodes[2].state = "decommissioned".into();
+    let health = judge(&survey);
+    assert_eq!((health.verdict, health.notes.len()), (Verdict::Healthy, 1), "{health:?}");
+}
+
+#[test]
+fn without_a_majority_there_is_no_quorum_whether_or_not_the_leader_knows() {
+    let mut survey = healthy(3);
+    kill(&mut survey, 2);
+    kill(&mut survey, 3);
+    let problems = vec![(Kind::NoQuorum, None), (Kind::Down, Some(2)), (Kind::Down, Some(3))];
+    assert_eq!(found(&survey), (Verdict::Unavailable, problems.clone()));
+    survey.placement = None;
+    assert_eq!(found(&survey), (Verdict::Unavailable, problems));
+    assert_eq!(states(&survey), ["up", "down", "down"]);
+    let electing = after(|survey| survey.placement = None);
+    assert_eq!(electing, (Verdict::Unavailable, vec![(Kind::NoPlacementLeader, None)]));
+}
+
+#[test]
+fn a_range_can_lose_its_quorum_while_placement_has_one() {
+    let mut survey = healthy(5);
+    kill(&mut survey, 4);
+    kill(&mut survey, 5);
+    assert_eq!(found(&survey).0, Verdict::Degraded);
+    report(&mut survey, 1).placement.as_mut().unwrap().without_quorum = 2;
+    let health = judge(&survey);
+    assert_eq!(health.verdict, Verdict::Unavailable);
+    assert_eq!(health.summary, "no quorum in 2 of 10 ranges, and 2 more problems");
+}
+
+#[test]
+fn a_store_must_answer_at_the_address_that_it_advertises() {
+    let mut survey = healthy(3);
+    view(&mut survey).nodes[2].address = "n2:1".into();
+    assert_eq!(found(&survey), degraded(Kind::DuplicateAddress, 3));
+    view(&mut survey).nodes[2].address = "nowhere:1".into();
+    let answer = Err(NoAnswer::TimedOut);
+    survey.contacts.push(Contact { address: "nowhere:1".into(), is_endpoint: false, answer });
+    assert_eq!(found(&survey), degraded(Kind::Unreachable, 3));
+    assert_eq!(states(&survey), ["up", "up", "unreachable"]);
+
+    let only_from_here = after(|survey| view(survey).nodes[1].state = UNREACHABLE.into());
+    assert_eq!(only_from_here, degraded(Kind::Unreachable, 2));
+    let mut alone = healthy(1);
+    view(&mut alone).nodes[0].address = "nowhere:1".into();
+    assert_eq!(found(&alone), (Verdict::Unavailable, vec![(Kind::Unreachable, Some(1))]));
+}
+
+#[test]
+fn what_a_node_reports_of_itself_degrades_the_cluster() {
+    type Fault = fn(&mut NodeReport);
+    let faults: [(Kind, Fault); 8] = [
+        (Kind::Stopping, |it| it.stopping = true),
+        (Kind::Disconnected, |it| it.silent_peers.push(3)),
+        (Kind::UnstableNetwork, |it| it.unstable_peers.push(1)),
+        (Kind::DiskFull, |it| it.node.as_mut().unwrap().disk_full = true),
+        (Kind::SlowDisk, |it| it.sync_ms = Some(101)),
+        (Kind::WrongClock, |it| it.wrong_clock = true),
+        (Kind::Differing, |it| it.differing = 1),
+        (Kind::NotReady, |it| it.not_ready = "no".into()),
+    ];
+    for (kind, fault) in faults {
+        assert_eq!(after(|survey| fault(report(survey, 2))), degraded(kind, 2));
+    }
+}
+
+#[test]
+fn disks_that_are_slow_together_are_not_a_problem() {
+    let all = after(|survey| (1..=3).for_each(|it| report(survey, it).sync_ms = Some(400)));
+    assert_eq!(all.0, Verdict::Healthy);
+    let switched_off = after(|survey| {
+        report(survey, 2).sync_ms = Some(400);
+        report(survey, 1).placement.as_mut().unwrap().slow_sync_ms = 0;
+    });
+    assert_eq!(switched_off.0, Verdict::Healthy);
+}
+
+#[test]
+fn a_stuck_replica_is_blamed_on_the_store_that_holds_it() {
+    let mut survey = healthy(3);
+    report(&mut survey, 1).lagging =
+        (1..=10).map(|range| LaggingReplica { range, store: 3 }).collect();
+    assert_eq!(found(&survey), degraded(Kind::Lagging, 3));
+    let expected = "store 3 does not keep up with ranges 1, 2, 3, 4, 5, 6, 7, 8 and 2 more";
+    assert_eq!(judge(&survey).summary, expected);
+}
+
+#[test]
+fn the_figures_of_placement_count() {
+    let leaderless = after(|survey| view(survey).status.leaderless = 1);
+    assert_eq!(leaderless, (Verdict::Unavailable, vec![(Kind::Leaderless, None)]));
+    let few = after(|survey| view(survey).status.under_replicated = 1);
+    assert_eq!(few, (Verdict::Degraded, vec![(Kind::UnderReplicated, None)]));
+    let unheard = after(|survey| view(survey).nodes[1].state = "down".into());
+    assert_eq!(unheard, degraded(Kind::Disconnected, 2));
+}
+
+#[test]
+fn endpoints_that_are_not_stores_of_the_cluster_are_problems() {
+    let with = |report: NodeReport| {
+        let contact = Contact { address: "x:1".into(), is_endpoint: true, answer: Ok(report) };
+        after(|survey| survey.contacts.push(contact)).1
+    };
+    let member = report(&mut healthy(3), 2).clone();
+    assert_eq!(with(member.clone()), [], "a second name of one process");
+    assert_eq!(
+        with(NodeReport { instance: 9, ..member.clone() }),
+        [(Kind::DuplicateStore, Some(2))]
+    );
+    assert_eq!(with(NodeReport { cluster_id: 8, ..member }), [(Kind::OtherCluster, None)]);
+    assert_eq!(with(NodeReport::default()), [(Kind::NotMember, None)]);
+}
+
+#[test]
+fn an_older_build_is_not_a_fault() {
+    let mut survey = healthy(3);
+    let old = NodeReport { cluster_id: 7, node: Some(row(1)), ..NodeReport::default() };
+    *report(&mut survey, 1) = old;
+    let health = judge(&survey);
+    assert_eq!(health.verdict, Verdict::Healthy);
+    assert!(health.notes[0].starts_with("store 1: an older build"), "{health:?}");
+    view(&mut survey).nodes[0].disk_full = true;
+    assert_eq!(found(&survey), degraded(Kind::DiskFull, 1));
+}
+
+#[test]
+fn the_first_mistakes_get_their_own_hints() {
+    for (answer, kind, hint) in [
+        (Ok(NodeReport::default()), Kind::NotInitialised, "cribwork init"),
+        (Err(NoAnswer::NoConnection("refused".into())), Kind::NoNode, "cribwork start"),
+        (Err(NoAnswer::NotANode), Kind::NoNode, "not the HTTP port"),
+    ] {
+        let contacts = vec![Contact { address: "x:1".into(), is_endpoint: true, answer }];
+        let health = judge(&Survey { contacts, placement: None });
+        assert_eq!((health.verdict, health.problems[0].kind), (Verdict::Unavailable, kind));
+        assert!(health.problems[0].hint.contains(hint), "{health:?}");
+    }
+}

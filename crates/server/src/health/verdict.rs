@@ -1,0 +1,143 @@
+//! The result of a health check.
+
+/// What a cluster can do, in one word.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Every range can be read and written, and no problem is known.
+    Healthy,
+    /// The cluster serves, but something needs attention.
+    Degraded,
+    /// Some or all ranges cannot serve.
+    Unavailable,
+}
+
+impl Verdict {
+    /// The word shown to people and scripts.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Verdict::Healthy => "healthy",
+            Verdict::Degraded => "degraded",
+            Verdict::Unavailable => "unavailable",
+        }
+    }
+}
+
+/// The kinds of problems, the most serious first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum ProblemKind {
+    /// No endpoint answers.
+    NoNode,
+    /// Nodes answer, but none is a member of a cluster.
+    NotInitialised,
+    /// A majority of the placement group, or of a range, is down.
+    NoQuorum,
+    /// Placement has no leader, although a majority of its members may be running.
+    NoPlacementLeader,
+    /// Some ranges have no leader.
+    Leaderless,
+    /// An endpoint belongs to another cluster.
+    OtherCluster,
+    /// An endpoint belongs to no cluster.
+    NotMember,
+    /// Two processes claim to be one store.
+    DuplicateStore,
+    /// Another store answers at the address that a running store advertises.
+    DuplicateAddress,
+    /// A store runs, but does not answer at its address.
+    Unreachable,
+    /// A store does not run.
+    Down,
+    /// A store has been told to stop.
+    Stopping,
+    /// Stores that run do not hear each other.
+    Disconnected,
+    /// Stores lose contact again and again.
+    UnstableNetwork,
+    /// A store takes no new data.
+    DiskFull,
+    /// A store's syncs take far longer than those of the others.
+    SlowDisk,
+    /// A store does not trust its wall clock.
+    WrongClock,
+    /// Replicas on a store do not keep up with their leaders.
+    Lagging,
+    /// Replicas on a store differ from the others of their ranges.
+    Differing,
+    /// Some ranges have fewer working voters than they should.
+    UnderReplicated,
+    /// A node fails its readiness check for a reason that no other problem names.
+    NotReady,
+}
+
+impl ProblemKind {
+    /// The name in JSON and in metric labels.
+    pub const fn name(self) -> &'static str {
+        match self {
+            ProblemKind::NoNode => "no_node",
+            ProblemKind::NotInitialised => "not_initialised",
+            ProblemKind::NoQuorum => "no_quorum",
+            ProblemKind::NoPlacementLeader => "no_placement_leader",
+            ProblemKind::Leaderless => "leaderless",
+            ProblemKind::OtherCluster => "other_cluster",
+            ProblemKind::NotMember => "not_member",
+            ProblemKind::DuplicateStore => "duplicate_store",
+            ProblemKind::DuplicateAddress => "duplicate_address",
+            ProblemKind::Unreachable => "unreachable",
+            ProblemKind::Down => "down",
+            ProblemKind::Stopping => "stopping",
+            ProblemKind::Disconnected => "disconnected",
+            ProblemKind::UnstableNetwork => "unstable_network",
+            ProblemKind::DiskFull => "disk_full",
+            ProblemKind::SlowDisk => "slow_disk",
+            ProblemKind::WrongClock => "wrong_clock",
+            ProblemKind::Lagging => "lagging",
+            ProblemKind::Differing => "differing",
+            ProblemKind::UnderReplicated => "under_replicated",
+            ProblemKind::NotReady => "not_ready",
+        }
+    }
+
+    /// True if a healthy cluster shows this for a moment in routine work: a start, a split, a leader transfer.
+    pub const fn is_brief_in_routine_work(self) -> bool {
+        matches!(
+            self,
+            ProblemKind::NoPlacementLeader
+                | ProblemKind::Leaderless
+                | ProblemKind::Disconnected
+                | ProblemKind::NotReady
+        )
+    }
+
+    pub(super) fn stops_service(self) -> bool {
+        self <= ProblemKind::Leaderless
+    }
+}
+
+/// One thing that is wrong. Its texts may quote what nodes said: escape them for a terminal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Problem {
+    /// Its kind.
+    pub kind: ProblemKind,
+    /// The store that has it, if it concerns one.
+    pub store: Option<u64>,
+    /// What is wrong.
+    pub message: String,
+    /// What to do, with the command that helps.
+    pub hint: String,
+}
+
+/// The result of a health check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Health {
+    /// The verdict.
+    pub verdict: Verdict,
+    /// The most serious problem, or the size of a healthy cluster, in one line.
+    pub summary: String,
+    /// The most serious first. Empty exactly if the cluster is healthy.
+    pub problems: Vec<Problem>,
+    /// Facts that an operator should know, but that are not faults.
+    pub notes: Vec<String>,
+}

@@ -1,0 +1,116 @@
+//! The placement leader asks every store for its report, at the address that the store advertises.
+//!
+//! Heartbeats travel the other way, so they cannot show that an address is wrong. What the poll finds goes into
+//! placement's view (`unreachable` stores, under-replicated ranges) and into the cluster's metrics.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
+use std::time::Duration;
+
+use cribwork_multiraft::unhurried;
+use cribwork_placement::StoreState;
+use cribwork_proto::cribwork::admin::StatusResponse;
+use cribwork_proto::cribwork::monitor::PlacementFigures;
+use cribwork_types::{RangeId, StoreId};
+
+use super::service::report;
+use crate::admin::placement_view;
+use crate::health::{Contact, Health, Prober, Survey, judge};
+use crate::member::Member;
+use crate::node_state::NodeState;
+use crate::place::view::Findings;
+use crate::{ServerError, StoreInfo};
+
+/// Time between two polls. It is longer while a cluster with thousands of ranges is healthy.
+const PERIOD: Duration = Duration::from_secs(1);
+/// Time for a store to answer.
+const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+/// Polls in a row that a store must miss, while its heartbeats arrive, to be unreachable. A store that dies counts
+/// as down before that.
+const MISSES_MAX: u32 = 4;
+
+/// The result of a poll.
+#[derive(Clone)]
+pub(super) struct ClusterFigures {
+    pub(super) health: Health,
+    pub(super) status: StatusResponse,
+    pub(super) placement: PlacementFigures,
+}
+
+/// Polls while the node leads placement.
+pub(super) async fn run(node: &Weak<NodeState>) {
+    let mut misses = BTreeMap::new();
+    while let Some(node) = node.upgrade() {
+        let mut pause = PERIOD;
+        if let Ok(member) = node.member() {
+            let figures = poll(&node, member, &mut misses).await.ok();
+            match &figures {
+                None => misses.clear(),
+                Some(it) if it.health.problems.is_empty() => {
+                    pause = unhurried(PERIOD, it.status.ranges as usize);
+                }
+                Some(_) => {}
+            }
+            *node.monitor.cluster.lock() = figures;
+        }
+        node.runtime.sleep(pause).await;
+    }
+}
+
+/// Fails if this node does not lead placement.
+async fn poll(
+    node: &NodeState,
+    member: &Member,
+    misses: &mut BTreeMap<StoreId, u32>,
+) -> Result<ClusterFigures, ServerError> {
+    let place = &member.place;
+    place.await_heartbeats().await;
+    let mut others = place.store_infos()?;
+    others.retain(|it| it.id != member.store() && it.state != StoreState::Decommissioned);
+    let addresses: BTreeSet<String> = others.iter().map(|it| it.address.clone()).collect();
+    let addresses = addresses.into_iter().filter(|address| *address != node.address).collect();
+    let prober = Prober::over(node.peers.clone(), node.runtime.clone());
+    let mut contacts = prober.ask_all(addresses, false, ANSWER_LIMIT).await;
+    // Not over the network: behind a port mapping, a node may be unable to reach its own address.
+    let own =
+        Contact { address: node.address.clone(), is_endpoint: false, answer: Ok(report(node)) };
+    contacts.insert(0, own);
+    let mut survey = Survey { contacts, placement: None };
+
+    let lagging = survey.members().flat_map(|(_, report)| &report.lagging);
+    let lagging = lagging.map(|it| (RangeId(it.range), StoreId(it.store))).collect();
+    others.retain(|store| place.hears(store.id));
+    let unreachable = count_misses(&survey, &others, misses);
+    place.set_findings(Findings { unreachable, lagging })?;
+
+    let view = placement_view(place)?;
+    let status = view.status.clone();
+    survey.placement = Some(view);
+    let placement = survey.figures().unwrap_or_default();
+    Ok(ClusterFigures { health: judge(&survey), status, placement })
+}
+
+/// Counts the polls that each of the `heard` stores has missed in a row, and gives those that missed too many.
+fn count_misses(
+    survey: &Survey,
+    heard: &[StoreInfo],
+    misses: &mut BTreeMap<StoreId, u32>,
+) -> BTreeSet<StoreId> {
+    let before = std::mem::take(misses);
+    for StoreInfo { id, address, .. } in heard {
+        let missed = before.get(id).copied().unwrap_or(0);
+        let answered = survey.store_at(address) == Some(id.get());
+        if answered && missed >= MISSES_MAX {
+            tracing::info!(address, "store {id} is reachable again");
+        } else if !answered {
+            misses.insert(*id, missed.saturating_add(1));
+            if missed == MISSES_MAX - 1 {
+                tracing::warn!(
+                    address,
+                    "store {id} sends heartbeats, but does not answer at its address: check its --advertise"
+                );
+            }
+        }
+    }
+    misses.iter().filter(|(_, missed)| **missed >= MISSES_MAX).map(|(id, _)| *id).collect()
+}
