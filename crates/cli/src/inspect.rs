@@ -1,25 +1,72 @@
-//! Commands that report the state of the cluster and its nodes.
+//! Commands that report the state of the cluster and its nodes. They ask the nodes themselves, so they also work
+//! without a quorum.
 
-use crate::args::Inspect;
+mod check;
+mod node_config;
+mod report;
+mod version;
+
+use cribwork_server::health::Verdict;
+
+use self::check::{Check, Patience};
+use self::report::Report;
+use crate::args::{Format, Inspect};
 use crate::failure::Failure;
-use crate::output::{print, print_fields};
+use crate::output::{line, print, print_fields};
 use crate::run::Context;
 use crate::shapes::{Node, Status, nodes_table};
 
 pub(crate) async fn inspect(context: &Context, command: Inspect) -> Result<(), Failure> {
     match command {
         Inspect::Status => status(context).await,
+        Inspect::Health { wait } => health(context, wait).await,
         Inspect::Nodes => nodes(context).await,
+        Inspect::NodeConfig { node } => node_config::node_config(context, node).await,
+        Inspect::Version => version::version(context).await,
     }
 }
 
 async fn status(context: &Context) -> Result<(), Failure> {
-    let status = context.admin().status().await?;
-    print_fields(context.global.output, &Status::from(status))
+    let check = Check::of_cluster(context, Patience::Status).await?;
+    let (report, status) = (Report::new(&check), Status::new(&check.survey));
+    match context.global.output {
+        Format::Json => print_fields(Format::Json, &report.with(status))?,
+        Format::Table => {
+            report.print_verdict()?;
+            line(b"")?;
+            report.print_endpoints()?;
+            if check.survey.placement.is_some() {
+                line(b"")?;
+                print_fields(Format::Table, &status)?;
+            }
+        }
+    }
+    check.require_placement()
+}
+
+async fn health(context: &Context, wait: bool) -> Result<(), Failure> {
+    let patience = if wait { Patience::UntilHealthy } else { Patience::Health };
+    let check = Check::run(context, patience).await;
+    let report = Report::new(&check);
+    match context.global.output {
+        Format::Json => print_fields(Format::Json, &report)?,
+        Format::Table => report.print_verdict()?,
+    }
+    match check.health.verdict {
+        Verdict::Healthy => Ok(()),
+        Verdict::Degraded | Verdict::Unavailable => Err(check.failure()),
+    }
 }
 
 async fn nodes(context: &Context) -> Result<(), Failure> {
-    let nodes = context.admin().nodes().await?;
-    let nodes: Vec<_> = nodes.into_iter().map(Node::from).collect();
-    print(context.global.output, &nodes, nodes_table)
+    let check = Check::of_cluster(context, Patience::Placement).await?;
+    let survey = &check.survey;
+    let node = |node| Node::new(node, survey);
+    let nodes: Vec<_> = survey.nodes().into_iter().map(node).collect();
+    print(context.global.output, &nodes, nodes_table)?;
+    if survey.placement.is_none() && context.global.output == Format::Table {
+        line(b"")?;
+        Report::new(&check).print_endpoints()?;
+    }
+    check.require_placement()
 }

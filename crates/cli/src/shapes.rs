@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use comfy_table::Table;
 use cribwork_proto::cribwork::admin;
+use cribwork_server::health::Survey;
 use cribwork_types::key;
 use serde::Serialize;
 
@@ -23,38 +24,47 @@ impl From<admin::InitResponse> for Created {
     }
 }
 
-/// `status`.
+/// The figures of `status`. Those that only placement knows are null while it does not answer.
 #[derive(Debug, Serialize)]
 pub(crate) struct Status {
-    cluster_id: u64,
-    nodes_up: u32,
-    nodes_down: u32,
-    ranges: u64,
-    under_replicated: u64,
-    leaderless: u64,
-    operators: u64,
-    tso_physical_ms: u64,
-    placement_stores: Vec<u64>,
-    placement_leader: u64,
-    nodes_full: u32,
-    feature_level: u32,
+    cluster_id: Option<u64>,
+    nodes_up: Option<u32>,
+    nodes_down: Option<u32>,
+    ranges: Option<u64>,
+    under_replicated: Option<u64>,
+    leaderless: Option<u64>,
+    operators: Option<u64>,
+    tso_physical_ms: Option<u64>,
+    placement_stores: Option<Vec<u64>>,
+    placement_leader: Option<u64>,
+    nodes_full: Option<u32>,
+    feature_level: Option<u32>,
+    /// The last three are also null if the placement leader was not reached directly, or runs an older build.
+    replication_factor: Option<u32>,
+    below_factor: Option<u64>,
+    without_quorum: Option<u64>,
 }
 
-impl From<admin::StatusResponse> for Status {
-    fn from(status: admin::StatusResponse) -> Self {
+impl Status {
+    pub(crate) fn new(survey: &Survey) -> Self {
+        let status = survey.placement.as_ref().map(|view| &view.status);
+        let figures = survey.figures();
         Self {
-            cluster_id: status.cluster_id,
-            nodes_up: status.nodes_up,
-            nodes_down: status.nodes_down,
-            ranges: status.ranges,
-            under_replicated: status.under_replicated,
-            leaderless: status.leaderless,
-            operators: status.operators,
-            tso_physical_ms: status.tso_physical_ms,
-            placement_stores: status.placement_stores,
-            placement_leader: status.placement_leader,
-            nodes_full: status.nodes_full,
-            feature_level: status.feature_level,
+            cluster_id: survey.cluster(),
+            nodes_up: status.map(|it| it.nodes_up),
+            nodes_down: status.map(|it| it.nodes_down),
+            ranges: status.map(|it| it.ranges),
+            under_replicated: status.map(|it| it.under_replicated),
+            leaderless: status.map(|it| it.leaderless),
+            operators: status.map(|it| it.operators),
+            tso_physical_ms: status.map(|it| it.tso_physical_ms),
+            placement_stores: status.map(|it| it.placement_stores.clone()),
+            placement_leader: status.map(|it| it.placement_leader),
+            nodes_full: status.map(|it| it.nodes_full),
+            feature_level: status.map(|it| it.feature_level),
+            replication_factor: figures.map(|it| it.replication_factor),
+            below_factor: figures.map(|it| it.below_factor),
+            without_quorum: figures.map(|it| it.without_quorum),
         }
     }
 }
@@ -72,11 +82,15 @@ pub(crate) struct Node {
     used_bytes: u64,
     capacity_bytes: u64,
     disk_full: bool,
+    /// Null if the node did not answer, or its build does not report it.
+    version: Option<String>,
 }
 
-impl From<admin::NodeInfo> for Node {
-    fn from(node: admin::NodeInfo) -> Self {
+impl Node {
+    pub(crate) fn new(node: admin::NodeInfo, survey: &Survey) -> Self {
+        let version = survey.report(node.store).map(|report| report.version.clone());
         Self {
+            version: version.filter(|version| !version.is_empty()),
             store: node.store,
             address: node.address,
             http: node.http,
@@ -292,6 +306,8 @@ fn size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use cribwork_server::health::PlacementView;
+
     use super::*;
 
     fn json(value: &impl Serialize) -> String {
@@ -320,9 +336,10 @@ mod tests {
             placement_stores: vec![1, 2],
             ..Default::default()
         };
+        let placement = Some(PlacementView { status, nodes: Vec::new() });
         assert_eq!(
-            json(&Status::from(status)),
-            r#"{"cluster_id":5,"nodes_up":3,"nodes_down":0,"ranges":0,"under_replicated":0,"leaderless":0,"operators":0,"tso_physical_ms":0,"placement_stores":[1,2],"placement_leader":0,"nodes_full":0,"feature_level":0}"#
+            json(&Status::new(&Survey { contacts: Vec::new(), placement })),
+            r#"{"cluster_id":5,"nodes_up":3,"nodes_down":0,"ranges":0,"under_replicated":0,"leaderless":0,"operators":0,"tso_physical_ms":0,"placement_stores":[1,2],"placement_leader":0,"nodes_full":0,"feature_level":0,"replication_factor":null,"below_factor":null,"without_quorum":null}"#
         );
     }
 
@@ -330,8 +347,8 @@ mod tests {
     fn nodes_have_the_documented_shape() {
         let node = admin::NodeInfo { store: 1, state: "up".to_owned(), ..Default::default() };
         assert_eq!(
-            json(&Node::from(node)),
-            r#"{"store":1,"address":"","http":"","zone":"","state":"up","leaders":0,"replicas":0,"used_bytes":0,"capacity_bytes":0,"disk_full":false}"#
+            json(&Node::new(node, &Survey::default())),
+            r#"{"store":1,"address":"","http":"","zone":"","state":"up","leaders":0,"replicas":0,"used_bytes":0,"capacity_bytes":0,"disk_full":false,"version":null}"#
         );
     }
 

@@ -1,5 +1,8 @@
 //! `cribwork store`: what it says of stopped nodes, what it refuses, and that it changes nothing.
 
+mod health;
+mod logs;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};

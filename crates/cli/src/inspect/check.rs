@@ -1,0 +1,136 @@
+//! Surveys the cluster, and repeats the survey while its result is likely to change in a moment.
+
+use std::time::Duration;
+
+use cribwork_server::health::{Health, NoAnswer, Prober, ProblemKind, Survey, judge};
+use cribwork_types::RuntimeExt;
+
+use crate::failure::Failure;
+use crate::run::Context;
+
+/// Time for a node to answer. It doubles for a second try if the first one found no placement leader.
+pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+/// Pause between two surveys.
+const PAUSE: Duration = Duration::from_millis(100);
+/// For how long problems are checked again that routine work causes too.
+const CONFIRM_FOR: Duration = Duration::from_secs(1);
+/// How long an election of placement is awaited, unless `--timeout` is given.
+const ELECTION_WITHIN: Duration = Duration::from_secs(5);
+
+/// What a command waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Patience {
+    /// Nothing: one survey.
+    None,
+    /// A placement leader, while one may be elected.
+    Placement,
+    /// That, and the end of brief problems.
+    Status,
+    /// Only the end of brief problems, so that a fault is reported soon.
+    Health,
+    /// A healthy cluster.
+    UntilHealthy,
+}
+
+/// A survey and its verdict.
+pub(super) struct Check {
+    pub(super) survey: Survey,
+    pub(super) health: Health,
+}
+
+impl Check {
+    /// Ends within `--timeout`, with the last survey that was completed.
+    pub(super) async fn run(context: &Context, patience: Patience) -> Self {
+        let (runtime, timeout) = (&context.runtime, context.global.timeout());
+        let (prober, endpoints) = (Prober::new(runtime.clone()), context.options().endpoints);
+        let begun = runtime.now();
+        let elapsed = || runtime.now().saturating_sub(begun);
+        let mut check = Self::new(prober.survey(&endpoints, ANSWER_LIMIT, timeout).await);
+        let mut limit = ANSWER_LIMIT;
+        loop {
+            let second_try = limit == ANSWER_LIMIT && check.may_be_slow_network();
+            let wait = check.worth_waiting(patience, context.global.timeout, timeout);
+            let is_patient = !matches!(patience, Patience::None | Patience::Health);
+            if elapsed() + PAUSE >= wait && !(second_try && is_patient) {
+                return check;
+            }
+            if second_try {
+                limit *= 2;
+            }
+            // Its steps get their full limits: one that is cut short would show running nodes as timed out.
+            let again = async {
+                runtime.sleep(PAUSE).await;
+                prober.survey(&endpoints, limit, Duration::MAX).await
+            };
+            match runtime.timeout(timeout.saturating_sub(elapsed() + PAUSE), again).await {
+                Ok(survey) => check = Self::new(survey),
+                Err(_) => return check,
+            }
+        }
+    }
+
+    /// As [`Check::run`], but if no member of a cluster answers, fails as every other command does.
+    pub(super) async fn of_cluster(context: &Context, patience: Patience) -> Result<Self, Failure> {
+        let begun = context.runtime.now();
+        let check = Self::run(context, patience).await;
+        if check.survey.cluster().is_some() {
+            return Ok(check);
+        }
+        // The client would wait for silent endpoints again, and it does not know why a node cannot join.
+        if check.may_be_slow_network() || check.health.problems.len() > 1 {
+            return Err(check.failure());
+        }
+        let left = || context.global.timeout().saturating_sub(context.runtime.now() - begun);
+        context.admin().with_timeout(left()).status().await?;
+        // A node has come up meanwhile.
+        let again = context.runtime.timeout(left(), Self::run(context, patience)).await;
+        again.map_err(|_| check.failure())
+    }
+
+    fn new(survey: Survey) -> Self {
+        Self { health: judge(&survey), survey }
+    }
+
+    fn may_be_slow_network(&self) -> bool {
+        let mut answers = self.survey.contacts.iter().map(|contact| &contact.answer);
+        self.survey.placement.is_none() && answers.any(|it| *it == Err(NoAnswer::TimedOut))
+    }
+
+    /// For how long since the start of the command this result is a reason to ask again.
+    fn worth_waiting(
+        &self,
+        patience: Patience,
+        given: Option<Duration>,
+        all: Duration,
+    ) -> Duration {
+        let kinds = || self.health.problems.iter().map(|problem| problem.kind);
+        let is_electing = kinds().any(|kind| kind == ProblemKind::NoPlacementLeader);
+        let is_brief = kinds().all(ProblemKind::is_brief_in_routine_work);
+        match patience {
+            _ if self.health.problems.is_empty() => Duration::ZERO,
+            Patience::UntilHealthy => all,
+            Patience::Placement | Patience::Status if is_electing => {
+                given.unwrap_or(ELECTION_WITHIN)
+            }
+            Patience::Status | Patience::Health if is_brief => CONFIRM_FOR,
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Fails if placement has not answered: the figures that only it has are missing then.
+    pub(super) fn require_placement(&self) -> Result<(), Failure> {
+        self.survey.placement.as_ref().map(drop).ok_or_else(|| self.failure())
+    }
+
+    /// The most serious problem as the failure of a command.
+    pub(super) fn failure(&self) -> Failure {
+        let Health { verdict, problems, .. } = &self.health;
+        let messages: Vec<&str> = match self.survey.cluster() {
+            Some(_) => problems.iter().take(1).map(|problem| &*problem.message).collect(),
+            None => problems.iter().map(|problem| &*problem.message).collect(),
+        };
+        let message = format!("the cluster is {}: {}", verdict.name(), messages.join("; "));
+        let hint = problems.first().map_or("", |problem| &problem.hint);
+        Failure { retryable: true, ..Failure::new("CW-CLI-UNHEALTHY", message, hint) }
+    }
+}

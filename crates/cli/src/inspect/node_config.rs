@@ -1,0 +1,71 @@
+//! `cribwork node-config`: the settings that a running node uses.
+
+use comfy_table::Table;
+use cribwork_server::health::Prober;
+use serde::Serialize;
+
+use super::check::{ANSWER_LIMIT, Check, Patience};
+use crate::failure::Failure;
+use crate::output::{print, table};
+use crate::run::Context;
+
+#[derive(Serialize)]
+struct NodeConfig<'c> {
+    /// Where the node was asked.
+    address: &'c str,
+    /// Null if it is no member of a cluster.
+    store: Option<u64>,
+    settings: Vec<Setting>,
+}
+
+/// The key and the value as a configuration file would have them.
+#[derive(Serialize)]
+struct Setting {
+    key: String,
+    value: String,
+}
+
+pub(super) async fn node_config(context: &Context, store: Option<u64>) -> Result<(), Failure> {
+    let deadline = context.runtime.now().saturating_add(context.global.timeout());
+    let check = Check::run(context, Patience::None).await;
+    let survey = &check.survey;
+    let is_member = |address: &str| survey.members().any(|(at, _)| at == address);
+    let found = survey.contacts.iter().find(|contact| match store {
+        Some(_) => contact.store() == store && is_member(&contact.address),
+        None => contact.answer.is_ok(),
+    });
+    let contact = found.ok_or_else(|| match store.filter(|_| survey.cluster().is_some()) {
+        Some(store) if survey.nodes().iter().any(|node| node.store == store) => {
+            no_answer(format!("store {store} does not answer"))
+        }
+        Some(store) => {
+            let hint = "list what there is: cribwork nodes";
+            Failure::new("CW-CLI-NOT-FOUND", format!("store {store} does not exist"), hint)
+        }
+        None => check.failure(),
+    })?;
+    let address = &contact.address;
+    let limit = ANSWER_LIMIT.min(deadline.saturating_sub(context.runtime.now()));
+    let report = Prober::new(context.runtime.clone()).settings(address, limit).await;
+    let report = report.map_err(|why| no_answer(format!("{address} does not answer: {why}")))?;
+    if report.settings.is_empty() {
+        let message =
+            format!("the node at {address} runs a build that does not report its settings");
+        let hint = "upgrade it, or read its flags, environment and configuration file";
+        return Err(Failure::new("CW-CLI-OLD-NODE", message, hint));
+    }
+    let settings = report.settings.into_iter().map(|it| Setting { key: it.key, value: it.value });
+    let config = NodeConfig { address, store: contact.store(), settings: settings.collect() };
+    print(context.global.output, &config, settings_table)
+}
+
+fn no_answer(message: String) -> Failure {
+    let hint = "start the node, or give the address that it listens on with --endpoints";
+    Failure { retryable: true, ..Failure::new("CW-CLI-UNHEALTHY", message, hint) }
+}
+
+fn settings_table(config: &NodeConfig<'_>) -> Table {
+    let mut rows = table(["KEY", "VALUE"]);
+    rows.add_rows(config.settings.iter().map(|it| vec![&it.key, &it.value]));
+    rows
+}
