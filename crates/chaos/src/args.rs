@@ -57,6 +57,9 @@ pub(crate) struct Run {
     /// Kinds of faults, as in `list` [default: all]
     #[arg(long, value_delimiter = ',', value_parser = kind, value_name = "KIND,...")]
     pub(crate) kinds: Vec<Kind>,
+    /// How long every fault lasts; from 6s on, each one tests `cribwork health` [default: from the seed]
+    #[arg(long, value_parser = humantime::parse_duration)]
+    pub(crate) hold: Option<Duration>,
     /// Workers of each workload
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub(crate) workers: u32,

@@ -16,6 +16,9 @@ const LIBRARIES: [&str; 4] = [
 /// How far it jumps, seconds.
 const JUMPS_S: [i64; 8] = [-1, 1, -10, 10, -120, 120, -7200, 7200];
 
+/// A node trusts a wall clock that is this close to those of its peers, seconds.
+pub(crate) const TOLERATED_S: i64 = 5;
+
 /// The library.
 pub(crate) fn library() -> anyhow::Result<&'static str> {
     let found = LIBRARIES.into_iter().find(|path| Path::new(path).exists());

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 
 use crate::cluster::{Cluster, TERMINATE_LIMIT};
-use crate::nemesis::Target;
+use crate::health::Window;
+use crate::nemesis::{Degraded, Target, unix_ms};
 use crate::schedule::Fault;
 use crate::stores::{self, CORRUPTION};
 
@@ -83,8 +84,10 @@ pub(crate) fn flip_log(cluster: &mut Cluster, fault: &Fault, one: usize) -> anyh
         Ok((path, bytes))
     };
     stop.wait("a log with a middle", LOG_LIMIT, long)?;
+    let from_ms = unix_ms();
     node.kill9();
     let mut target = Target::new(node.setup.name.clone());
+    target.degraded = Degraded::Never;
     let Ok((path, bytes)) = long() else {
         // It has moved on to a new file between the look and the kill.
         target.note("no log with a middle: nothing flipped".to_owned());
@@ -109,6 +112,7 @@ pub(crate) fn flip_log(cluster: &mut Cluster, fault: &Fault, one: usize) -> anyh
     if !flip.undo()? {
         target.problem(format!("{} was damaged and is gone", path.display()));
     }
+    target.degraded = Degraded::During(Window { from_ms, to_ms: unix_ms() });
     node.start()?;
     Ok(target)
 }
@@ -124,8 +128,10 @@ pub(crate) fn flip_table(
     let binary = cluster.binary().to_owned();
     let node = &mut cluster.nodes[one];
     // What it has in memory goes into table files.
+    let from_ms = unix_ms();
     node.terminate(&stop, TERMINATE_LIMIT)?;
     let mut target = Target::new(node.setup.name.clone());
+    target.degraded = Degraded::Never;
     let files = match stores::show(&binary, &node.setup.data)? {
         Ok(files) => files,
         Err(said) => bail!("the store of {} before any damage: {said}", node.setup.name),
@@ -143,6 +149,8 @@ pub(crate) fn flip_table(
     };
     let flip = Flip::new(&file.path, file.bytes / 2, (fault.pick >> 8) as u8)?;
     let heard = node.log().len();
+    // From here on the node serves, until it reads the damaged block.
+    target.degraded = Degraded::During(Window { from_ms, to_ms: unix_ms() });
     node.start()?;
     let begun = Instant::now();
     let mut ended = None;

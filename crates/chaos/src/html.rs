@@ -145,29 +145,30 @@ fn kinds(report: &Report, page: &mut String) {
     page.push_str(
         "<h2>By kind</h2>\n<table><tr><th>kind<th class=\"n\">faults<th class=\"n\">longest gap, ms\
          <th class=\"n\">median gap, ms<th class=\"n\">slowest operation, ms\
-         <th class=\"n\">longest recovery, ms<th>what it is</tr>\n",
+         <th class=\"n\">longest recovery, ms<th>health<th>what it is</tr>\n",
     );
     for row in &report.kinds {
         let _ = writeln!(
             page,
             "<tr><td>{}<td class=\"n\">{}<td class=\"n\">{:.0}<td class=\"n\">{:.0}<td class=\"n\">{:.0}\
-             <td class=\"n\">{:.0}<td>{}</tr>",
+             <td class=\"n\">{:.0}<td>{}<td>{}</tr>",
             dot(row.kind),
             row.runs,
             row.gap_ms_max,
             row.gap_ms_median,
             row.slowest_ms_max,
             row.recovery_ms_max,
+            escape(&row.health.told()),
             row.kind.what()
         );
     }
     for skipped in &report.skipped {
         let name = skipped.kind.name();
         let reason = escape(&skipped.reason);
-        let _ = writeln!(page, "<tr><td>{name}<td colspan=6>SKIPPED: {reason}</tr>");
+        let _ = writeln!(page, "<tr><td>{name}<td colspan=7>SKIPPED: {reason}</tr>");
     }
     for kind in &report.not_reached {
-        let _ = writeln!(page, "<tr><td>{}<td colspan=6>not reached in the time</tr>", kind.name());
+        let _ = writeln!(page, "<tr><td>{}<td colspan=7>not reached in the time</tr>", kind.name());
     }
     page.push_str("</table>\n");
 }

@@ -6,7 +6,7 @@
 //!
 //! Data flow: `args` -> `probe` says what is possible -> `cluster` makes network, disks and nodes
 //! -> `load` starts the workloads -> `schedule` chooses faults from the seed and `nemesis` does
-//! them -> the workloads judge what they saw -> `stores` compares what is left on the stopped nodes' disks
+//! them, while `health` checks that the cluster admits each one -> the workloads judge what they saw -> `stores` compares what is left on the stopped nodes' disks
 //! -> `gaps` lays the faults over the history -> `report`.
 //!
 //! Invariant: whatever ends a run (success, failure, Ctrl-C), processes, mounts, loop devices, cgroups
@@ -25,6 +25,7 @@ mod damage;
 mod disk;
 mod eio;
 mod gaps;
+mod health;
 mod html;
 mod kind;
 mod load;

@@ -8,6 +8,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::cluster::{Cluster, READY_LIMIT};
+use crate::health::{Probes, Timing, Window};
 use crate::kind::Kind;
 use crate::nft::Rule;
 use crate::process::Process;
@@ -44,6 +45,8 @@ pub(crate) struct Done {
     pub(crate) problems: Vec<String>,
     /// Whether the cluster became whole in time.
     pub(crate) recovered: bool,
+    /// How soon `cribwork health` failed, and passed again.
+    pub(crate) health: Timing,
 }
 
 /// Does one fault.
@@ -51,13 +54,28 @@ pub(crate) struct Done {
 /// # Errors
 /// If the harness itself failed or is to stop: the fault may still be there.
 pub(crate) fn strike(cluster: &mut Cluster, fault: &Fault) -> anyhow::Result<Done> {
-    let begun_ms = unix_ms();
-    let target = act(cluster, fault).with_context(|| format!("fault {}", fault.kind.name()))?;
+    let probes = Probes::start(cluster)?;
+    let (kind, begun_ms) = (fault.kind, unix_ms());
+    let target = act(cluster, fault).with_context(|| format!("fault {}", kind.name()))?;
     let undone_ms = unix_ms();
-    let Target { name: target, mut notes, mut problems } = target;
-    let recovered = recover(cluster, fault.kind, &mut notes, &mut problems)?;
+    let Target { name: target, mut notes, mut problems, degraded } = target;
+    let recovered = recover(cluster, kind, &mut notes, &mut problems)?;
     let ready_ms = unix_ms();
-    Ok(Done { kind: fault.kind, target, begun_ms, undone_ms, ready_ms, notes, problems, recovered })
+    let degraded = match degraded {
+        Degraded::Throughout => Some(Window { from_ms: begun_ms, to_ms: undone_ms }),
+        Degraded::During(window) => Some(window),
+        Degraded::Never => None,
+    };
+    let health = Timing::of(&probes.finish(&cluster.stop, undone_ms)?, degraded, undone_ms);
+    problems.extend(health.problems());
+    Ok(Done { kind, target, begun_ms, undone_ms, ready_ms, notes, problems, recovered, health })
+}
+
+/// When a fault leaves the cluster worse off, so that `cribwork health` must fail.
+pub(crate) enum Degraded {
+    Throughout,
+    During(Window),
+    Never,
 }
 
 /// What a fault hit.
@@ -65,6 +83,7 @@ pub(crate) struct Target {
     name: String,
     notes: Vec<String>,
     problems: Vec<String>,
+    pub(crate) degraded: Degraded,
 }
 
 impl Target {
@@ -73,7 +92,8 @@ impl Target {
     }
 
     pub(crate) fn new(name: impl Into<String>) -> Self {
-        Self { name: name.into(), notes: Vec::new(), problems: Vec::new() }
+        let degraded = Degraded::Throughout;
+        Self { name: name.into(), notes: Vec::new(), problems: Vec::new(), degraded }
     }
 
     /// Adds what was to be expected.
@@ -231,7 +251,11 @@ fn clock_jump(cluster: &mut Cluster, fault: &Fault, one: usize) -> anyhow::Resul
     clock.set(jump_s)?;
     cluster.stop.sleep(fault.hold)?;
     clock.set(0)?;
-    Ok(Target::new(format!("{} by {jump_s:+} s", names(cluster, &[one]))))
+    let mut target = Target::new(format!("{} by {jump_s:+} s", names(cluster, &[one])));
+    if jump_s.abs() <= clock::TOLERATED_S {
+        target.degraded = Degraded::Never;
+    }
+    Ok(target)
 }
 
 fn slow_disk(cluster: &mut Cluster, fault: &Fault, one: usize) -> anyhow::Result<Target> {
@@ -274,6 +298,10 @@ fn disk_full(cluster: &mut Cluster, fault: &Fault, one: usize) -> anyhow::Result
 fn rolling_restart(cluster: &mut Cluster, fault: &Fault, one: usize) -> anyhow::Result<Target> {
     let nodes = cluster.nodes.len();
     let mut target = Target::new("each node");
+    // Between two restarts the cluster is healthy, so the first one is measured.
+    let from_ms = unix_ms();
+    let to_ms = from_ms + fault.hold.as_secs_f64() * 1e3;
+    target.degraded = Degraded::During(Window { from_ms, to_ms });
     for step in 0..nodes {
         if let Err(error) = cluster.bounce((one + step) % nodes, fault.hold) {
             cluster.stop.check()?;
@@ -306,7 +334,7 @@ fn admin(cluster: &mut Cluster, fault: &Fault) -> anyhow::Result<Target> {
         cluster.stop.sleep(ADMIN_PERIOD)?;
     }
     let done = format!("{splits} splits, {merges} merges, {moves} leaders moved");
-    Ok(Target::new(format!("{done}, {refused} refused")))
+    Ok(Target { degraded: Degraded::Never, ..Target::new(format!("{done}, {refused} refused")) })
 }
 
 /// The number of a range.

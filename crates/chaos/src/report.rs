@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::gaps::Seen;
+use crate::health::Timing;
 use crate::kind::Kind;
 use crate::load::Ended;
 use crate::nemesis::Done;
@@ -48,6 +49,7 @@ pub(crate) struct FaultRow {
     pub(crate) gap_ms: f64,
     /// Longest operation that overlaps it.
     pub(crate) slowest_ms: f64,
+    pub(crate) health: Timing,
     pub(crate) notes: Vec<String>,
     pub(crate) problems: Vec<String>,
 }
@@ -62,6 +64,8 @@ pub(crate) struct KindRow {
     pub(crate) slowest_ms_max: f64,
     /// Longest time from undoing it until the cluster was whole.
     pub(crate) recovery_ms_max: f64,
+    /// The worst times of `cribwork health`.
+    pub(crate) health: Timing,
 }
 
 /// A kind that this machine cannot do.
@@ -156,6 +160,8 @@ impl Report {
     pub(crate) fn summary(&self) -> Value {
         let gaps: BTreeMap<_, _> =
             self.kinds.iter().map(|row| (row.kind.name(), row.gap_ms_max)).collect();
+        let health: BTreeMap<_, _> =
+            self.kinds.iter().map(|row| (row.kind.name(), &row.health)).collect();
         let load = |name| self.loads.iter().find(|load| load.name == name).map(|load| &load.report);
         json!({
             "ok": self.ok,
@@ -163,6 +169,7 @@ impl Report {
             "seed": self.seed,
             "faults": self.faults.len(),
             "gap_ms": gaps,
+            "health": health,
             "skipped": self.skipped,
             "not_reached": self.not_reached,
             "problems": self.problems,
@@ -191,6 +198,7 @@ fn row(done: &Done, begun_unix_ms: f64, seen: &Seen) -> FaultRow {
         ready_s: seconds(done.ready_ms),
         gap_ms: round(seen.gap_ms(window), 1),
         slowest_ms: round(seen.slowest_ms(window), 1),
+        health: done.health.clone(),
         notes: done.notes.clone(),
         problems: done.problems.clone(),
     }
@@ -212,6 +220,7 @@ fn by_kind(faults: &[FaultRow]) -> Vec<KindRow> {
             gap_ms_median: round((gaps[(gaps.len() - 1) / 2] + gaps[gaps.len() / 2]) / 2.0, 1),
             slowest_ms_max: most(|row| row.slowest_ms),
             recovery_ms_max: round(most(|row| (row.ready_s - row.end_s) * 1e3), 1),
+            health: Timing::worst(rows.iter().map(|row| &row.health)),
         }
     });
     rows.collect()
@@ -251,6 +260,7 @@ mod tests {
             notes: Vec::new(),
             problems: Vec::new(),
             recovered: true,
+            health: Timing::default(),
         }
     }
 

@@ -147,7 +147,7 @@ fn run(options: &Run, stop: &Stop) -> anyhow::Result<Verdict> {
     }
     findings.begun_unix_ms = unix_ms();
     findings.duration_s = duration.as_secs_f64();
-    let whole = torment(&mut cluster, &mut findings, &mut loads, duration)?;
+    let whole = torment(&mut cluster, &mut findings, &mut loads, options)?;
     if whole && let Err(error) = cluster.wait_ready(READY_LIMIT) {
         findings.problems.push(format!("after the last fault: {error:#}"));
     }
@@ -206,11 +206,12 @@ fn torment(
     cluster: &mut Cluster,
     findings: &mut Findings,
     loads: &mut [Load],
-    duration: Duration,
+    run: &Run,
 ) -> anyhow::Result<bool> {
     let begun = std::time::Instant::now();
-    for fault in Schedule::new(findings.seed, &findings.kinds) {
-        if begun.elapsed() + fault.pause + fault.hold + ROOM + TAIL > duration {
+    for mut fault in Schedule::new(findings.seed, &findings.kinds) {
+        fault.hold = run.hold.unwrap_or(fault.hold);
+        if begun.elapsed() + fault.pause + fault.hold + ROOM + TAIL > run.duration {
             break;
         }
         cluster.stop.sleep(fault.pause)?;
@@ -238,6 +239,7 @@ fn tell(done: &Done, begun_unix_ms: f64) {
         (done.undone_ms - done.begun_ms) / 1e3,
         (done.ready_ms - done.undone_ms) / 1e3
     );
+    eprintln!("          health: {}", done.health.told());
     for note in &done.notes {
         eprintln!("          {note}");
     }
@@ -300,12 +302,13 @@ fn print(report: &Report, out: &Path, format: Format) {
             );
             for row in &report.kinds {
                 println!(
-                    "{:18} {:3} faults, longest gap {:6.0} ms, slowest operation {:6.0} ms, recovery {:6.0} ms",
+                    "{:18} {:3} faults, longest gap {:6.0} ms, slowest operation {:6.0} ms, recovery {:6.0} ms, health {}",
                     row.kind.name(),
                     row.runs,
                     row.gap_ms_max,
                     row.slowest_ms_max,
-                    row.recovery_ms_max
+                    row.recovery_ms_max,
+                    row.health.told()
                 );
             }
             for skipped in &report.skipped {
