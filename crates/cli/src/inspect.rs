@@ -6,13 +6,13 @@ mod node_config;
 mod report;
 mod version;
 
-use cribwork_server::health::Verdict;
+use cribwork_server::health::{ProblemKind, Verdict};
 
 use self::check::{Check, Patience};
 use self::report::Report;
 use crate::args::{Format, Inspect};
 use crate::failure::Failure;
-use crate::output::{line, print, print_fields};
+use crate::output::{line, print, print_fields, warn};
 use crate::run::Context;
 use crate::shapes::{Node, Status, nodes_table};
 
@@ -61,6 +61,11 @@ async fn health(context: &Context, wait: bool) -> Result<(), Failure> {
 async fn nodes(context: &Context) -> Result<(), Failure> {
     let check = Check::of_cluster(context, Patience::Placement).await?;
     let survey = &check.survey;
+    // The list has no row for these endpoints.
+    let strangers = [ProblemKind::OtherCluster, ProblemKind::NotMember];
+    for problem in check.health.problems.iter().filter(|it| strangers.contains(&it.kind)) {
+        warn(&context.global, &problem.message);
+    }
     let node = |node| Node::new(node, survey);
     let nodes: Vec<_> = survey.nodes().into_iter().map(node).collect();
     print(context.global.output, &nodes, nodes_table)?;

@@ -5,6 +5,8 @@ use std::time::Duration;
 use cribwork_server::health::{Health, NoAnswer, Prober, ProblemKind, Survey, judge};
 use cribwork_types::RuntimeExt;
 
+use crate::args::Global;
+use crate::deadline::{Kind, within};
 use crate::failure::Failure;
 use crate::run::Context;
 
@@ -76,15 +78,20 @@ impl Check {
         if check.survey.cluster().is_some() {
             return Ok(check);
         }
-        // The client would wait for silent endpoints again, and it does not know why a node cannot join.
+        // `within` would wait for silent endpoints again, and it does not know why a node cannot join.
         if check.may_be_slow_network() || check.health.problems.len() > 1 {
             return Err(check.failure());
         }
-        let left = || context.global.timeout().saturating_sub(context.runtime.now() - begun);
-        context.admin().with_timeout(left()).status().await?;
+        let runtime = &context.runtime;
+        let left = |limit: Duration| limit.saturating_sub(runtime.now().saturating_sub(begun));
+        let global = Global { timeout: context.global.timeout.map(left), ..context.global.clone() };
+        let rest = Context { global, runtime: runtime.clone() };
+        within(&rest, Kind::Read, async { Ok(()) }).await?;
         // A node has come up meanwhile.
-        let again = context.runtime.timeout(left(), Self::run(context, patience)).await;
-        again.map_err(|_| check.failure())
+        match runtime.timeout(left(context.global.timeout()), Self::run(context, patience)).await {
+            Ok(again) if again.survey.cluster().is_some() => Ok(again),
+            _ => Err(check.failure()),
+        }
     }
 
     fn new(survey: Survey) -> Self {
