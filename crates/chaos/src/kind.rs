@@ -107,7 +107,7 @@ impl Kind {
             Kind::PartitionLeader => "the node that leads most is cut off from nodes and clients",
             Kind::Loss => "every node loses 30 % of the packets that other nodes send it",
             Kind::ClockJump => "the wall clock of one node jumps and jumps back",
-            Kind::SlowDisk => "one node writes at most 256 KiB and 40 times a second",
+            Kind::SlowDisk => "one node writes at most 256 KiB and 4 times a second",
             Kind::FailingDisk => "fsync, fdatasync and writes of one node fail with EIO",
             Kind::DiskFull => "the disk of one node is full, then has room again",
             Kind::BitFlipTable => {

@@ -8,7 +8,8 @@ use anyhow::{Context, bail};
 
 /// What is left of a disk.
 const BYTES_PER_SECOND: u64 = 256 * 1024;
-const WRITES_PER_SECOND: u64 = 40;
+/// So few that every sync takes longer than the default of the setting `slow_sync`.
+const WRITES_PER_SECOND: u64 = 4;
 
 const V1: &str = "/sys/fs/cgroup/blkio";
 const V2: &str = "/sys/fs/cgroup";
