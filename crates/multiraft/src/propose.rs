@@ -342,7 +342,8 @@ impl Replica {
                     return self.decide_later(id.number, "the entry was discarded here");
                 }
                 Ok(Err(WriteError::Fatal(why))) => {
-                    tracing::warn!(range = %self.range_id(), why, "a proposal met a dead instance");
+                    // Routine when the node stops. The driver logs an instance that has failed.
+                    tracing::debug!(range = %self.range_id(), why, "a proposal met a dead instance");
                     return self.decide_later(id.number, "the replica restarted");
                 }
                 Err(_) => {

@@ -17,6 +17,8 @@ const TIMES_SLOWER: u64 = 5;
 /// Ids that one message lists.
 const LISTED_MAX: usize = 8;
 
+const CHECK_NETWORK: &str =
+    "check the network between the nodes; `cribwork nodes` lists their addresses";
 const RESTORE_QUORUM: &str =
     "start the stopped nodes; if they are lost for good, see `cribwork store recover --help`";
 
@@ -35,8 +37,11 @@ pub fn judge(survey: &Survey) -> Health {
     let present = stores.iter().map(|node| node.store).filter(|store| !judge.concerns(*store));
     let present: BTreeSet<u64> = present.collect();
     let reports: Vec<&NodeReport> = present.iter().filter_map(|it| survey.report(*it)).collect();
+    let connected = judge.cut_off(&reports, &present);
     for report in &reports {
-        judge.network(report, &present);
+        if connected.contains(&store_of(report)) {
+            judge.network(report, &connected);
+        }
         judge.machine(report, &reports);
         judge.replicas(report);
     }
@@ -152,6 +157,24 @@ impl Judge<'_> {
         self.add(Kind::Down, Some(id), format!("store {id} is down ({address}: {why})"), hint);
     }
 
+    /// Names a store that hears none of several others, unless that is true of most. Gives the remaining stores.
+    fn cut_off(&mut self, reports: &[&NodeReport], present: &BTreeSet<u64>) -> BTreeSet<u64> {
+        let is_alone = |report: &&&NodeReport| {
+            let silent = report.silent_peers.iter().filter(|peer| present.contains(peer));
+            silent.count() + 1 == present.len()
+        };
+        let mut alone: BTreeSet<u64> =
+            reports.iter().filter(is_alone).map(|it| store_of(it)).collect();
+        if alone.len() * 2 >= present.len() {
+            alone.clear();
+        }
+        for id in &alone {
+            let message = format!("store {id} is cut off from the other stores");
+            self.add(Kind::Disconnected, Some(*id), message, CHECK_NETWORK);
+        }
+        present - &alone
+    }
+
     /// Whether a store is in contact with the `present` ones and with placement.
     fn network(&mut self, report: &NodeReport, present: &BTreeSet<u64>) {
         let id = store_of(report);
@@ -160,7 +183,7 @@ impl Judge<'_> {
         };
         let (silent, unstable) = (among(&report.silent_peers), among(&report.unstable_peers));
         let is_down = |node: &NodeInfo| node.store == id && node.state == StoreState::Down.name();
-        let hint = "check the network between the nodes; `cribwork nodes` lists their addresses";
+        let hint = CHECK_NETWORK;
         if !unstable.is_empty() {
             let message =
                 format!("store {id} keeps losing contact with {}", ids("store", &unstable));

@@ -171,6 +171,16 @@ fn what_a_node_reports_of_itself_degrades_the_cluster() {
 }
 
 #[test]
+fn a_partition_is_blamed_on_the_store_that_is_alone() {
+    let found = after(|survey| {
+        report(survey, 1).silent_peers = vec![2];
+        report(survey, 2).silent_peers = vec![1, 3];
+        report(survey, 3).silent_peers = vec![2];
+    });
+    assert_eq!(found, degraded(Kind::Disconnected, 2));
+}
+
+#[test]
 fn disks_that_are_slow_together_are_not_a_problem() {
     let all = after(|survey| (1..=3).for_each(|it| report(survey, it).sync_ms = Some(400)));
     assert_eq!(all.0, Verdict::Healthy);
