@@ -103,7 +103,8 @@ class Gate:
             node.finish()
 
     def restart(self, store: int, binary: str) -> None:
-        with self.step(f"restart node {store} with the {'new' if binary == self.new else 'old'} build", is_restart=True):
+        build = "new" if binary == self.new else "old"
+        with self.step(f"restart node {store} with the {build} build", is_restart=True):
             self.stop(store)
             self.start(store, binary)
             self.cluster.ask("drain", store, "--undo")
