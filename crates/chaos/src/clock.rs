@@ -5,6 +5,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 
+use crate::shell;
+
+const GUARD: &str = include_str!("../shim/before_faketime.c");
+
 /// Where distributions put the library.
 const LIBRARIES: [&str; 4] = [
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",
@@ -19,10 +23,12 @@ const JUMPS_S: [i64; 8] = [-1, 1, -10, 10, -120, 120, -7200, 7200];
 /// A node trusts a wall clock that is this close to those of its peers, seconds.
 pub(crate) const TOLERATED_S: i64 = 5;
 
-/// The library.
-pub(crate) fn library() -> anyhow::Result<&'static str> {
+/// For `LD_PRELOAD`: a guard that is compiled into `directory`, then the library.
+pub(crate) fn preload(directory: &Path) -> anyhow::Result<String> {
     let found = LIBRARIES.into_iter().find(|path| Path::new(path).exists());
-    found.context("libfaketimeMT.so.1 is not installed (package faketime)")
+    let library = found.context("libfaketimeMT.so.1 is not installed (package faketime)")?;
+    let guard = shell::compile_library(directory, "before_faketime", GUARD)?;
+    Ok(format!("{}:{library}", guard.display()))
 }
 
 /// A jump out of `pick`.
@@ -65,11 +71,11 @@ impl Clock {
 
 /// Checks that the library does what it should, on another program.
 pub(crate) fn probe(directory: &Path) -> anyhow::Result<()> {
-    let library = library()?;
+    let library = preload(directory)?;
     let clock = Clock::new(directory.join("clock"))?;
     clock.set(-86_400)?;
     let mut date = std::process::Command::new("date");
-    date.arg("+%s").env("LD_PRELOAD", library).envs(clock.environment());
+    date.arg("+%s").env("LD_PRELOAD", &library).envs(clock.environment());
     let said = String::from_utf8_lossy(&date.output()?.stdout).trim().to_owned();
     let real = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_secs();
     match said.parse::<u64>() {

@@ -61,7 +61,7 @@ impl Cluster {
             node.start()?;
         }
         let ranges = shape.ranges.to_string();
-        cluster.command(&["init", "--ranges", &ranges]).context("init")?;
+        cluster.command(&["init", "--ranges", &ranges, "--timeout", "60s"]).context("init")?;
         cluster.wait_ready(READY_LIMIT)?;
         Ok(cluster)
     }
@@ -109,7 +109,8 @@ impl Cluster {
             node.failing = Some(Failing::new(eio_file));
         }
         if can.wanted(Need::Clock) {
-            node.setup.preload.push(clock::library()?.to_owned());
+            let libraries = clock::preload(&node.setup.directory)?;
+            node.setup.preload.push(libraries);
             node.clock = Some(Clock::new(clock_file)?);
         }
         Ok(node)
@@ -135,7 +136,7 @@ impl Cluster {
             .output()?;
         if !output.status.success() {
             let said = String::from_utf8_lossy(&output.stderr);
-            bail!("cribwork {}: {}", arguments.join(" "), said.lines().next().unwrap_or_default());
+            bail!("cribwork {}: {}", arguments.join(" "), said.lines().last().unwrap_or_default());
         }
         Ok(serde_json::from_slice(&output.stdout)?)
     }

@@ -11,13 +11,7 @@ const SOURCE: &str = include_str!("../shim/failing_disk.c");
 
 /// Compiles the library into `directory`.
 pub(crate) fn compile(directory: &Path) -> anyhow::Result<PathBuf> {
-    shell::require(&[("cc", "gcc")])?;
-    let (source, library) = (directory.join("failing_disk.c"), directory.join("failing_disk.so"));
-    std::fs::write(&source, SOURCE)?;
-    let path = |path: &Path| path.display().to_string();
-    let words = ["cc", "-O1", "-shared", "-fPIC", "-o", &path(&library), &path(&source), "-ldl"];
-    shell::words(&words, "")?;
-    Ok(library)
+    shell::compile_library(directory, "failing_disk", SOURCE)
 }
 
 /// The switch of one node's disk.

@@ -1,6 +1,7 @@
 //! Commands of the system.
 
 use std::io::Write;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail};
@@ -30,6 +31,17 @@ pub(crate) fn words(words: &[&str], input: &str) -> anyhow::Result<String> {
         bail!("{}: {}: {}", words.join(" "), output.status, said.trim());
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Compiles C into the shared library `directory/name.so`.
+pub(crate) fn compile_library(directory: &Path, name: &str, text: &str) -> anyhow::Result<PathBuf> {
+    require(&[("cc", "gcc")])?;
+    let file = |ending| directory.join(name).with_extension(ending);
+    let (source, library) = (file("c"), file("so"));
+    std::fs::write(&source, text)?;
+    let path = |path: &Path| path.display().to_string();
+    words(&["cc", "-O1", "-shared", "-fPIC", "-o", &path(&library), &path(&source), "-ldl"], "")?;
+    Ok(library)
 }
 
 /// Whether a program is installed.
