@@ -105,7 +105,8 @@ fn a_dead_store_is_one_problem_before_placement_misses_it() {
     assert!(judge(&survey).problems[0].hint.contains("cribwork decommission 3"));
     view(&mut survey).nodes[2].state = "decommissioned".into();
     let health = judge(&survey);
-    assert_eq!((health.verdict, health.notes.len()), (Verdict::Healthy, 1), "{health:?}");
+    assert_eq!(health.verdict, Verdict::Healthy);
+    assert_eq!(health.notes[0], "the endpoint n3:1 does not answer (refused)");
 }
 
 #[test]

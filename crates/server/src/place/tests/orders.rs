@@ -230,6 +230,7 @@ fn settings_hold_over_restarts() {
         ("disk_reserve", "auto"),
         ("replace_differing", "off"),
         ("slow_sync", "100ms"),
+        ("hold_features", "off"),
     ];
     assert_eq!(values, kept);
 }
