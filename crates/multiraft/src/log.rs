@@ -154,6 +154,12 @@ impl RangeLog {
             }
         }
         inner.durable = inner.last.map(|last| last.index);
+        // Entries of an earlier process count too, or a log of large values would never be trimmed.
+        let first = inner.purged.map_or(0, |purged| purged.index + 1);
+        if inner.next_index() > first + inner.tail.len() as u64 {
+            let stored = keys::entries(range, first, inner.next_index());
+            inner.unpurged_bytes = engine.approximate_size_bytes(Cf::Raft, &stored);
+        }
         Ok(inner)
     }
 
@@ -183,8 +189,7 @@ impl RangeLog {
         (inner.purged, inner.last.max(inner.purged))
     }
 
-    /// About how many of the bytes that were appended since the log was opened are still in it: a cut takes all entries
-    /// for equally long.
+    /// About how many bytes the log holds: a cut takes all entries for equally long.
     pub(crate) fn unpurged_bytes(&self) -> u64 {
         self.inner.lock().unpurged_bytes
     }
