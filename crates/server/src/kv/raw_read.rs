@@ -105,21 +105,30 @@ impl PointRead for RawGetKeyTtlRequest {
     }
 }
 
+/// The `request_source` with which Cribwork's client asks a scan for TTLs. Each row's `commit_ts`, which raw rows do
+/// not use, is then its TTL in seconds plus one. Without this an export takes a request for each key.
+const WITH_TTL: &str = "cribwork-with-ttl";
+
 /// How one request scans.
 struct Scan {
     cf: Cf,
     key_only: bool,
     reverse: bool,
+    with_ttl: bool,
     now_ms: u64,
 }
 
 impl Scan {
     fn rows(&self, at: &Opened<'_>, rest: &KeyRange, limit: usize) -> Result<Vec<KvPair>, Failure> {
-        let Scan { cf, key_only, reverse, now_ms } = *self;
+        let Scan { cf, key_only, reverse, with_ttl, now_ms } = *self;
         let options = RawScanOptions { limit, key_only, reverse, now_ms };
         let found = raw_scan_within(&at.view, cf, rest, &options, STEP_BYTES)?;
-        let pair = |(key, value): (Bytes, Bytes)| KvPair { key, value, ..Default::default() };
-        Ok(found.into_iter().map(pair).collect())
+        let pair = |(key, value): (Bytes, Bytes)| {
+            let ttl = if with_ttl { raw_ttl_left_s(&at.view, cf, &key, now_ms)? } else { None };
+            let commit_ts = ttl.map_or(0, |seconds| seconds + 1);
+            Ok(KvPair { key, value, commit_ts, ..Default::default() })
+        };
+        found.into_iter().map(pair).collect()
     }
 
     /// Appends up to `limit` rows of `keys`, clipped to the range.
@@ -157,7 +166,8 @@ impl Read for RawScanRequest {
         let handle = core.read(&target).await?;
         let at = core.open(&target, &handle)?;
         let (key_only, reverse) = (self.key_only, self.reverse);
-        let scan = Scan { cf, key_only, reverse, now_ms: core.clock.now_ms() };
+        let with_ttl = self.context.as_ref().is_some_and(|it| it.request_source == WITH_TTL);
+        let scan = Scan { cf, key_only, reverse, with_ttl, now_ms: core.clock.now_ms() };
         let keys = scanned(self.start_key.clone(), self.end_key.clone(), reverse);
         let mut kvs = Vec::new();
         scan.run(&at, &keys, limit, allowance, &mut kvs).await?;
@@ -179,7 +189,7 @@ impl Read for RawBatchScanRequest {
         let handle = core.read(&target).await?;
         let at = core.open(&target, &handle)?;
         let (key_only, reverse) = (self.key_only, self.reverse);
-        let scan = Scan { cf, key_only, reverse, now_ms: core.clock.now_ms() };
+        let scan = Scan { cf, key_only, reverse, with_ttl: false, now_ms: core.clock.now_ms() };
         let mut kvs = Vec::new();
         for (at_range, range) in self.ranges.iter().enumerate() {
             // As in TiKV, an interval without an end ends where the next one starts, if that is further on.
@@ -206,7 +216,7 @@ impl Command for RawChecksumRequest {
         let handle = core.read(&target).await?;
         let at = core.open(&target, &handle)?;
         let now_ms = core.clock.now_ms();
-        let scan = Scan { cf: Cf::Raw, key_only: false, reverse: false, now_ms };
+        let scan = Scan { cf: Cf::Raw, key_only: false, reverse: false, with_ttl: false, now_ms };
         let mut sum = RawChecksum::default();
         for range in self.ranges {
             let keys = KeyRange { start: range.start_key, end: range.end_key };
