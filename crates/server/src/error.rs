@@ -105,7 +105,7 @@ pub enum ServerError {
         theirs: ClusterId,
     },
     /// Some nodes run a build that could not read what this would write.
-    #[error("{} has to wait until all nodes know it; not yet: store {}", feature.name(), list(stores))]
+    #[error("{} has to wait until all nodes know it; {}", feature.name(), held_back_by(stores))]
     NotAgreed {
         /// What they have to know.
         feature: Feature,
@@ -222,9 +222,13 @@ impl ServerError {
     }
 }
 
-/// Ids for people.
-fn list(stores: &[StoreId]) -> String {
-    stores.iter().map(StoreId::to_string).collect::<Vec<_>>().join(", ")
+/// What keeps the feature level from rising.
+fn held_back_by(stores: &[StoreId]) -> String {
+    let ids: Vec<String> = stores.iter().map(StoreId::to_string).collect();
+    match ids.is_empty() {
+        true => "they do, but the feature level has not risen".to_owned(),
+        false => format!("not yet: store {}", ids.join(", ")),
+    }
 }
 
 fn raft_code(error: &RaftError) -> Code {
@@ -373,8 +377,8 @@ impl CodedError for ServerError {
                 "check the addresses: one of the two nodes belongs to another cluster"
             }
             ServerError::NotAgreed { .. } => {
-                "upgrade those nodes, or decommission them if they are gone; a cluster that has just \
-                 begun agrees within seconds"
+                "upgrade those nodes, or decommission them if they are gone, and switch \
+                 hold_features off; a cluster that has just begun agrees within seconds"
             }
             ServerError::OldBuild { .. } => {
                 "run the build that the other nodes run, or a newer one"
