@@ -1,21 +1,13 @@
-//! A wall clock of its own for a node, by libfaketime. The monotonic clock stays as it is: it is what
+//! A wall clock of its own for a node, by a preloaded library in C. The monotonic clock stays as it is: it is what
 //! leases and deadlines go by, and no machine's jumps.
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 
 use crate::shell;
 
-const GUARD: &str = include_str!("../shim/before_faketime.c");
-
-/// Where distributions put the library.
-const LIBRARIES: [&str; 4] = [
-    "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",
-    "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1",
-    "/usr/lib64/faketime/libfaketimeMT.so.1",
-    "/usr/lib/faketime/libfaketimeMT.so.1",
-];
+const SOURCE: &str = include_str!("../shim/wrong_clock.c");
 
 /// How far it jumps, seconds.
 const JUMPS_S: [i64; 8] = [-1, 1, -10, 10, -120, 120, -7200, 7200];
@@ -23,12 +15,9 @@ const JUMPS_S: [i64; 8] = [-1, 1, -10, 10, -120, 120, -7200, 7200];
 /// A node trusts a wall clock that is this close to those of its peers, seconds.
 pub(crate) const TOLERATED_S: i64 = 5;
 
-/// For `LD_PRELOAD`: a guard that is compiled into `directory`, then the library.
+/// Compiles the library into `directory`, and gives its path for `LD_PRELOAD`.
 pub(crate) fn preload(directory: &Path) -> anyhow::Result<String> {
-    let found = LIBRARIES.into_iter().find(|path| Path::new(path).exists());
-    let library = found.context("libfaketimeMT.so.1 is not installed (package faketime)")?;
-    let guard = shell::compile_library(directory, "before_faketime", GUARD)?;
-    Ok(format!("{}:{library}", guard.display()))
+    Ok(shell::compile_library(directory, "wrong_clock", SOURCE)?.display().to_string())
 }
 
 /// A jump out of `pick`.
@@ -51,16 +40,11 @@ impl Clock {
     }
 
     /// What a process needs in its environment, beside the library.
-    pub(crate) fn environment(&self) -> [(&'static str, String); 3] {
-        [
-            ("FAKETIME_TIMESTAMP_FILE", self.file.display().to_string()),
-            ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
-            // The file is read again after a second. Without a cache each look at the clock reads it.
-            ("FAKETIME_CACHE_DURATION", "1".to_owned()),
-        ]
+    pub(crate) fn environment(&self) -> [(&'static str, String); 1] {
+        [("CRIBWORK_CHAOS_CLOCK", self.file.display().to_string())]
     }
 
-    /// Makes it wrong by `offset_s`, within a second.
+    /// Makes it wrong by `offset_s`, within a tenth of a second.
     pub(crate) fn set(&self, offset_s: i64) -> anyhow::Result<()> {
         // In place by renaming: a process never reads half of it.
         let new = self.file.with_extension("new");
