@@ -144,6 +144,10 @@ impl Judge<'_> {
             (None, None) => "not asked".to_owned(),
         };
         if survey.runs(node) {
+            // With only heartbeats to go by, it may also have died or hung a moment ago.
+            let is_proven = survey.report(id).is_some() || node.state == UNREACHABLE;
+            let fix =
+                if is_proven { fix } else { format!("check its process and network, or {fix}") };
             let kind = if other.is_some() { Kind::DuplicateAddress } else { Kind::Unreachable };
             let message = format!("store {id} runs, but does not answer at {address} ({why})");
             return self.add(kind, Some(id), message, fix);

@@ -95,10 +95,18 @@ impl Prober {
         request: ReportRequest,
         limit: Duration,
     ) -> Result<NodeReport, NoAnswer> {
-        let answer = match self.runtime.timeout(limit, self.report(address, request)).await {
-            Ok(answer) => answer.map_err(no_answer),
-            Err(_) => Err(NoAnswer::TimedOut),
+        let once = || async move { self.report(address, request).await.map_err(no_answer) };
+        let call = async {
+            match once().await {
+                // A process that is dying also breaks a connection, but it refuses the next one.
+                Err(NoAnswer::NotANode) => {
+                    self.peers.forget(address);
+                    once().await
+                }
+                answer => answer,
+            }
         };
+        let answer = self.runtime.timeout(limit, call).await.unwrap_or(Err(NoAnswer::TimedOut));
         answer.inspect_err(|_| self.peers.forget(address))
     }
 
