@@ -193,6 +193,11 @@ impl LogWriter {
         self.handle.shared.syncs.lately(now)
     }
 
+    /// As [`Self::sync_time`], for three of the last five seconds. For health checks, which should notice a change soon.
+    pub fn recent_sync_time(&self, now: Duration) -> Option<Duration> {
+        self.handle.shared.syncs.just_now(now)
+    }
+
     /// Refuses further appends and completes when all earlier ones are written and called back.
     pub async fn close(&self) {
         let shared = &self.handle.shared;

@@ -46,13 +46,23 @@ impl SyncTimes {
 
     /// What the longest sync of a second took at least in half of them; `None` if fewer had any.
     pub(super) fn lately(&self, now: Duration) -> Option<Duration> {
+        self.reached(now, SECONDS, SECONDS / 2)
+    }
+
+    /// The same for three of the last five seconds: it follows a change sooner.
+    pub(super) fn just_now(&self, now: Duration) -> Option<Duration> {
+        self.reached(now, 5, 3)
+    }
+
+    /// What the longest sync of a second took at least in `times` of the last `seconds`.
+    fn reached(&self, now: Duration, seconds: usize, times: usize) -> Option<Duration> {
         let mut seen = *self.seen.lock();
         seen.end(now);
         let recent = seen.seconds.into_iter().flatten();
-        let recent = recent.filter(|(second, _)| second + SECONDS as u64 > now.as_secs());
+        let recent = recent.filter(|(second, _)| second + seconds as u64 > now.as_secs());
         let mut longest: Vec<Duration> = recent.map(|(_, longest)| longest).collect();
         longest.sort_unstable();
-        longest.len().checked_sub(SECONDS / 2).map(|at| longest[at])
+        longest.len().checked_sub(times).map(|at| longest[at])
     }
 }
 
@@ -86,6 +96,14 @@ mod tests {
         assert_eq!(slow.lately(ms(10_000)), Some(ms(2)), "the first second is too long ago");
         assert_eq!(slow.lately(ms(15_000)), None, "too few to tell");
         assert_eq!(seen(&[(9_000, 300)]).lately(ms(9_900)), None);
+    }
+
+    #[test]
+    fn three_slow_seconds_show_in_the_short_window_only() {
+        let times = seen(&[(0, 2), (1_000, 2), (2_000, 300), (3_000, 300), (4_000, 300)]);
+        assert_eq!(times.just_now(ms(4_500)), Some(ms(300)));
+        assert_eq!(times.lately(ms(4_500)), Some(ms(2)));
+        assert_eq!(times.just_now(ms(7_000)), None);
     }
 
     #[test]

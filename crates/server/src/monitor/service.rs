@@ -146,6 +146,7 @@ fn add_store(report: &mut NodeReport, mut row: NodeInfo, node: &NodeState, membe
         report.differing += u64::from(replica.differs());
     }
     report.node = Some(row);
-    report.sync_ms = member.writer.sync_time(node.runtime.now()).map(|it| it.as_millis() as u64);
+    report.sync_ms =
+        member.writer.recent_sync_time(node.runtime.now()).map(|it| it.as_millis() as u64);
     report.wrong_clock = member.place.has_wrong_clock();
 }
