@@ -55,8 +55,9 @@ fn check_status(cluster: &Cluster, id: &Value) {
     let fields = ["cluster_id", "nodes_up", "nodes_down", "ranges", "under_replicated"];
     let others =
         ["leaderless", "operators", "tso_physical_ms", "placement_stores", "placement_leader"];
-    let health = ["nodes_full", "feature_level"];
-    has_fields(&status, &[&fields[..], &others, &health].concat());
+    let health = ["nodes_full", "feature_level", "replication_factor", "below_factor"];
+    let report = ["without_quorum", "verdict", "summary", "problems", "notes", "endpoints"];
+    has_fields(&status, &[&fields[..], &others, &health, &report].concat());
     assert_eq!(status["cluster_id"], *id);
     assert_eq!(status["nodes_down"], 0);
     assert_eq!(status["ranges"], RANGES + 1);
@@ -72,7 +73,10 @@ fn check_nodes(cluster: &mut Cluster) {
     assert_eq!(nodes.len(), 3);
     for (number, node) in nodes.iter().enumerate() {
         let fields = ["store", "address", "http", "zone", "state", "leaders", "replicas"];
-        has_fields(node, &[&fields[..], &["used_bytes", "capacity_bytes", "disk_full"]].concat());
+        has_fields(
+            node,
+            &[&fields[..], &["used_bytes", "capacity_bytes", "disk_full", "version"]].concat(),
+        );
         let flags = cluster.node(number).flags();
         assert_eq!(node["store"], number + 1, "stores in the order of the join list");
         assert_eq!(node["address"], *flags.listen);
