@@ -8,15 +8,13 @@ set -euo pipefail
 
 readonly packages=(libclang-dev g++ ccache make pkg-config git)
 
-readonly chaos_packages=(nftables iproute2 faketime xfsprogs e2fsprogs util-linux mount)
+readonly chaos_packages=(nftables iproute2 xfsprogs e2fsprogs util-linux mount)
 
 chaos_missing() {
   local tool
   for tool in nft ip xfs_io mkfs.ext4 nsenter fallocate losetup; do
     command -v "$tool" >/dev/null || echo "$tool"
   done
-  compgen -G '/usr/lib*/faketime/libfaketimeMT.so.1' >/dev/null ||
-    compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || echo libfaketime
 }
 
 if [[ ${1:-} == chaos ]]; then
