@@ -3,10 +3,11 @@
 //! One more voter on top of an odd number raises the quorum and tolerates no additional failure. So such a
 //! range gains two voters in one joint change. If only one store is available, the range gains a voter there
 //! only if it would survive the failure of that store, and of every zone whose failure it survives now.
+//! Nor do two new voters give a zone the majority in a range of three or more.
 
 use cribwork_types::StoreId;
 
-use crate::replicas::Books;
+use crate::replicas::{Books, Urgency};
 use crate::{RangeView, StoreView};
 
 /// How a range gains a voter on a chosen store.
@@ -44,19 +45,32 @@ pub(crate) fn plan(books: &Books<'_>, range: &RangeView, first: StoreId) -> Grow
     ))
 }
 
-/// The best store to gain a voter together with `first`: by zone, then one that has a learner, then by load.
+/// The stores that could gain a voter of `range`, busy or not.
+pub(crate) fn spare_stores<'a>(
+    books: &'a Books<'_>,
+    range: &'a RangeView,
+) -> impl Iterator<Item = &'a StoreView> {
+    books.view.stores.iter().filter(move |store| {
+        let held = range.descriptor.replica_on(store.id);
+        !held.is_some_and(|replica| replica.role.votes()) && books.unfit(store).is_none()
+    })
+}
+
+/// The best store to gain a voter together with `first`: by zone, then one that has a learner, then one that
+/// is not busy, then by load. A learner comes before being busy so that a running operator keeps its choice.
 fn second_store(books: &Books<'_>, range: &RangeView, first: StoreId) -> Option<StoreId> {
-    let held = |store: &StoreView| range.descriptor.replica_on(store.id);
-    let is_free = |store: &&StoreView| {
-        store.id != first
-            && !held(store).is_some_and(|replica| replica.role.votes())
-            && books.unfit(store).is_none()
-    };
     let first_zone = books.view.store(first).map_or("", |store| store.zone.as_str());
+    let beside_first = |store: &StoreView| !first_zone.is_empty() && store.zone == first_zone;
+    // Two more voters turn the largest possible minority into a majority.
+    let voters = range.descriptor.voters().count();
+    let zone_is_full = voters >= 3 && books.zone_mates(range, first, None) == voters / 2;
+    let is_allowed =
+        |store: &&StoreView| store.id != first && !(zone_is_full && beside_first(store));
     let rank = |store: &&StoreView| {
-        let beside_first = !first_zone.is_empty() && store.zone == first_zone;
-        let zone_mates = books.zone_mates(range, store.id, None) + usize::from(beside_first);
-        (zone_mates, held(store).is_none(), books.load(store.id), store.id)
+        let zone_mates = books.zone_mates(range, store.id, None) + usize::from(beside_first(store));
+        let lacks_learner = range.descriptor.replica_on(store.id).is_none();
+        let is_busy = !books.store_has_room(store.id, Urgency::Repair);
+        (zone_mates, lacks_learner, is_busy, books.load(store.id), store.id)
     };
-    books.view.stores.iter().filter(is_free).min_by_key(rank).map(|store| store.id)
+    spare_stores(books, range).filter(is_allowed).min_by_key(rank).map(|store| store.id)
 }

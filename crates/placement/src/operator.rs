@@ -213,8 +213,10 @@ impl Change<'_> {
     fn towards(&self, add: Option<StoreId>, remove: Option<StoreId>) -> Step {
         let descriptor = &self.range.descriptor;
         let votes = |store| descriptor.replica_on(store).is_some_and(|it| it.role.votes());
+        // An even number always gains a single voter, so it needs no `Books`, which visit every range.
+        let is_odd = !descriptor.voters().count().is_multiple_of(2);
         match (add, remove.filter(|store| descriptor.replica_on(*store).is_some())) {
-            (Some(first), None) if !votes(first) && self.is_live(first) => {
+            (Some(first), None) if is_odd && !votes(first) && self.is_live(first) => {
                 let books = Books::before(self.view, self.policy, descriptor.id);
                 match growth::plan(&books, self.range, first) {
                     Growth::Single => self.next(add, None),
@@ -229,8 +231,20 @@ impl Change<'_> {
                     remove: others.map(|it| it.id).collect(),
                 }
             }
+            (Some(added), Some(store)) if votes(added) && votes(store) && self.needs(store) => {
+                abort(format!("without store {store} it would survive fewer failures"))
+            }
             _ => self.next(add, remove),
         }
+    }
+
+    /// True if removing the voter on `store` would leave an even number of voters, fewer than wanted. A move
+    /// gets there if it began with too few voters and had to promote before it could remove.
+    fn needs(&self, store: StoreId) -> bool {
+        let voters = self.range.descriptor.voters().count();
+        self.is_live(store)
+            && !voters.is_multiple_of(2)
+            && voters <= self.policy.replication_factor.get()
     }
 
     /// True if the range shrinks to one voter, and its leader is fit to be that one.

@@ -102,13 +102,9 @@ pub(crate) fn look(books: &Books<'_>, range: &RangeView, scheduler: &'static str
         Need::Replace(lost, why) => {
             let why = format!("store {} {why}", lost.store);
             // Replacing the only voter passes through two voters, which growing first avoids.
-            if have == 1 && wanted > 1 {
-                let grown = add(books, range, scheduler, None, why.clone());
-                if grown.operator.is_some() {
-                    return grown;
-                }
-            }
-            add(books, range, scheduler, Some(lost.store), why)
+            // Growing needs two spare stores, and waits for them if they are busy.
+            let grows = have == 1 && wanted > 1 && growth::spare_stores(books, range).count() >= 2;
+            add(books, range, scheduler, (!grows).then_some(lost.store), why)
         }
         Need::TooFew => {
             let grown = add(books, range, scheduler, None, format!("{have} of {wanted} replicas"));

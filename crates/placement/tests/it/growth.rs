@@ -126,6 +126,41 @@ fn a_decommissioned_store_keeps_its_voters_until_another_can_take_them() {
 }
 
 #[test]
+fn single_voters_of_a_decommissioned_store_wait_for_busy_stores() {
+    for store_count in 3..=6 {
+        let ranges = (1..=20).map(|id| range(id, &[1], 1)).collect();
+        let mut model = Model::new(stores(store_count), ranges);
+        model.policy.replica_changes_per_store_max = 2;
+        model.store_mut(1).state = StoreState::Decommissioning;
+        // Store 2 is the best second store for every range, and so the first to be busy.
+        for store in 3..=store_count {
+            model.store_mut(store).zone = "shared".to_owned();
+        }
+        let counts = |model: &Model| -> Vec<usize> {
+            model.view.ranges.iter().map(|it| it.descriptor.voters().count()).collect()
+        };
+        for _ in 0..200 {
+            model.round(&mut || Fate::Done);
+            assert!(!counts(&model).contains(&2), "{store_count} stores: {:?}", counts(&model));
+        }
+        assert_eq!(counts(&model), [3; 20]);
+    }
+}
+
+#[test]
+fn two_new_voters_do_not_give_one_zone_the_majority() {
+    for (zones, counts) in
+        [("abcaa", &[3][..]), ("abcab", &[3, 5]), ("abcdd", &[3, 5]), ("aaaaa", &[3, 5])]
+    {
+        let mut model = cluster(5, &[1, 2, 3], 5);
+        for (store, zone) in (1..).zip(zones.chars()) {
+            model.store_mut(store).zone = zone.to_string();
+        }
+        assert_eq!(voter_counts(&mut model), counts, "{zones}");
+    }
+}
+
+#[test]
 fn balance_leaves_a_range_with_a_silent_voter_alone() {
     let mut model = cluster(5, &[1, 2, 3], 3);
     model.kill(3);

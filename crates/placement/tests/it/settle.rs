@@ -122,13 +122,14 @@ fn check_zones(model: &mut Model, round: &Round) {
     }
 }
 
-/// True if a store without a voter of the range is in a zone that holds exactly one.
-fn shares_a_zone_with_one_voter(model: &Model, range: RangeId) -> bool {
+/// True if all stores without a voter of the range are in one zone, which holds exactly one voter.
+fn spare_stores_share_a_zone_with_one_voter(model: &Model, range: RangeId) -> bool {
     let voters: Vec<_> = model.view.range(range).unwrap().descriptor.voters().collect();
     let (inside, outside): (Vec<_>, Vec<_>) =
         model.view.stores.iter().partition(|store| voters.iter().any(|it| it.store == store.id));
     let mates = |zone: &str| inside.iter().filter(|store| store.zone == zone).count();
-    outside.iter().any(|store| !store.zone.is_empty() && mates(&store.zone) == 1)
+    let zones: BTreeSet<&str> = outside.iter().map(|store| store.zone.as_str()).collect();
+    zones.len() == 1 && zones.iter().all(|zone| !zone.is_empty() && mates(zone) == 1)
 }
 
 fn check_at_rest(model: &Model, seed: u64) {
@@ -136,8 +137,9 @@ fn check_at_rest(model: &Model, seed: u64) {
     for range in &model.view.ranges {
         let id = range.descriptor.id;
         let voters = range.descriptor.voters().count();
-        // A fourth voter is not added if the failure of its zone would then stop the range.
-        let held_back = (voters, wanted) == (3, 4) && shares_a_zone_with_one_voter(model, id);
+        // Three voters gain none if the failure of the new ones' zone would then stop the range.
+        let held_back =
+            voters == 3 && wanted > 3 && spare_stores_share_a_zone_with_one_voter(model, id);
         assert!(voters == wanted || held_back, "seed {seed}: range {id}: {:?}", range.descriptor);
         assert!(held_back || range.descriptor.replicas.iter().all(|it| it.role.votes()));
         for decision in explain_range(&model.view, &model.policy, id) {
