@@ -8,7 +8,7 @@ use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch};
 use parking_lot::Mutex;
 use rocksdb::LiveFile;
 
-/// Spans kept for one family. Beyond that, neighbours are joined.
+/// Spans kept for one family. Beyond that, the closest neighbours are joined.
 const SPANS_MAX: usize = 1024;
 /// Bytes kept of a bound. Longer bounds are rounded outwards.
 const BOUND_BYTES_MAX: usize = 64;
@@ -71,11 +71,42 @@ impl Deletions {
         let start = Bytes::copy_from_slice(&start[..start.len().min(BOUND_BYTES_MAX)]);
         let spans = &mut self.spans.lock()[cf as usize];
         if spans.len() >= SPANS_MAX {
-            spans.sort_unstable_by(|a, b| a.start.cmp(&b.start));
-            *spans = spans.chunks(2).map(|pair| join(&pair[0], &pair[pair.len() - 1])).collect();
+            *spans = join_closest(std::mem::take(spans), SPANS_MAX / 2);
         }
         spans.push(KeyRange { start, end });
     }
+}
+
+/// Covers `spans` with at most `count` spans. Keeps the gaps whose bounds have the shortest common prefix,
+/// so that the keys between two distant groups of deletions stay unmarked.
+fn join_closest(mut spans: Vec<KeyRange>, count: usize) -> Vec<KeyRange> {
+    spans.sort_unstable_by(|a, b| a.start.cmp(&b.start));
+    spans.dedup_by(|right, left| {
+        let touches = left.end.is_empty() || right.start <= left.end;
+        if touches {
+            *left = join(left, right);
+        }
+        touches
+    });
+    // The index of the span after each gap.
+    let mut gaps: Vec<usize> = (1..spans.len()).collect();
+    gaps.sort_by_cached_key(|&at| common_prefix_bits(&spans[at - 1].end, &spans[at].start));
+    gaps.truncate(count - 1);
+    gaps.sort_unstable();
+    let mut joined: Vec<KeyRange> = Vec::new();
+    for (at, span) in spans.into_iter().enumerate() {
+        match joined.last_mut() {
+            Some(left) if gaps.binary_search(&at).is_err() => *left = join(left, &span),
+            _ => joined.push(span),
+        }
+    }
+    joined
+}
+
+fn common_prefix_bits(a: &[u8], b: &[u8]) -> usize {
+    let bytes = a.iter().zip(b).take_while(|(a, b)| a == b).count();
+    let bits = a.get(bytes).zip(b.get(bytes)).map_or(0, |(a, b)| (a ^ b).leading_zeros());
+    8 * bytes + bits as usize
 }
 
 /// The smallest span that covers both; `left` starts first.
@@ -119,6 +150,19 @@ mod tests {
         assert!(spans.iter().all(|it| it.start.len().max(it.end.len()) <= BOUND_BYTES_MAX));
         assert!(keys.iter().all(|key| spans.iter().any(|span| span.contains(key))));
         assert_eq!(deletions.take(Cf::Raw), []);
+    }
+
+    #[test]
+    fn steady_deletions_in_two_places_leave_the_keys_between_them_unmarked() {
+        let (deletions, mut batch) = (Deletions::default(), WriteBatch::new());
+        let key = |number: usize| format!("{}/{number:08}", ["a", "z", "z"][number % 3]);
+        let keys: Vec<String> = (0..8 * SPANS_MAX).map(key).collect();
+        keys.iter().for_each(|key| batch.delete(Cf::Raw, key.clone()));
+        deletions.note(&batch);
+        let spans = deletions.take(Cf::Raw);
+        let is_marked = |key: &str| spans.iter().any(|span| span.contains(key.as_bytes()));
+        assert!(keys.iter().all(|key| is_marked(key)));
+        assert!(!is_marked("m"));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use cribwork_types::{Cf, KeyRange, RangeId, Runtime};
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::GcMetrics;
-use super::space::{Unchecked, part_starts};
+use super::space::{Group, Unchecked, part_starts};
 
 /// Time between two looks.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -29,8 +29,12 @@ const ROWS_MANY: u64 = 64 * ROWS_MIN;
 const AGAIN_MIN: Duration = Duration::from_secs(300);
 /// A pause is so many times as long as the compaction before it.
 const PAUSE_FACTOR: u32 = 2;
-/// The same after a check that found too little garbage: such checks take a twentieth of a core at most.
+/// The same after a check that found too little garbage: such checks take about a twentieth of a core.
 const CHECK_PAUSE_FACTOR: u32 = 19;
+/// No pause is longer, so one slow step does not hold up all others.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// A round starts no further check after this time, so that the next round can note new deletions.
+const ROUND_MAX: Duration = Duration::from_secs(10);
 /// Least time between two compactions of the logs.
 const LOGS_AGAIN_MIN: Duration = Duration::from_secs(60);
 
@@ -87,10 +91,14 @@ impl Compaction {
                 self.paced(|| self.compact(&Cf::DATA, &span)).await;
             }
             self.note_deletions(&mut unchecked);
-            for (cf, span) in unchecked.take_due(self.runtime.now()) {
-                let reclaim = || match self.engine.is_worth_compacting(cf, &span)? {
-                    true => self.compact(&[cf], &span),
-                    false => Ok(false),
+            // Parts that fall due during the round wait for the next, which first notes their new deletions.
+            let (begun, mut any_due) = (self.runtime.now(), true);
+            while any_due && self.runtime.now() < begun + ROUND_MAX {
+                let reclaim = || {
+                    let size = |cf, span: &KeyRange| self.engine.approximate_size_bytes(cf, span);
+                    let group = unchecked.take_due(begun, size);
+                    any_due = group.is_some();
+                    group.map_or(Ok(false), |group| self.reclaim(&group))
                 };
                 logs_due |= self.paced(reclaim).await;
             }
@@ -109,8 +117,23 @@ impl Compaction {
             false
         });
         let factor = if compacted { PAUSE_FACTOR } else { CHECK_PAUSE_FACTOR };
-        self.runtime.sleep((self.runtime.now() - begun) * factor).await;
+        self.runtime.sleep(((self.runtime.now() - begun) * factor).min(PAUSE_MAX)).await;
         compacted
+    }
+
+    /// Compacts the whole group if it holds enough garbage, or else each part that does. True if it compacted.
+    fn reclaim(&self, group: &Group) -> Result<bool, EngineError> {
+        let reclaim = |span: &KeyRange| match self.engine.is_worth_compacting(group.cf, span)? {
+            true => self.compact(&[group.cf], span),
+            false => Ok(false),
+        };
+        let mut compacted = reclaim(&group.span)?;
+        if !compacted && group.parts.len() > 1 {
+            for part in &group.parts {
+                compacted |= reclaim(part)?;
+            }
+        }
+        Ok(compacted)
     }
 
     fn note_deletions(&self, unchecked: &mut Unchecked) {

@@ -3,6 +3,7 @@
 //! The key space is cut into *parts* at the bounds of the local replicas. A part between two replicas belongs
 //! to no replica, and holds whatever those that moved away left in the table files.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -13,12 +14,28 @@ use cribwork_types::{Cf, KeyRange};
 const QUIET: Duration = Duration::from_secs(10);
 /// If deletions go on, it is checked this long after the first one.
 const WAIT_MAX: Duration = Duration::from_secs(300);
+/// A part below this size can be a quarter garbage and still miss the 1 MiB that a compaction needs, so it is
+/// checked together with its small neighbours.
+const SMALL_BYTES: u64 = 4 << 20;
+/// A group takes no further part once it has this size, or this many parts.
+const GROUP_BYTES_MAX: u64 = 32 << 20;
+const GROUP_PARTS_MAX: usize = 1024;
 
 /// Parts with deletions that have not been checked: at most one entry for each family and part.
 #[derive(Default)]
 pub(super) struct Unchecked {
     /// By family and start.
     parts: BTreeMap<(Cf, Bytes), Part>,
+    /// Whether the last group was taken for having the latest deletion.
+    took_latest: bool,
+}
+
+/// Adjacent parts of one family that are checked together.
+pub(super) struct Group {
+    pub(super) cf: Cf,
+    /// Covers all parts.
+    pub(super) span: KeyRange,
+    pub(super) parts: Vec<KeyRange>,
 }
 
 struct Part {
@@ -26,6 +43,12 @@ struct Part {
     /// When the first and the last deletion were noted: runtime clock.
     first: Duration,
     last: Duration,
+}
+
+impl Part {
+    fn is_due(&self, now: Duration) -> bool {
+        now >= self.last + QUIET || now >= self.first + WAIT_MAX
+    }
 }
 
 /// The start of every part, in order, given the spans of the local replicas.
@@ -63,11 +86,61 @@ impl Unchecked {
         }
     }
 
-    /// Removes and returns the parts whose check is due.
-    pub(super) fn take_due(&mut self, now: Duration) -> Vec<(Cf, KeyRange)> {
-        let is_due = |part: &Part| now >= part.last + QUIET || now >= part.first + WAIT_MAX;
-        let due = self.parts.extract_if(.., |_, part| is_due(part));
-        due.map(|((cf, start), part)| (cf, KeyRange { start, end: part.end })).collect()
+    /// Removes and returns the next parts to check, if any is due. `size` gives the bytes that a span takes.
+    ///
+    /// Calls alternate between the part with the latest deletion and the one with the earliest. So a backlog,
+    /// such as the one after a restart, and new deletions do not hold each other up.
+    pub(super) fn take_due(
+        &mut self,
+        now: Duration,
+        size: impl Fn(Cf, &KeyRange) -> u64,
+    ) -> Option<Group> {
+        let due = self.parts.iter().filter(|(_, part)| part.is_due(now));
+        let ((cf, start), part) = match self.took_latest {
+            true => due.min_by_key(|(_, part)| part.last),
+            false => due.min_by_key(|(_, part)| Reverse(part.last)),
+        }?;
+        let (cf, span) = (*cf, KeyRange { start: start.clone(), end: part.end.clone() });
+        self.took_latest = !self.took_latest;
+        self.parts.remove(&(cf, span.start.clone()));
+        let mut bytes = size(cf, &span);
+        let is_small = bytes < SMALL_BYTES;
+        let mut group = Group { cf, span: span.clone(), parts: vec![span] };
+        for side in [Self::part_before, Self::part_after] {
+            while is_small
+                && bytes < GROUP_BYTES_MAX
+                && group.parts.len() < GROUP_PARTS_MAX
+                && let Some((start, part)) = side(self, &group)
+                && part.is_due(now)
+            {
+                let span = KeyRange { start: start.clone(), end: part.end.clone() };
+                let more = size(cf, &span);
+                if more >= SMALL_BYTES {
+                    break;
+                }
+                bytes += more;
+                self.parts.remove(&(cf, span.start.clone()));
+                match span.start < group.span.start {
+                    true => group.span.start = span.start.clone(),
+                    false => group.span.end = span.end.clone(),
+                }
+                group.parts.push(span);
+            }
+        }
+        Some(group)
+    }
+
+    /// The part that ends where `group` starts, and its start.
+    fn part_before(&self, group: &Group) -> Option<(&Bytes, &Part)> {
+        let below = (group.cf, Bytes::new())..(group.cf, group.span.start.clone());
+        let ((_, start), part) = self.parts.range(below).next_back()?;
+        (part.end == group.span.start).then_some((start, part))
+    }
+
+    /// The part that starts where `group` ends, and its start.
+    fn part_after(&self, group: &Group) -> Option<(&Bytes, &Part)> {
+        let ((_, start), part) = self.parts.get_key_value(&(group.cf, group.span.end.clone()))?;
+        (!start.is_empty()).then_some((start, part))
     }
 }
 
@@ -83,16 +156,51 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
+    /// Takes all that is due, with every part too large for a group.
+    fn all_due(unchecked: &mut Unchecked, now: Duration) -> Vec<(Cf, KeyRange)> {
+        let groups = std::iter::from_fn(|| unchecked.take_due(now, |_, _| SMALL_BYTES));
+        groups.map(|group| (group.cf, group.span)).collect()
+    }
+
+    fn numbered(start: u8, end: u8) -> KeyRange {
+        KeyRange::new(vec![start], vec![end])
+    }
+
+    #[test]
+    fn new_deletions_and_a_backlog_take_turns() {
+        let starts = part_starts((0..100).map(|start| numbered(start, start + 1)));
+        let mut unchecked = Unchecked::default();
+        unchecked.note(Cf::Raw, &[numbered(0, 100)], &starts, at(0));
+        unchecked.note(Cf::Raw, &[numbered(90, 92)], &starts, at(20));
+        let order: Vec<u8> =
+            all_due(&mut unchecked, at(30)).iter().map(|(_, span)| span.start[0]).collect();
+        assert_eq!((&order[..5], order.len()), (&[90, 0, 91, 1, 2][..], 100));
+    }
+
+    #[test]
+    fn small_adjacent_parts_are_checked_together() {
+        let starts = part_starts((0..100).map(|start| numbered(start, start + 1)));
+        let mut unchecked = Unchecked::default();
+        unchecked.note(Cf::Raw, &[numbered(0, 60), numbered(61, 70)], &starts, at(0));
+        unchecked.note(Cf::Raw, &[numbered(5, 6)], &starts, at(1));
+        unchecked.note(Cf::Raw, &[numbered(69, 70)], &starts, at(15));
+        let size = |_, span: &KeyRange| if span.start[0] == 50 { SMALL_BYTES } else { 1 << 20 };
+        let groups = std::iter::from_fn(|| unchecked.take_due(at(20), size));
+        let spans: Vec<KeyRange> = groups.map(|group| group.span).collect();
+        let expected = [(0, 32), (32, 50), (50, 51), (51, 60), (61, 69)];
+        assert_eq!(spans, expected.map(|(start, end)| numbered(start, end)));
+    }
+
     #[test]
     fn deletions_mark_replicas_and_the_gaps_between_them() {
         let starts = part_starts([span("b", "d"), span("m", "p"), span("d", "f")].into_iter());
         let mut unchecked = Unchecked::default();
         let deleted = [span("x", "y"), span("c", "d"), span("g", "n"), span("h", "i")];
         unchecked.note(Cf::Raw, &deleted, &starts, at(0));
-        assert_eq!(unchecked.take_due(at(9)), []);
+        assert_eq!(all_due(&mut unchecked, at(9)), []);
         let parts = [span("b", "d"), span("f", "m"), span("m", "p"), span("p", "")];
-        assert_eq!(unchecked.take_due(at(10)), parts.map(|part| (Cf::Raw, part)));
-        assert_eq!(unchecked.take_due(at(999)), []);
+        assert_eq!(all_due(&mut unchecked, at(10)), parts.map(|part| (Cf::Raw, part)));
+        assert_eq!(all_due(&mut unchecked, at(999)), []);
     }
 
     #[test]
@@ -103,8 +211,8 @@ mod tests {
         let split = part_starts([span("a", "m"), span("m", "z")].into_iter());
         for second in (5..300).step_by(5) {
             unchecked.note(Cf::Raw, &[span("b", "c")], &split, at(second));
-            assert_eq!(unchecked.take_due(at(second)), []);
+            assert_eq!(all_due(&mut unchecked, at(second)), []);
         }
-        assert_eq!(unchecked.take_due(WAIT_MAX), [(Cf::Raw, span("a", "z"))]);
+        assert_eq!(all_due(&mut unchecked, WAIT_MAX), [(Cf::Raw, span("a", "z"))]);
     }
 }
