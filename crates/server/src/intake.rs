@@ -42,10 +42,10 @@ const LARGE_BYTES: usize = 1 << 20;
 /// What precedes a message in gRPC: a flag, and the length in four bytes.
 const PREFIX_BYTES: usize = 5;
 
-/// True for the path of a call that nodes make to each other: any Cribwork service but the two for users.
+/// True for the path of a call that nodes make to each other.
 fn is_peer_call(path: &str) -> bool {
     let service = path.strip_prefix("/cribwork.").and_then(|rest| rest.split_once('/'));
-    service.is_some_and(|(service, _)| !matches!(service, "admin.Admin" | "txn.Txn"))
+    matches!(service, Some(("peer.Peer" | "admin.Node" | "lineage.Lineage" | "monitor.Monitor", _)))
 }
 
 /// The connection that a request came in on; its connect info.
@@ -318,10 +318,19 @@ mod tests {
 
     #[test]
     fn only_the_services_between_nodes_count_as_peers() {
-        let peers =
-            ["/cribwork.peer.Peer/Deliver", "/cribwork.admin.Node/X", "/cribwork.new.New/X"];
-        let clients =
-            ["/cribwork.admin.Admin/Status", "/cribwork.txn.Txn/Refresh", BATCH_PATH, "/"];
+        let peers = [
+            "/cribwork.peer.Peer/Deliver",
+            "/cribwork.admin.Node/X",
+            "/cribwork.lineage.Lineage/X",
+            "/cribwork.monitor.Monitor/Report",
+        ];
+        let clients = [
+            "/cribwork.admin.Admin/Status",
+            "/cribwork.txn.Txn/Refresh",
+            "/cribwork.new.New/X",
+            BATCH_PATH,
+            "/",
+        ];
         assert!(peers.into_iter().all(is_peer_call) && !clients.into_iter().any(is_peer_call));
     }
 

@@ -92,7 +92,7 @@ impl MaxTs {
         self.covered.insert(range, reign);
     }
 
-    /// Forgets the coverage of other ranges than those to `keep`. This is always safe: `newest` stays, and
+    /// Forgets the coverage of ranges for which `keep` is false. This is always safe: `newest` stays, and
     /// a range without coverage decides no commit until it has fetched a new timestamp.
     pub(crate) fn retain(&self, keep: impl Fn(RangeId) -> bool) {
         self.covered.retain(|range, _| keep(*range));

@@ -22,7 +22,7 @@ impl SpanLocks {
         self.0.get(&range).map(|lock| lock.clone())
     }
 
-    /// Drops the locks of other ranges than those to `keep`, except locks in use: two locks for one range
+    /// Drops the locks of ranges for which `keep` is false, except locks in use: two locks for one range
     /// would exclude nothing. A lock is cloned only under its shard's lock, so the count cannot rise meanwhile.
     pub(crate) fn retain(&self, keep: impl Fn(RangeId) -> bool) {
         self.0.retain(|range, lock| Arc::strong_count(lock) > 1 || keep(*range));
