@@ -372,9 +372,7 @@ impl AdminClient {
     async fn endpoints(&self, deadline: Duration) -> Result<Vec<&String>, ChannelError> {
         let all = &self.options.endpoints;
         if self.survey.lock().cluster().is_none() {
-            let left = deadline.saturating_sub(self.runtime.now());
-            // A hung endpoint must leave time for the request itself.
-            let limit = self.options.connect_timeout.min(left / 2);
+            let limit = self.survey_limit(deadline);
             let survey = Survey::take(&*self.runtime, &*self.connector, all, limit).await?;
             let mut known = self.survey.lock();
             if known.cluster().is_none() {
@@ -386,8 +384,14 @@ impl AdminClient {
         Ok(endpoints)
     }
 
-    /// Checks the cluster of an endpoint that did not answer when the others did.
-    async fn check_late(&self, endpoint: &str) -> Result<(), ChannelError> {
+    /// How long a survey may take. A hung endpoint must leave time for the request itself.
+    fn survey_limit(&self, deadline: Duration) -> Duration {
+        self.options.connect_timeout.min(deadline.saturating_sub(self.runtime.now()) / 2)
+    }
+
+    /// Checks the cluster of an endpoint that did not answer when the others did. A recovered cluster has a new id, so
+    /// another id is refused only if two clusters answer now.
+    async fn check_late(&self, endpoint: &str, deadline: Duration) -> Result<(), ChannelError> {
         let is_late = {
             let survey = self.survey.lock();
             survey.cluster().is_some() && !survey.is_member(endpoint)
@@ -395,11 +399,23 @@ impl AdminClient {
         if !is_late {
             return Ok(());
         }
-        match self.connector.probe(endpoint).await {
-            Probed::Member(cluster) => self.survey.lock().add(endpoint, cluster),
-            Probed::Inconclusive => Err(ChannelError::Unsent("it does not answer".to_owned())),
-            _ => Ok(()),
+        let cluster = match self.with_deadline(Some(deadline)).probe(endpoint).await {
+            Probed::Member(cluster) => cluster,
+            Probed::Inconclusive => {
+                return Err(ChannelError::Unsent("it does not answer".to_owned()));
+            }
+            _ => return Ok(()),
+        };
+        if self.survey.lock().add(endpoint, cluster).is_ok() {
+            return Ok(());
         }
+        let mut others = self.options.endpoints.clone();
+        others.retain(|other| other != endpoint);
+        let limit = self.survey_limit(deadline);
+        let mut survey = Survey::probe(&*self.runtime, &*self.connector, &others, limit).await?;
+        survey.add(endpoint, cluster)?;
+        *self.survey.lock() = survey;
+        Ok(())
     }
 
     async fn ask_one<T, F>(
@@ -412,8 +428,8 @@ impl AdminClient {
         F: Future<Output = Result<T, ChannelError>> + Send,
     {
         let left = || deadline.saturating_sub(self.runtime.now());
+        self.check_late(endpoint, deadline).await?;
         let connecting = async {
-            self.check_late(endpoint).await?;
             self.connector.connect_admin(endpoint).await.map_err(|error| match error {
                 ChannelError::Unsent(_) => error,
                 error => ChannelError::Unsent(error.to_string()),

@@ -34,8 +34,9 @@ impl Client {
         options: ClientOptions,
         runtime: Arc<dyn Runtime>,
     ) -> Result<Self, ClientError> {
+        let connect_timeout = options.connect_timeout.min(options.timeout);
         let connector =
-            GrpcConnector::new(runtime.clone(), options.connect_timeout, options.attempt_timeout);
+            GrpcConnector::new(runtime.clone(), connect_timeout, options.attempt_timeout);
         Self::connect_with(options, Arc::new(connector), runtime).await
     }
 
@@ -74,7 +75,8 @@ impl Client {
 
     /// Makes every call that this client or a clone begins from now on end by `deadline`, a time on the clock of
     /// [`Runtime::now`]. This bounds a sequence of calls, where [`ClientOptions::timeout`] bounds each. `None` removes
-    /// the deadline.
+    /// the deadline. A commit gets four fifths of the time left; the rest is for finding out its outcome and removing
+    /// its locks.
     pub fn set_deadline(&self, deadline: Option<Duration>) {
         self.core.set_deadline(deadline);
     }

@@ -9,8 +9,8 @@ use futures::stream::FuturesUnordered;
 use crate::channel::{ChannelError, Connector};
 
 /// How long the other endpoints get to answer after the first member has. This is all that a hung endpoint adds to
-/// the time of connecting.
-const GRACE: Duration = Duration::from_millis(250);
+/// the time of connecting. A survey with a short limit waits for a quarter of that limit instead.
+const GRACE_MAX: Duration = Duration::from_millis(250);
 
 /// What a probe of one endpoint found. See [`Connector::probe`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,10 +50,20 @@ impl Survey {
         endpoints: &[String],
         limit: Duration,
     ) -> Result<Self, ChannelError> {
-        let mut survey = Self::default();
         if endpoints.len() < 2 {
-            return Ok(survey);
+            return Ok(Self::default());
         }
+        Self::probe(runtime, connector, endpoints, limit).await
+    }
+
+    /// As [`Self::take`], but probes a single endpoint too.
+    pub(crate) async fn probe(
+        runtime: &dyn Runtime,
+        connector: &dyn Connector,
+        endpoints: &[String],
+        limit: Duration,
+    ) -> Result<Self, ChannelError> {
+        let mut survey = Self::default();
         let mut probes = FuturesUnordered::new();
         for endpoint in endpoints {
             probes.push(async move { (endpoint, connector.probe(endpoint).await) });
@@ -66,7 +76,7 @@ impl Survey {
             };
             if let Probed::Member(cluster) = probed {
                 survey.add(endpoint, cluster)?;
-                until = until.min(runtime.now() + GRACE);
+                until = until.min(runtime.now() + GRACE_MAX.min(limit / 4));
             }
         }
     }

@@ -14,7 +14,7 @@ pub struct ClientOptions {
     /// dead and another replica is asked. A store that answers nothing at all is left after 0.6 s by requests that
     /// can be sent again.
     pub attempt_timeout: Duration,
-    /// How long opening one connection may take.
+    /// How long opening one connection may take, but no longer than `timeout`.
     pub connect_timeout: Duration,
     /// How long a lock of a transaction outlives the last sign of its client.
     pub lock_ttl: Duration,

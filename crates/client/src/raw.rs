@@ -341,12 +341,14 @@ impl RawClient {
         }
     }
 
-    /// Removes every key of `span`, range by range.
+    /// Removes every key of `span`, range by range. [`crate::ClientOptions::timeout`] bounds the request to each range;
+    /// [`crate::Client::set_deadline`] bounds the whole. After an error a part of the span may be removed.
     ///
     /// # Errors
     /// As [`Self::batch_put`].
     pub async fn delete_range(&self, span: KeyRange) -> Result<(), ClientError> {
-        let mut call = self.core.call("raw delete range", Effect::Once);
+        let begin = || self.core.call("raw delete range", Effect::Once);
+        let mut call = begin();
         let mut start = span.start.clone();
         loop {
             let rest = KeyRange { start: start.clone(), end: span.end.clone() };
@@ -364,8 +366,8 @@ impl RawClient {
             };
             match self.core.attempt(&call, &route, request).await? {
                 Ok(response) => {
-                    call.progressed();
                     no_error(response.error)?;
+                    call = begin();
                 }
                 Err(setback) => {
                     call.pause(&*self.core.runtime, vec![setback]).await?;

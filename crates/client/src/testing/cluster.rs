@@ -38,6 +38,8 @@ pub(crate) enum Fault {
     LostAnswer,
     /// No answer, ever.
     Silent,
+    /// Nothing: the next fault is for the request after this one.
+    Spared,
 }
 
 pub(crate) struct Cluster {
@@ -258,7 +260,7 @@ impl Cluster {
         if self.dead.lock().contains(&store) {
             return Err(ChannelError::Unsent("dead".into()));
         }
-        let fault = self.take_fault(name);
+        let fault = self.take_fault(name).filter(|fault| !matches!(fault, Fault::Spared));
         if !matches!(fault, Some(Fault::Unsent)) {
             self.log.lock().push((store, name));
             self.changed.notify_waiters();
@@ -268,7 +270,7 @@ impl Cluster {
             Some(Fault::Unsent) => return Err(ChannelError::Unsent("scripted".into())),
             Some(Fault::LostRequest) => return Err(unknown()),
             Some(Fault::Silent) => std::future::pending().await,
-            Some(Fault::LostAnswer) | None => {}
+            Some(Fault::LostAnswer | Fault::Spared) | None => {}
         }
         if let Err(error) = self.check(store, context) {
             return Ok(refuse(*error));

@@ -1,6 +1,7 @@
 //! Administration by whichever endpoint answers.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -8,6 +9,7 @@ use bytes::Bytes;
 use cribwork_proto::cribwork::admin;
 use cribwork_types::{ClusterId, RangeId, Runtime, StoreId};
 
+use crate::endpoints::Survey;
 use crate::testing::TestRuntime;
 use crate::{
     AdminChannel, AdminClient, ChannelError, ClientError, ClientOptions, Connector, PdChannel,
@@ -211,4 +213,59 @@ async fn a_deadline_bounds_all_calls_together() {
         assert!(matches!(admin.status().await, Err(ClientError::Timeout { .. })));
     }
     assert!(runtime.now() <= deadline + Duration::from_millis(1), "{:?}", runtime.now());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_endpoint_takes_a_quarter_of_a_short_limit() {
+    let (runtime, endpoints) = (TestRuntime::new(), ["hung", "up"].map(String::from));
+    let (begun, limit) = (runtime.now(), Duration::from_millis(200));
+    let survey = Survey::take(&*runtime, &Nodes, &endpoints, limit).await.unwrap();
+    assert!(survey.is_member("up"));
+    assert!(runtime.now() - begun < limit / 3, "{:?}", runtime.now() - begun);
+}
+
+/// At first only `old` runs. After the recovery it hangs, and `new` runs with another cluster id.
+struct Recovery(AtomicBool);
+
+impl Recovery {
+    fn acts_as(&self, endpoint: &str) -> &'static str {
+        match (endpoint, self.0.load(Ordering::Relaxed)) {
+            ("old", false) => "up",
+            ("old", true) => "hung",
+            (_, false) => "down",
+            (_, true) => "other",
+        }
+    }
+}
+
+#[async_trait]
+impl Connector for Recovery {
+    async fn connect_store(&self, address: &str) -> Result<Arc<dyn StoreChannel>, ChannelError> {
+        Nodes.connect_store(address).await
+    }
+
+    async fn connect_pd(&self, endpoints: &[String]) -> Result<Arc<dyn PdChannel>, ChannelError> {
+        Nodes.connect_pd(endpoints).await
+    }
+
+    async fn connect_admin(&self, endpoint: &str) -> Result<Arc<dyn AdminChannel>, ChannelError> {
+        Nodes.connect_admin(self.acts_as(endpoint)).await
+    }
+
+    async fn probe(&self, endpoint: &str) -> Probed {
+        Nodes.probe(self.acts_as(endpoint)).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovered_cluster_is_accepted_when_the_old_one_is_gone() {
+    let (nodes, runtime) = (Arc::new(Recovery(AtomicBool::new(false))), TestRuntime::new());
+    let options = ClientOptions::new(["old", "new"]);
+    let admin = AdminClient::with_connector(options, nodes.clone(), runtime.clone());
+    admin.status().await.unwrap();
+    nodes.0.store(true, Ordering::Relaxed);
+    admin.status().await.unwrap();
+    let begun = runtime.now();
+    admin.status().await.unwrap();
+    assert_eq!(runtime.now(), begun, "the new member is asked first");
 }

@@ -251,3 +251,16 @@ async fn a_client_is_not_in_its_own_way() {
         transaction.commit().await.unwrap();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_leaves_time_before_the_deadline_to_learn_its_outcome() {
+    let (cluster, client) = setup().await;
+    let deadline = cluster.runtime.now() + Duration::from_millis(2900);
+    client.set_deadline(Some(deadline));
+    let transaction = client.begin().await.unwrap();
+    transaction.put("a", "1").unwrap();
+    cluster.fail_next("Prewrite", Fault::Silent);
+    let error = transaction.commit().await.unwrap_err();
+    assert!(!matches!(error, ClientError::Unknown { .. }), "{error}");
+    assert!(cluster.runtime.now() < deadline, "{:?}", cluster.runtime.now());
+}

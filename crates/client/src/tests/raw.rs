@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_types::KeyRange;
+use cribwork_proto::errorpb;
 use cribwork_types::limits::{KEY_BYTES_MAX, SCAN_LIMIT_MAX};
+use cribwork_types::{KeyRange, Runtime};
 
-use crate::testing::{Cluster, bytes};
-use crate::{Checksum, ClientError, RawClient};
+use crate::testing::{Cluster, Fault, bytes};
+use crate::{Checksum, ClientError, ClientOptions, RawClient};
 
 const KEYS: [&str; 6] = ["a", "c", "f", "h", "p", "z"];
 
@@ -92,4 +93,22 @@ async fn impossible_arguments_are_refused_here() {
     let value = vec![0; cribwork_types::limits::VALUE_BYTES_MAX + 1];
     let refused = raw.put_with_ttl("k", value, Duration::ZERO).await;
     assert!(matches!(refused, Err(ClientError::Invalid { what: "value", .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_range_of_a_delete_gets_the_whole_timeout() {
+    let (cluster, timeout) = (Cluster::new(&["d", "m"]), Duration::from_secs(1));
+    let options = ClientOptions { timeout, ..ClientOptions::new(["fake"]) };
+    let raw = cluster.client_with(options).await.raw();
+    raw.batch_put(KEYS.map(|key| (key, key))).await.unwrap();
+    let busy = errorpb::ServerIsBusy { backoff_ms: 400, ..Default::default() };
+    let busy = errorpb::Error { server_is_busy: Some(busy), ..Default::default() };
+    for _ in 0..3 {
+        cluster.refuse_next("RawDeleteRange", busy.clone());
+        cluster.fail_next("RawDeleteRange", Fault::Spared);
+    }
+    let begun = cluster.runtime.now();
+    raw.delete_range(KeyRange::all()).await.unwrap();
+    assert!(cluster.runtime.now() - begun > timeout);
+    assert_eq!(keys(raw.scan(KeyRange::all(), 100).await.unwrap()), "");
 }

@@ -15,6 +15,8 @@ const ANSWER_TIME: Duration = Duration::from_millis(200);
 pub(super) struct Limits {
     /// The end of it all; none if the client's own limit counts.
     until: Option<Duration>,
+    /// The end of a commit's share of the client's deadline.
+    latest: Option<Duration>,
     /// For the lock of another transaction; none for as long as the call lasts.
     lock_wait: Option<Duration>,
 }
@@ -22,13 +24,16 @@ pub(super) struct Limits {
 impl Limits {
     /// Of a request for a lock.
     pub(super) fn of_lock(options: &TransactionOptions) -> Self {
-        Self { until: None, lock_wait: options.lock_wait }
+        Self { until: None, latest: None, lock_wait: options.lock_wait }
     }
 
-    /// Of a commit that begins now.
-    pub(super) fn of_commit(options: &TransactionOptions, now: Duration) -> Self {
+    /// Of a commit that begins now. It leaves a fifth of the time before the client's deadline to what follows it: the
+    /// inquiry about its outcome, the rollback, or the commit of its secondaries.
+    pub(super) fn of_commit(options: &TransactionOptions, core: &Core) -> Self {
+        let now = core.runtime.now();
         let until = options.commit_timeout.map(|limit| now.saturating_add(limit));
-        Self { until, lock_wait: options.lock_wait }
+        let latest = core.deadline().map(|deadline| deadline - deadline.saturating_sub(now) / 5);
+        Self { until, latest, lock_wait: options.lock_wait }
     }
 
     /// Begins a part of it.
@@ -38,6 +43,8 @@ impl Limits {
             // Whoever names a time for locks gets all of it, however long calls last.
             None => core.options.timeout.saturating_add(self.lock_wait.unwrap_or_default()),
         };
+        let limit =
+            self.latest.map_or(limit, |at| limit.min(at.saturating_sub(core.runtime.now())));
         Call::new(&*core.runtime, what, Effect::Idempotent, core.before_deadline(limit))
     }
 

@@ -393,7 +393,7 @@ impl Transaction {
         let start_ts = self.start_ts;
         let reads = self.to_refresh(reads, &mutations);
         self.progress.begin(mutations.len());
-        let limits = Limits::of_commit(&self.options, self.core.runtime.now());
+        let limits = Limits::of_commit(&self.options, &self.core);
         let held = match &self.locks {
             Some(locks) if !mutations.is_empty() => {
                 Some(Box::pin(locks.take_rest(&mutations, limits, &self.progress)).await?)
