@@ -113,6 +113,11 @@ fn run(Cli { global, command }: Cli) -> Result<(), Failure> {
         }
         Command::Completion { shell } => help::completion(shell),
         command => {
+            if let Some(why) = &global.endpoints_error
+                && !matches!(command, Command::Workload(Workload::Check(_)))
+            {
+                return Err(Failure::usage(why, "give HOST:PORT of nodes, separated by commas"));
+            }
             log(&global, "warn")?;
             let tokio = tokio_runtime(1).map_err(|error| Failure::system("runtime", &error))?;
             let runtime = Arc::new(TokioRuntime::new(tokio.handle().clone()));
@@ -216,6 +221,14 @@ mod tests {
     fn help_and_version_are_answers() {
         for line in ["--help", "--version", "help start", "workload kv --help"] {
             assert_eq!(status(line), 0, "{line}");
+        }
+    }
+
+    #[test]
+    fn bad_endpoints_stop_only_the_commands_that_use_them() {
+        assert_eq!(status("ranges --endpoints :20160"), exit::USAGE);
+        for line in ["store show /no/such/directory", "workload check /no/such/file"] {
+            assert_eq!(status(&format!("{line} --endpoints :20160")), exit::FAILED, "{line}");
         }
     }
 

@@ -40,13 +40,40 @@ fn keys_are_listed_counted_and_removed_by_prefix() {
         assert_eq!(ask("locate u/2 --output json").json()["id"], split[side]["id"]);
 
         cluster.run(&[api, "delete", "--prefix", ""]).fails(64, &["--all"]);
+        cluster.run(&[api, "delete", "", "--end", "u0"]).fails(64, &["KEY is empty"]);
+        cluster.run(&[api, "delete", "", "--from-key"]).fails(64, &["KEY is empty"]);
+        cluster.run(&[api, "delete", "u", "--end", ""]).fails(64, &["--from-key"]);
         ask("delete --prefix u/").ok();
         assert_eq!(ask("scan --keys-only").ok(), "u\nu0\n0xff01\n");
         ask("delete u --end u0").ok();
         assert_eq!(ask("scan --keys-only").ok(), "u0\n0xff01\n");
+        ask("delete v --from-key").ok();
+        assert_eq!(ask("scan --keys-only").ok(), "u0\n");
         ask("delete --all").ok();
         assert_eq!(ask("scan --count").ok(), "0\n");
     }
+}
+
+#[test]
+fn all_families_are_cleared_unless_one_is_named() {
+    let cluster = Cluster::with_ranges(1, 1);
+    let kv = |line: &str| ask(&cluster, &format!("kv {line}"));
+    for family in ["default", "lock", "write"] {
+        kv(&format!("put k v --cf {family}")).ok();
+    }
+    kv("delete --all --cf lock").ok();
+    assert_eq!(kv("export").ok().lines().count(), 2);
+    kv("delete --all").ok();
+    assert_eq!(kv("export").ok(), "");
+}
+
+#[test]
+fn a_script_that_reads_too_much_writes_nothing() {
+    let cluster = Cluster::with_ranges(1, 1);
+    let script = format!("put k {}\n{}", "v".repeat(1 << 20), "get k\n".repeat(64));
+    let refused = cluster.pipe(&["txn", "apply"], script.as_bytes());
+    refused.fails(1, &["the gets read more than", "CW-CLI-INPUT"]);
+    assert_eq!(ask(&cluster, "txn scan --count").ok(), "0\n");
 }
 
 #[test]

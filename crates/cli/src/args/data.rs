@@ -66,7 +66,7 @@ batch of rows.";
 
 #[derive(Debug, Args)]
 pub(crate) struct Kv {
-    /// Column family [default: default; export: all]
+    /// Column family [default: default; export and delete --all: all]
     #[arg(long, global = true, value_enum)]
     pub(crate) cf: Option<Family>,
     #[command(subcommand)]
@@ -222,17 +222,20 @@ pub(crate) struct Cas {
 
 #[derive(Debug, Args)]
 pub(crate) struct Delete {
-    /// The key; with --prefix the prefix; with --end the first key
+    /// The key; with --prefix the prefix; with --end or --from-key the first key
     #[arg(value_parser = parse::bound, required_unless_present = "all")]
     pub(crate) key: Option<Bytes>,
     /// Remove all keys that begin with KEY
     #[arg(long)]
     pub(crate) prefix: bool,
-    /// Remove all keys from KEY up to and without this one; "" goes on to the last key
+    /// Remove all keys from KEY up to and without this one
     #[arg(long, value_parser = parse::bound, conflicts_with = "prefix")]
     pub(crate) end: Option<Bytes>,
+    /// Remove KEY and all keys above it
+    #[arg(long, conflicts_with_all = ["prefix", "end"])]
+    pub(crate) from_key: bool,
     /// Remove all keys
-    #[arg(long, conflicts_with_all = ["key", "prefix", "end"])]
+    #[arg(long, conflicts_with_all = ["key", "prefix", "end", "from_key"])]
     pub(crate) all: bool,
 }
 
@@ -297,5 +300,22 @@ pub(crate) struct Show {
 
 /// A duration, or seconds as `kv ttl` and `export` print them.
 fn ttl(text: &str) -> Result<Duration, String> {
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        return Err("the unit M is ambiguous; write m for minutes, or months".to_owned());
+    }
     text.parse().map(Duration::from_secs).or_else(|_| parse::duration(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ttl_does_not_take_minutes_for_months() {
+        assert_eq!(ttl("30m"), Ok(Duration::from_secs(1800)));
+        assert_eq!(ttl("30MIN"), Ok(Duration::from_secs(1800)));
+        for text in ["30M", "1h 30M", "30M10s"] {
+            assert!(ttl(text).is_err_and(|why| why.contains("minutes")), "{text}");
+        }
+    }
 }

@@ -17,8 +17,10 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(300);
 /// What every command takes.
 #[derive(Clone, Debug)]
 pub(crate) struct Global {
-    /// `HOST:PORT` each; at least one.
+    /// `HOST:PORT` each; at least one, unless `endpoints_error` is set.
     pub(crate) endpoints: Vec<String>,
+    /// Why the endpoints cannot be read. Only commands that use them fail because of it.
+    pub(crate) endpoints_error: Option<String>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) output: Format,
     pub(crate) log_level: Option<String>,
@@ -31,8 +33,8 @@ pub(crate) struct Global {
 struct Flags {
     /// gRPC addresses of any nodes of the cluster
     #[arg(long, global = true, env = parse::variable("CRIBWORK_ENDPOINTS"))]
-    #[arg(value_name = "HOST:PORT,...", default_value = "127.0.0.1:20160", value_parser = endpoints)]
-    endpoints: Vec<Endpoints>,
+    #[arg(value_name = "HOST:PORT,...", default_value = "127.0.0.1:20160")]
+    endpoints: Vec<String>,
     /// How long the command may wait, retries included [default: 10s; init: 60s; verify and what
     /// moves data: 5m]
     #[arg(long, global = true, value_parser = parse::duration)]
@@ -49,13 +51,10 @@ struct Flags {
     log_format: Option<LogFormat>,
 }
 
-/// One value of `--endpoints`.
-#[derive(Clone)]
-struct Endpoints(Vec<String>);
-
-fn endpoints(text: &str) -> Result<Endpoints, String> {
+/// Reads one value of `--endpoints`.
+fn addresses(text: &str) -> Result<Vec<String>, String> {
     match Config::parse_endpoints(text) {
-        Ok(addresses) if !addresses.is_empty() => Ok(Endpoints(addresses)),
+        Ok(addresses) if !addresses.is_empty() => Ok(addresses),
         Ok(_) => Err("the list has no address (--endpoints, CRIBWORK_ENDPOINTS)".to_owned()),
         Err(why) => Err(format!("{why} (--endpoints, CRIBWORK_ENDPOINTS)")),
     }
@@ -75,9 +74,18 @@ impl FromArgMatches for Global {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let Flags { endpoints, timeout, output, log_level, log_format } =
             Flags::from_arg_matches(matches)?;
-        let endpoints = endpoints.into_iter().flat_map(|list| list.0).collect();
+        let lists: Result<Vec<_>, _> = endpoints.iter().map(|list| addresses(list)).collect();
+        let endpoints_error = lists.as_ref().err().cloned();
+        let endpoints = lists.unwrap_or_default().concat();
         let log_level = log_level.filter(|level| !level.trim().is_empty());
-        Ok(Self { endpoints, timeout, output, log_level, log_format: log_format.map(Into::into) })
+        Ok(Self {
+            endpoints,
+            endpoints_error,
+            timeout,
+            output,
+            log_level,
+            log_format: log_format.map(Into::into),
+        })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -139,7 +147,7 @@ mod tests {
         let flags = ["--endpoints", "http://a:1/, b:2,", "--endpoints", "c:3"];
         assert_eq!(global(&flags).unwrap().endpoints, ["a:1", "b:2", "c:3"]);
         for wrong in ["", ",", "a:1,20160", "https://a:1"] {
-            let refusal = global(&["--endpoints", wrong]).unwrap_err();
+            let refusal = global(&["--endpoints", wrong]).unwrap().endpoints_error.unwrap();
             assert!(refusal.contains("CRIBWORK_ENDPOINTS"), "{refusal}");
         }
     }

@@ -20,6 +20,8 @@ use crate::run::Context;
 /// Most operations in one transaction, and most bytes of their lines.
 const OPERATIONS_MAX: usize = 100_000;
 const SCRIPT_BYTES_MAX: usize = 64 << 20;
+/// Most bytes of keys and values that the `get`s return. They are kept until the commit.
+const READ_BYTES_MAX: usize = 64 << 20;
 const SYNTAX: &str = "nothing was written; the operations are: put KEY VALUE, delete KEY, \
                       get KEY, expect KEY VALUE, absent KEY";
 
@@ -79,8 +81,8 @@ pub(super) async fn apply(context: &Context, apply: Apply) -> Result<(), Failure
         let failed = std::cell::Cell::new(None);
         let body = |transaction| run(transaction, &operations, &failed);
         let done = transact(context, &client, Isolation::Serializable, body).await;
-        if let Some((key, found)) = failed.take() {
-            return Err(mismatch(&key, found.as_ref()));
+        if let Some(failure) = failed.take() {
+            return Err(failure);
         }
         let done = done?;
         if done.value.is_empty() && context.global.output == Format::Table {
@@ -100,23 +102,33 @@ pub(super) async fn apply(context: &Context, apply: Apply) -> Result<(), Failure
     .await
 }
 
-/// Gives what the `get`s found. A condition that does not hold is put in `failed`, and ends the transaction with an
-/// error that is not retried.
+/// Gives what the `get`s found. A condition that does not hold, or too much to read, is put in `failed`, and ends the
+/// transaction with an error that is not retried.
 async fn run(
     transaction: Transaction,
     operations: &[Operation],
-    failed: &std::cell::Cell<Option<Found>>,
+    failed: &std::cell::Cell<Option<Failure>>,
 ) -> Result<Vec<Found>, ClientError> {
-    let mut reads = Vec::new();
+    let (mut reads, mut bytes) = (Vec::new(), 0);
     for operation in operations {
         match operation {
             Operation::Put(key, value) => transaction.put(key.clone(), value.clone())?,
             Operation::Delete(key) => transaction.delete(key.clone())?,
-            Operation::Get(key) => reads.push((key.clone(), transaction.get(key.clone()).await?)),
+            Operation::Get(key) => {
+                let found = transaction.get(key.clone()).await?;
+                bytes += key.len() + found.as_ref().map_or(0, Bytes::len);
+                if bytes > READ_BYTES_MAX {
+                    let message = format!("the gets read more than {READ_BYTES_MAX} bytes");
+                    let hint = "nothing was written; read fewer keys, or use `txn export`";
+                    failed.set(Some(Failure::new(BAD_INPUT, message, hint)));
+                    return Err(ClientError::Finished);
+                }
+                reads.push((key.clone(), found));
+            }
             Operation::Expect(key, expected) => {
                 let found = transaction.get(key.clone()).await?;
                 if found != *expected {
-                    failed.set(Some((key.clone(), found)));
+                    failed.set(Some(mismatch(key, found.as_ref())));
                     return Err(ClientError::Finished);
                 }
             }

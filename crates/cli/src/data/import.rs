@@ -26,7 +26,7 @@ use crate::run::Context;
 const BATCH_ROWS_MAX: u64 = 8192;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 const QUEUED_BATCHES_MAX: usize = 1;
-/// Attempts to write a batch whose outcome is unknown, as after a change of leader. Writing it twice does no harm.
+/// Attempts to commit a batch whose outcome is unknown, as after a change of leader.
 const ATTEMPTS: u32 = 5;
 
 #[derive(Serialize)]
@@ -168,12 +168,18 @@ async fn write_batch(
                 transact(context, client, Isolation::Snapshot, put_all).await.map(drop)
             }
         };
-        let may_repeat = attempt < ATTEMPTS && context.runtime.now() < deadline;
+        let has_time = attempt < ATTEMPTS && context.runtime.now() < deadline;
         match outcome {
-            Err(ClientError::Unknown { .. }) if may_repeat => attempt += 1,
+            Err(error) if has_time && may_repeat(api, &error) => attempt += 1,
             outcome => return outcome,
         }
     }
+}
+
+/// A raw write whose outcome is unknown may still arrive, and would then overwrite later lines. A late transaction
+/// cannot: it conflicts with the newer one.
+fn may_repeat(api: Api, error: &ClientError) -> bool {
+    api == Api::Txn && matches!(error, ClientError::Unknown { .. })
 }
 
 async fn write_raw(client: &Client, batch: &Batch) -> Result<(), ClientError> {
@@ -185,4 +191,16 @@ async fn write_raw(client: &Client, batch: &Batch) -> Result<(), ClientError> {
         raw(client, Some(family)).batch_put_with_ttl(rows).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_transaction_is_repeated_after_an_unknown_outcome() {
+        let unknown = ClientError::Unknown { what: "write", why: String::new() };
+        assert!(may_repeat(Api::Txn, &unknown));
+        assert!(!may_repeat(Api::Raw(None), &unknown));
+    }
 }

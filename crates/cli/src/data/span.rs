@@ -11,6 +11,7 @@ use crate::failure::Failure;
 pub(super) enum Target {
     Key(Bytes),
     Span(KeyRange),
+    All,
 }
 
 /// All keys that begin with `prefix`.
@@ -35,21 +36,27 @@ pub(super) fn to_read(Span { start, end, prefix }: Span) -> Result<KeyRange, Fai
     }
 }
 
-/// Only `--all` removes everything: an empty argument is more often an unset shell variable.
-pub(super) fn to_delete(Delete { key, prefix, end, all }: Delete) -> Result<Target, Failure> {
+/// No bound may be empty: an empty argument is more often an unset shell variable than a wish for an open end.
+pub(super) fn to_delete(delete: Delete) -> Result<Target, Failure> {
+    let Delete { key, prefix, end, from_key, all } = delete;
+    if all {
+        return Ok(Target::All);
+    }
     let key = key.unwrap_or_default();
+    if key.is_empty() {
+        let hint = "name a key (the lowest is 0x00); to remove all keys, use --all";
+        return Err(Failure::usage("KEY is empty", hint));
+    }
     let span = match end {
-        _ if all => return Ok(Target::Span(KeyRange::all())),
-        Some(end) => KeyRange { start: key, end },
-        None if prefix => with_prefix(key),
-        None if key.is_empty() => {
-            return Err(Failure::usage("a key has at least one byte", "name the key to remove"));
+        Some(end) if end.is_empty() => {
+            let hint = "name a key; to remove all keys from KEY on, use --from-key";
+            return Err(Failure::usage("--end is empty", hint));
         }
+        Some(end) => KeyRange { start: key, end },
+        None if from_key => KeyRange { start: key, end: Bytes::new() },
+        None if prefix => with_prefix(key),
         None => return Ok(Target::Key(key)),
     };
-    if span == KeyRange::all() {
-        return Err(Failure::usage("this would remove all keys", "if you mean that, use --all"));
-    }
     if span.is_empty() {
         return Err(Failure::usage("--end is not above KEY", "give the lower bound first"));
     }
@@ -73,13 +80,15 @@ mod tests {
     fn empty_arguments_do_not_remove_everything() {
         let target = |key: &'static str, prefix, end: Option<&'static str>| {
             let (key, end) = (Some(key.into()), end.map(Bytes::from));
-            to_delete(Delete { key, prefix, end, all: false }).ok()
+            to_delete(Delete { key, prefix, end, from_key: false, all: false }).ok()
         };
         assert_eq!(target("", true, None), None);
         assert_eq!(target("", false, Some("")), None);
         assert_eq!(target("", false, None), None);
         assert_eq!(target("b", false, Some("a")), None);
-        assert_eq!(target("", false, Some("a")), Some(Target::Span(KeyRange::new("", "a"))));
+        assert_eq!(target("", false, Some("a")), None);
+        assert_eq!(target("a", false, Some("")), None);
+        assert_eq!(target("a", false, Some("b")), Some(Target::Span(KeyRange::new("a", "b"))));
         assert_eq!(target("a", false, None), Some(Target::Key("a".into())));
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use clap::ValueEnum;
 use cribwork_client::{
     Client, ClientError, Isolation, TransactOptions, Transacted, Transaction, TransactionOptions,
 };
@@ -19,6 +20,8 @@ use crate::shapes::Acknowledged;
 
 /// Most bytes of a value that a message shows.
 const SHOWN_BYTES_MAX: usize = 100;
+/// Without `--timeout`, how long the commit may take that removes a span: it may have a million keys.
+const SPAN_COMMIT_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) async fn put(
     context: &Context,
@@ -47,35 +50,69 @@ pub(super) async fn put(
 }
 
 pub(super) async fn delete(context: &Context, api: Api, target: Target) -> Result<(), Failure> {
-    let kind = if matches!(target, Target::Key(_)) { Kind::Write } else { Kind::BulkWrite };
-    within(context, kind, async {
+    let (span, is_all) = match target {
+        Target::Key(key) => return delete_key(context, api, key).await,
+        Target::Span(span) => (span, false),
+        Target::All => (KeyRange::all(), true),
+    };
+    let mut has_begun = false;
+    let outcome = within(context, Kind::BulkWrite, async {
         let client = context.connect().await?;
-        match (api, &target) {
-            (Api::Raw(cf), Target::Key(key)) => {
-                raw(&client, cf).atomic().delete(key.clone()).await?
+        match api {
+            Api::Raw(cf) => {
+                has_begun = true;
+                let one = [cf.unwrap_or_default()];
+                let families = if is_all && cf.is_none() { Family::value_variants() } else { &one };
+                for family in families {
+                    raw(&client, Some(*family)).delete_range(span.clone()).await?;
+                }
+                Ok(())
             }
-            (Api::Raw(cf), Target::Span(span)) => {
-                raw(&client, cf).delete_range(span.clone()).await?
-            }
-            (Api::Txn, Target::Key(key)) => {
+            Api::Txn => delete_in_transaction(context, &client, &span).await,
+        }
+    })
+    .await;
+    outcome.map_err(|failure| if has_begun { partly_removed(failure) } else { failure })?;
+    acknowledge(context)
+}
+
+fn partly_removed(failure: Failure) -> Failure {
+    let message = format!("{}; the span may be partly removed", failure.message);
+    let hint = format!("{}; the command can be repeated", failure.hint);
+    Failure { message, hint, ..failure }
+}
+
+async fn delete_key(context: &Context, api: Api, key: Bytes) -> Result<(), Failure> {
+    within(context, Kind::Write, async {
+        let (client, key) = (context.connect().await?, &key);
+        match api {
+            Api::Raw(cf) => raw(&client, cf).atomic().delete(key.clone()).await?,
+            Api::Txn => {
                 let delete = |txn: Transaction| async move { txn.delete(key.clone()) };
                 transact(context, &client, Isolation::Snapshot, delete).await?;
-            }
-            (Api::Txn, Target::Span(span)) => {
-                let delete = |txn| delete_span(txn, span.clone());
-                let deleted = transact(context, &client, Isolation::Snapshot, delete).await;
-                deleted.map_err(|error| match error {
-                    ClientError::Invalid { what: "transaction", .. } => Failure {
-                        hint: "nothing was removed; remove smaller spans, one by one".to_owned(),
-                        ..error.into()
-                    },
-                    error => error.into(),
-                })?;
             }
         }
         acknowledge(context)
     })
     .await
+}
+
+async fn delete_in_transaction(
+    context: &Context,
+    client: &Client,
+    span: &KeyRange,
+) -> Result<(), Failure> {
+    let commit_timeout = Some(context.global.timeout.unwrap_or(SPAN_COMMIT_TIMEOUT));
+    let options = TransactionOptions { commit_timeout, ..Default::default() };
+    let delete = |txn| delete_span(txn, span.clone());
+    match transact_with(context, client, options, delete).await {
+        Ok(_) => Ok(()),
+        Err(error @ ClientError::Invalid { what: "transaction", .. }) => Err(Failure {
+            hint: "nothing was removed; remove smaller spans, one by one".to_owned(),
+            ..error.into()
+        }),
+        Err(error) => Err(error.into()),
+    }
 }
 
 async fn delete_span(transaction: Transaction, span: KeyRange) -> Result<(), ClientError> {
@@ -125,8 +162,20 @@ pub(super) async fn transact<T, F>(
 where
     F: Future<Output = Result<T, ClientError>>,
 {
+    let options = TransactionOptions { isolation, ..Default::default() };
+    transact_with(context, client, options, body).await
+}
+
+async fn transact_with<T, F>(
+    context: &Context,
+    client: &Client,
+    transaction: TransactionOptions,
+    body: impl FnMut(Transaction) -> F,
+) -> Result<Transacted<T>, ClientError>
+where
+    F: Future<Output = Result<T, ClientError>>,
+{
     let left = || context.time_left(context.global.timeout());
-    let transaction = TransactionOptions { isolation, ..Default::default() };
     let options = TransactOptions { timeout: left(), transaction, ..Default::default() };
     let outcome = client.transact(options, body).await;
     // The outcome stands, whether or not this finishes.
