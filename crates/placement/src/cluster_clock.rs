@@ -20,7 +20,7 @@ const OFFSET_MAX_MS: u64 = 5_000;
 const PERIOD: Duration = Duration::from_secs(2);
 /// A peer is silent once the newest reading of another peer is this much newer than its own.
 const SILENT_AFTER: Duration = Duration::from_secs(5);
-/// How long a reading counts at all: the peer may be gone for good.
+/// How long a reading counts at all: the peer may never return.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 
 /// One peer's wall clock, as offsets from this node's monotonic clock in milliseconds.

@@ -7,7 +7,7 @@
 //! handing out at the same time is the host's business: it checks its lease after [`Tso::take`].)
 //!
 //! The wall clock only pulls the physical part up. While it is behind, [`Tso::advance`] keeps timestamps moving. A clock
-//! that is far ahead would carry them there for good, so the host reads it through a [`ClusterClock`](crate::ClusterClock).
+//! that is far ahead would move them there permanently, so the host reads it through a [`ClusterClock`](crate::ClusterClock).
 
 use cribwork_types::Timestamp;
 use cribwork_types::seeded::{Bug, has};
