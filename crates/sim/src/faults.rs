@@ -11,9 +11,9 @@ use crate::random::Random;
 use crate::recorder::Recorder;
 use crate::spare::dispensable;
 
-/// How a fault ends.
+/// A scheduled step of a fault, usually its end.
 #[derive(Clone, Debug)]
-enum Mend {
+enum Action {
     /// Not the end of a fault but one more, planned with the others.
     Stop(usize),
     Restart(usize),
@@ -68,7 +68,7 @@ pub(crate) struct Faults {
     kinds: Vec<(FaultKind, u64)>,
     pause: Duration,
     next: Duration,
-    mends: Vec<(Duration, Mend)>,
+    scheduled: Vec<(Duration, Action)>,
     trap: Option<Trap>,
     /// Until then, a disk dies as soon as one can be spared.
     disk_dies: Option<Duration>,
@@ -85,7 +85,7 @@ impl Faults {
             kinds: plan.faults.clone(),
             pause: plan.pause,
             next: from + plan.pause,
-            mends: Vec::new(),
+            scheduled: Vec::new(),
             trap: None,
             disk_dies: None,
             mishaps: Mishaps::new(plan.seed),
@@ -102,7 +102,7 @@ impl Faults {
         self.spring(cluster, now);
         self.lose_disk(cluster, now);
         self.mishaps.clean_up(cluster);
-        if let Some((kind, restarts)) = self.mishaps.use_copy(cluster, self.mends.is_empty()) {
+        if let Some((kind, restarts)) = self.mishaps.use_copy(cluster, self.scheduled.is_empty()) {
             self.count(kind);
             self.recorder.note(&format!("{now:?} copy used {restarts:?}"));
             tracing::info!(?now, ?kind, ?restarts, "a copy of a disk is used");
@@ -133,13 +133,13 @@ impl Faults {
     }
 
     fn restart_later(&mut self, restarts: Restarts, now: Duration) {
-        let restart = |(host, after)| (now + after, Mend::Restart(host));
-        self.mends.extend(restarts.into_iter().map(restart));
+        let restart = |(host, after)| (now + after, Action::Restart(host));
+        self.scheduled.extend(restarts.into_iter().map(restart));
     }
 
     /// Ends every fault.
     pub(crate) fn mend_all(&mut self, cluster: &mut Cluster<'_>) {
-        self.mends.clear();
+        self.scheduled.clear();
         self.trap = None;
         self.disk_dies = None;
         cluster.stop_twin();
@@ -170,7 +170,7 @@ impl Faults {
             // After a failed sync nobody knows what the disk holds: the kernel may have dropped it.
             cluster.crash(host, Some(&mut self.random));
             let after = now + self.random.millis(200..3000);
-            self.mends.push((after, Mend::Restart(host)));
+            self.scheduled.push((after, Action::Restart(host)));
         }
     }
 
@@ -248,15 +248,15 @@ impl Faults {
                     cluster.sim.hold(a.as_str(), b.as_str());
                 }
                 let end = now + self.a_while();
-                self.mends.push((end, Mend::Links(links)));
-                self.mends.push((end, Mend::Resume(host)));
+                self.scheduled.push((end, Action::Links(links)));
+                self.scheduled.push((end, Action::Resume(host)));
             }
             FaultKind::ClockJump => {
                 let host = self.host(cluster);
                 let off =
                     self.random.below(2 * CLOCK_JUMP_MAX_MS) as i64 - CLOCK_JUMP_MAX_MS as i64;
                 cluster.hosts[host].clock.set_wall(off);
-                self.mends.push((now + self.random.millis(500..10_000), Mend::Wall(host)));
+                self.scheduled.push((now + self.random.millis(500..10_000), Action::Wall(host)));
             }
             FaultKind::WriteFails | FaultKind::SyncFails | FaultKind::DiskFull => {
                 self.fail_disk(kind, cluster, now);
@@ -265,7 +265,7 @@ impl Faults {
                 let host = self.host(cluster);
                 cluster.hosts[host].disk.flip_a_bit(self.random.next());
                 let end = now + self.a_while();
-                self.mends.push((end, Mend::Disk(host)));
+                self.scheduled.push((end, Action::Disk(host)));
             }
             _ => self.disturb(kind, cluster, now),
         }
@@ -299,7 +299,7 @@ impl Faults {
                 20..2000
             }
         };
-        self.mends.push((now + self.random.millis(lasts), Mend::Disk(host)));
+        self.scheduled.push((now + self.random.millis(lasts), Action::Disk(host)));
     }
 
     /// Ends lives.
@@ -325,7 +325,7 @@ impl Faults {
                 true => self.random.millis(20..400),
                 false => self.a_while(),
             };
-            self.mends.push((now + after, Mend::Restart(host)));
+            self.scheduled.push((now + after, Action::Restart(host)));
         }
     }
 
@@ -344,7 +344,7 @@ impl Faults {
         cluster.crash(host, Some(&mut self.random));
         cluster.hosts[host].disk.mend();
         let after = self.random.millis(20..1500);
-        self.mends.push((now + after, Mend::Restart(host)));
+        self.scheduled.push((now + after, Action::Restart(host)));
     }
 
     /// The machine comes back with an empty disk, and joins as a new store.
@@ -361,7 +361,7 @@ impl Faults {
         tracing::info!(?now, host, "a disk is lost");
         cluster.lose_disk(host);
         let after = self.a_while();
-        self.mends.push((now + after, Mend::Restart(host)));
+        self.scheduled.push((now + after, Action::Restart(host)));
     }
 
     /// Each node is on one of two sides, each client on one of them or between them.
@@ -388,9 +388,9 @@ impl Faults {
             let mut at = now;
             for _ in 0..self.random.within(1..6) {
                 at += self.random.millis(1..300);
-                self.mends.push((at, Mend::Stop(host)));
+                self.scheduled.push((at, Action::Stop(host)));
                 at += self.random.millis(5..150);
-                self.mends.push((at, Mend::Restart(host)));
+                self.scheduled.push((at, Action::Restart(host)));
             }
         }
     }
@@ -404,8 +404,8 @@ impl Faults {
         self.cut(cluster, links, end);
         for host in (0..cluster.hosts.len()).filter(|host| *host != alone) {
             let at = now + self.random.millis(0..100);
-            self.mends.push((at, Mend::Stop(host)));
-            self.mends.push((at + self.random.millis(5..150), Mend::Restart(host)));
+            self.scheduled.push((at, Action::Stop(host)));
+            self.scheduled.push((at + self.random.millis(5..150), Action::Restart(host)));
         }
     }
 
@@ -416,7 +416,7 @@ impl Faults {
         for (deaf, other) in &links {
             cluster.sim.partition_oneway(other.as_str(), deaf.as_str());
         }
-        self.mends.push((now + self.random.millis(3500..4000), Mend::Links(links)));
+        self.scheduled.push((now + self.random.millis(3500..4000), Action::Links(links)));
     }
 
     /// The old leader of placement goes on answering one client while the other one finds a new leader.
@@ -452,28 +452,28 @@ impl Faults {
                     let (from, to) = if deaf { (b, a) } else { (a, b) };
                     cluster.sim.partition_oneway(from.as_str(), to.as_str());
                 }
-                self.mends.push((end, Mend::Links(links)));
+                self.scheduled.push((end, Action::Links(links)));
             }
             FaultKind::Hold => {
                 let link = self.random.pick(&links).clone();
                 cluster.sim.hold(link.0.as_str(), link.1.as_str());
-                self.mends.push((end, Mend::Links(vec![link])));
+                self.scheduled.push((end, Action::Links(vec![link])));
             }
             FaultKind::Slow => {
                 let latency = self.random.millis(20..600);
                 for (a, b) in &links {
                     cluster.sim.set_link_max_message_latency(a.as_str(), b.as_str(), latency);
                 }
-                self.mends.push((end, Mend::Quick(links)));
+                self.scheduled.push((end, Action::Quick(links)));
             }
             FaultKind::Flap => {
                 let link = self.random.pick(&links).clone();
                 let left = self.random.within(4..20) as u32;
-                self.mends.push((now, Mend::Flap { link, left }));
+                self.scheduled.push((now, Action::Flap { link, left }));
             }
             _ => {
                 let mend = self.shuffled(&links);
-                self.mends.push((now, Mend::Swizzle { cut: links, mend }));
+                self.scheduled.push((now, Action::Swizzle { cut: links, mend }));
             }
         }
     }
@@ -497,35 +497,35 @@ impl Faults {
                 false => cluster.sim.hold(a.as_str(), b.as_str()),
             }
         }
-        self.mends.push((end, Mend::Links(links)));
+        self.scheduled.push((end, Action::Links(links)));
     }
 
     fn mend_due(&mut self, cluster: &mut Cluster<'_>, now: Duration) {
-        let (due, later) = self.mends.drain(..).partition(|(at, _)| *at <= now);
-        self.mends = later;
-        let due: Vec<(Duration, Mend)> = due;
+        let (due, later) = self.scheduled.drain(..).partition(|(at, _)| *at <= now);
+        self.scheduled = later;
+        let due: Vec<(Duration, Action)> = due;
         for (_, mend) in due {
             self.mend(mend, cluster, now);
         }
     }
 
-    fn mend(&mut self, mend: Mend, cluster: &mut Cluster<'_>, now: Duration) {
+    fn mend(&mut self, mend: Action, cluster: &mut Cluster<'_>, now: Duration) {
         match mend {
-            Mend::Stop(host) if cluster.is_up(host) => {
+            Action::Stop(host) if cluster.is_up(host) => {
                 let power = self.random.chance(50);
                 cluster.crash(host, power.then_some(&mut self.random));
             }
-            Mend::Stop(_) => {}
-            Mend::Restart(host) => {
+            Action::Stop(_) => {}
+            Action::Restart(host) => {
                 cluster.hosts[host].disk.mend();
                 cluster.restart(host);
             }
-            Mend::Links(links) => links.iter().for_each(|link| whole(cluster, link)),
-            Mend::Quick(links) => self.quick(cluster, &links),
-            Mend::Resume(host) => cluster.hosts[host].clock.resume(),
-            Mend::Wall(host) => cluster.hosts[host].clock.set_wall(0),
-            Mend::Disk(host) => cluster.hosts[host].disk.mend(),
-            Mend::Swizzle { mut cut, mut mend } => {
+            Action::Links(links) => links.iter().for_each(|link| whole(cluster, link)),
+            Action::Quick(links) => self.quick(cluster, &links),
+            Action::Resume(host) => cluster.hosts[host].clock.resume(),
+            Action::Wall(host) => cluster.hosts[host].clock.set_wall(0),
+            Action::Disk(host) => cluster.hosts[host].disk.mend(),
+            Action::Swizzle { mut cut, mut mend } => {
                 match (cut.pop(), mend.last()) {
                     (Some((a, b)), _) => cluster.sim.partition(a.as_str(), b.as_str()),
                     (None, Some(_)) => {
@@ -534,16 +534,16 @@ impl Faults {
                     (None, None) => return,
                 }
                 let at = now + self.random.millis(20..1500);
-                self.mends.push((at, Mend::Swizzle { cut, mend }));
+                self.scheduled.push((at, Action::Swizzle { cut, mend }));
             }
-            Mend::Flap { link, left } => {
+            Action::Flap { link, left } => {
                 match left % 2 {
                     0 if left > 0 => cluster.sim.partition(link.0.as_str(), link.1.as_str()),
                     _ => whole(cluster, &link),
                 }
                 if left > 0 {
                     let at = now + self.random.millis(20..600);
-                    self.mends.push((at, Mend::Flap { link, left: left - 1 }));
+                    self.scheduled.push((at, Action::Flap { link, left: left - 1 }));
                 }
             }
         }

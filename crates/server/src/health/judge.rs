@@ -20,7 +20,7 @@ const LISTED_MAX: usize = 8;
 const CHECK_NETWORK: &str =
     "check the network between the nodes; `cribwork nodes` lists their addresses";
 const RESTORE_QUORUM: &str =
-    "start the stopped nodes; if they are lost for good, see `cribwork store recover --help`";
+    "start the stopped nodes; if they are permanently lost, see `cribwork store recover --help`";
 
 /// Says whether the surveyed cluster can serve, and what is wrong with it.
 pub fn judge(survey: &Survey) -> Health {
@@ -155,7 +155,9 @@ impl Judge<'_> {
         let hint = match node.state == StoreState::Decommissioning.name() {
             true => format!("`cribwork decommission {id}` waits until its replicas are replaced"),
             false => {
-                format!("start its node; if it is lost for good, run `cribwork decommission {id}`")
+                format!(
+                    "start its node; if it is permanently lost, run `cribwork decommission {id}`"
+                )
             }
         };
         self.add(Kind::Down, Some(id), format!("store {id} is down ({address}: {why})"), hint);
