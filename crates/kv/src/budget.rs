@@ -17,10 +17,10 @@ use cribwork_types::{Runtime, RuntimeExt};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::dialect::Dialect;
-use crate::kv::answer::memory;
-use crate::kv::failure::{Failure, answer_too_large, busy};
-use crate::kv::{KvLimits, KvMetrics};
+use cribwork_rpc::dialect::Dialect;
+use crate::answer::memory;
+use crate::failure::{Failure, answer_too_large, busy};
+use crate::{KvLimits, KvMetrics};
 
 /// Answers up to this size may use the whole budget, and are not counted while they are read.
 const SMALL_BYTES: usize = 16 << 10;
@@ -359,7 +359,7 @@ mod tests {
     use tokio::runtime::Handle;
 
     use super::*;
-    use crate::TokioRuntime;
+    use cribwork_runtime::TokioRuntime;
 
     const MIB: usize = 1 << 20;
 

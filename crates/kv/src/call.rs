@@ -10,11 +10,11 @@ use cribwork_types::{BoxFuture, Timestamp};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::dialect::Dialect;
-use crate::kv::answer::Answer;
-use crate::kv::core::{Core, Opened};
-use crate::kv::failure::Failure;
-use crate::kv::metrics::Kind;
+use cribwork_rpc::dialect::Dialect;
+use crate::answer::Answer;
+use crate::core::{Core, Opened};
+use crate::failure::Failure;
+use crate::metrics::Kind;
 
 /// Makes the unary call for a request.
 pub(crate) type Relay<R, A> = fn(TikvClient<Channel>, R) -> BoxFuture<Result<Response<A>, Status>>;

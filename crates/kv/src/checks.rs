@@ -6,7 +6,7 @@ use cribwork_proto::kvrpcpb::{self, Context};
 use cribwork_types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX, SCAN_LIMIT_MAX, VALUE_BYTES_MAX};
 use cribwork_types::{Cf, ClusterId};
 
-use crate::kv::failure::Failure;
+use crate::failure::Failure;
 
 fn refused<T>(text: String) -> Result<T, Failure> {
     Err(Failure::Refused(text))

@@ -14,7 +14,7 @@ use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{KeyRange, RangeDescriptor, RangeEpoch, RangeId, StoreId, key};
 
-use crate::kv::failure::{self, Failure};
+use crate::failure::{self, Failure};
 
 /// Most right neighbours named to a client whose epoch is old.
 const NEIGHBOURS_MAX: u64 = 16;

@@ -19,22 +19,22 @@ use cribwork_types::{
 use parking_lot::Mutex;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock, oneshot};
 
-use crate::HybridClock;
-use crate::dialect::Dialect;
-use crate::kv::budget::AnswerBudget;
-use crate::kv::call::Command;
-use crate::kv::checks;
-use crate::kv::context::Target;
-use crate::kv::failure::{self, Failure};
-use crate::kv::follower::Questions;
-use crate::kv::latches::{Held, Latches, slot};
-use crate::kv::load;
-use crate::kv::lock_waits::{LockWaits, Release};
-use crate::kv::max_ts::{Decision, MaxTs, Reading, Reign};
-use crate::kv::metrics::KvMetrics;
-use crate::kv::parts::{KvLimits, KvParts, RangeOps};
-use crate::kv::span_locks::SpanLocks;
-use crate::kv::view::View;
+use cribwork_rpc::HybridClock;
+use cribwork_rpc::dialect::Dialect;
+use crate::budget::AnswerBudget;
+use crate::call::Command;
+use crate::checks;
+use crate::context::Target;
+use crate::failure::{self, Failure};
+use crate::follower::Questions;
+use crate::latches::{Held, Latches, slot};
+use crate::load;
+use crate::lock_waits::{LockWaits, Release};
+use crate::max_ts::{Decision, MaxTs, Reading, Reign};
+use crate::metrics::KvMetrics;
+use crate::parts::{KvLimits, KvParts, RangeOps};
+use crate::span_locks::SpanLocks;
+use crate::view::View;
 
 /// How long the deletion of a span waits until no transactional write of its range is under way, and
 /// those for it.

@@ -8,8 +8,8 @@ use cribwork_types::{
     CodedError, RangeDescriptor, RangeId, ReplicaDescriptor, ReplicaId, StoreId, Timestamp,
 };
 
-use crate::ServerError;
-use crate::kv::key_error::key_error;
+use cribwork_rpc::ServerError;
+use crate::key_error::key_error;
 
 /// What an error text begins with if the write may or may not take effect.
 pub const UNDETERMINED: &str = "undetermined: ";

@@ -29,13 +29,13 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::oneshot;
 
-use crate::kv::context::Target;
-use crate::kv::core::Core;
-use crate::kv::failure::{self, Failure};
-use crate::kv::max_ts::Reading;
-use crate::kv::parts::RangeOps;
-use crate::kv::settled::Settled;
-use crate::kv::walk::after;
+use crate::context::Target;
+use crate::core::Core;
+use crate::failure::{self, Failure};
+use crate::max_ts::Reading;
+use crate::parts::RangeOps;
+use crate::settled::Settled;
+use crate::walk::after;
 
 /// How long a follower tries to serve a read: less than clients wait for an answer.
 const READ_LIMIT: Duration = Duration::from_secs(1);

@@ -12,8 +12,8 @@ use cribwork_types::key;
 use prost::Message;
 use tokio::time::timeout;
 
-use crate::kv::batch::Starter;
-use crate::kv::testing::{LOW, Node};
+use crate::batch::Starter;
+use crate::testing::{LOW, Node};
 
 /// How long one command may take: a command that waits for ever is a finding as well.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);

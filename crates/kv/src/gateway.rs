@@ -22,13 +22,13 @@ use tonic::codec::CompressionEncoding;
 use tonic::server::NamedService;
 use tower::{Service, ServiceExt};
 
-use crate::dialect::Dialect;
-use crate::guests::Guest;
-use crate::kv::KvService;
-use crate::kv::budget::Disconnect;
-use crate::kv::inbound::BatchMessages;
-use crate::kv::outgoing::{AnswerBody, Outgoing};
-use crate::{AddressBook, PeerClients};
+use cribwork_rpc::dialect::Dialect;
+use cribwork_rpc::guests::Guest;
+use crate::KvService;
+use crate::budget::Disconnect;
+use crate::inbound::BatchMessages;
+use crate::outgoing::{AnswerBody, Outgoing};
+use cribwork_rpc::{AddressBook, PeerClients};
 
 /// The path of the batch stream.
 pub(crate) const BATCH_PATH: &str = "/tikvpb.Tikv/BatchCommands";

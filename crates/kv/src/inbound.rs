@@ -16,7 +16,7 @@ use http_body::Body as _;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::kv::outgoing::PREFIX_BYTES;
+use crate::outgoing::PREFIX_BYTES;
 
 /// Most bytes that a compressed message may inflate to. Inflating blocks the thread, and is cheap for the sender to cause.
 const INFLATED_BYTES_MAX: usize = 64 << 20;

@@ -32,6 +32,9 @@
 //! - Whatever is answered from what was read (a value, a conflict, "already done") is answered only
 //!   after this replica proved that it led the range when it read.
 
+#![forbid(unsafe_code)]
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests unwrap and run on real time"))]
+
 mod answer;
 mod async_commit;
 mod batch;
@@ -39,19 +42,18 @@ mod budget;
 mod call;
 mod checks;
 mod contention;
-pub(crate) mod context;
+pub mod context;
 pub(crate) mod core;
 mod destroy;
-pub(crate) mod failure;
+pub mod failure;
 mod follower;
 #[cfg(test)]
 mod fuzz;
-pub(crate) mod gateway;
+pub mod gateway;
 mod inbound;
 mod key_error;
 mod key_hash;
 mod latches;
-pub(crate) mod leaders;
 mod load;
 mod lock_waits;
 mod max_ts;
@@ -78,12 +80,12 @@ mod tests;
 mod too_old;
 mod traces;
 mod txn_read;
-pub(crate) mod txn_write;
-pub(crate) mod view;
+pub mod txn_write;
+pub mod view;
 mod walk;
 
 pub use failure::UNDETERMINED;
-pub(crate) use load::form as key_form;
+pub use load::form as key_form;
 pub use lock_waits::LockWaits;
 pub use metrics::KvMetrics;
 pub use parts::{KvLimits, KvParts, RangeOps};

@@ -18,8 +18,8 @@ use prost::encoding::{self, WireType, encode_key, encode_varint};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::kv::answer::Answer;
-use crate::kv::budget::Charge;
+use crate::answer::Answer;
+use crate::budget::Charge;
 
 /// Bytes of rows after which a frame is full.
 const FRAME_BYTES: usize = 256 << 10;
@@ -205,11 +205,11 @@ mod tests {
     use prometheus_client::registry::Registry;
 
     use super::*;
-    use crate::kv::budget::AnswerBudget;
-    use crate::kv::{KvLimits, KvMetrics};
+    use crate::budget::AnswerBudget;
+    use crate::{KvLimits, KvMetrics};
 
     fn budget() -> Arc<AnswerBudget> {
-        let runtime = Arc::new(crate::TokioRuntime::new(tokio::runtime::Handle::current()));
+        let runtime = Arc::new(cribwork_runtime::TokioRuntime::new(tokio::runtime::Handle::current()));
         AnswerBudget::new(
             KvLimits::default(),
             runtime,

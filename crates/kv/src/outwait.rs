@@ -12,8 +12,8 @@ use cribwork_multiraft::Replica;
 use cribwork_proto::kvrpcpb::{KeyError, KvPair};
 use cribwork_types::{Cf, RuntimeExt};
 
-use crate::kv::core::Core;
-use crate::kv::latches::slot;
+use crate::core::Core;
+use crate::latches::slot;
 
 /// Longest wait. A write that takes longer may have lost its majority.
 pub(crate) const WAIT_MAX: Duration = Duration::from_millis(100);

@@ -13,8 +13,8 @@ use cribwork_types::limits::ENTRY_BYTES_MAX;
 use cribwork_types::{ClusterId, KeyRange, RangeDescriptor, RangeId, Runtime, StoreId, Timestamp};
 use tonic::transport::Channel;
 
-use crate::kv::{KvMetrics, LockWaits};
-use crate::{HybridClock, ServerError};
+use crate::{KvMetrics, LockWaits};
+use cribwork_rpc::{HybridClock, ServerError};
 
 /// What a range needs from the rest of the node, and through it from placement.
 #[async_trait]

@@ -22,18 +22,18 @@ use cribwork_proto::kvrpcpb::{
 };
 use cribwork_types::{RuntimeExt, Timestamp, WriteBatch};
 
-use crate::dialect::Dialect;
-use crate::kv::call::Command;
-use crate::kv::checks;
-use crate::kv::contention::{Clash, is_conflict};
-use crate::kv::context::txn_key;
-use crate::kv::core::{Core, Opened};
-use crate::kv::failure::Failure;
-use crate::kv::key_hash::key_hash;
-use crate::kv::lock_waits::{Turn, Waiter};
-use crate::kv::resolve::release_in_range;
-use crate::kv::txn_write::{all_inside, txn_keys};
-use crate::kv::walk::value_room;
+use cribwork_rpc::dialect::Dialect;
+use crate::call::Command;
+use crate::checks;
+use crate::contention::{Clash, is_conflict};
+use crate::context::txn_key;
+use crate::core::{Core, Opened};
+use crate::failure::Failure;
+use crate::key_hash::key_hash;
+use crate::lock_waits::{Turn, Waiter};
+use crate::resolve::release_in_range;
+use crate::txn_write::{all_inside, txn_keys};
+use crate::walk::value_room;
 
 /// Longest wait for a lock. Clients give a call two seconds by default, and ask again.
 const WAIT_MAX: Duration = Duration::from_secs(1);

@@ -15,11 +15,11 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tonic::Status;
 
-use crate::dialect::Dialect;
-use crate::kv::batch::{Starter, Weighed};
-use crate::kv::budget::{Charge, Recipient};
-use crate::kv::core::Core;
-use crate::kv::outgoing::Charged;
+use cribwork_rpc::dialect::Dialect;
+use crate::batch::{Starter, Weighed};
+use crate::budget::{Charge, Recipient};
+use crate::core::Core;
+use crate::outgoing::Charged;
 
 /// Messages to the client that may wait for the connection.
 pub(crate) const MESSAGES_QUEUED_MAX: usize = 4;

@@ -14,17 +14,17 @@ use cribwork_router::LoadSample;
 use cribwork_types::{Cf, KeyRange};
 use tokio::task::yield_now;
 
-use crate::dialect::Dialect;
-use crate::kv::answer::pairs_bytes;
-use crate::kv::budget::Allowance;
-use crate::kv::call::{Call, Command, PointRead, Step};
-use crate::kv::checks;
-use crate::kv::context::{raw_key, raw_span, scanned};
-use crate::kv::core::{Core, Opened};
-use crate::kv::failure::Failure;
-use crate::kv::load;
-use crate::kv::read::Read;
-use crate::kv::walk::{STEP_BYTES, Walk};
+use cribwork_rpc::dialect::Dialect;
+use crate::answer::pairs_bytes;
+use crate::budget::Allowance;
+use crate::call::{Call, Command, PointRead, Step};
+use crate::checks;
+use crate::context::{raw_key, raw_span, scanned};
+use crate::core::{Core, Opened};
+use crate::failure::Failure;
+use crate::load;
+use crate::read::Read;
+use crate::walk::{STEP_BYTES, Walk};
 
 /// Keys up to which a batch of gets is answered between other commands.
 pub(crate) const SMALL_BATCH_KEYS: usize = 128;

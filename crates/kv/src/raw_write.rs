@@ -15,13 +15,13 @@ use cribwork_proto::kvrpcpb::{
 };
 use cribwork_types::{Cf, KeyRange, WriteBatch};
 
-use crate::dialect::Dialect;
-use crate::kv::call::{Call, Command};
-use crate::kv::checks;
-use crate::kv::context::{raw_key, raw_span};
-use crate::kv::core::{Core, Locking};
-use crate::kv::failure::Failure;
-use crate::kv::latches::slot;
+use cribwork_rpc::dialect::Dialect;
+use crate::call::{Call, Command};
+use crate::checks;
+use crate::context::{raw_key, raw_span};
+use crate::core::{Core, Locking};
+use crate::failure::Failure;
+use crate::latches::slot;
 
 fn locking<'k>(for_cas: bool, cf: Cf, keys: impl Iterator<Item = &'k Bytes>) -> Locking {
     match for_cas {

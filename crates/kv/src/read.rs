@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use cribwork_proto::kvrpcpb;
 
-use crate::dialect::Dialect;
-use crate::kv::answer::Answer;
-use crate::kv::budget::Allowance;
-use crate::kv::call::{Call, Command, PointRead};
-use crate::kv::context::Target;
-use crate::kv::core::Core;
-use crate::kv::failure::Failure;
-use crate::kv::max_ts::Reading;
+use cribwork_rpc::dialect::Dialect;
+use crate::answer::Answer;
+use crate::budget::Allowance;
+use crate::call::{Call, Command, PointRead};
+use crate::context::Target;
+use crate::core::Core;
+use crate::failure::Failure;
+use crate::max_ts::Reading;
 
 /// A request whose answer may be large.
 pub(crate) trait Read: Call {

@@ -7,7 +7,7 @@
 //!
 //! What commits a change at or below `to` is found in one of these places, or is not possible any more:
 //! - a commit that a prewrite decides later is above the read that was noted, here or at a later leader
-//!   ([`crate::kv::max_ts`]);
+//!   ([`crate::max_ts`]);
 //! - a client takes its commit timestamp once all its locks are there: either such a lock is in the snapshot, or the
 //!   timestamp is newer than `to`;
 //! - all else is in the records.
@@ -25,20 +25,20 @@ use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{KeyRange, Timestamp};
 use tokio::task::yield_now;
 
-use crate::dialect::Dialect;
-use crate::kv::answer::{Answer, Slot};
-use crate::kv::call::{Call, Command, list};
-use crate::kv::checks;
-use crate::kv::contention::{Clash, has_conflict};
-use crate::kv::context::{Target, txn_keys_between};
-use crate::kv::core::Core;
-use crate::kv::failure::Failure;
-use crate::kv::key_error::key_error;
-use crate::kv::load;
-use crate::kv::max_ts::Reading;
-use crate::kv::metrics::Kind;
-use crate::kv::outwait::locked_keys;
-use crate::kv::txn_read::options;
+use cribwork_rpc::dialect::Dialect;
+use crate::answer::{Answer, Slot};
+use crate::call::{Call, Command, list};
+use crate::checks;
+use crate::contention::{Clash, has_conflict};
+use crate::context::{Target, txn_keys_between};
+use crate::core::Core;
+use crate::failure::Failure;
+use crate::key_error::key_error;
+use crate::load;
+use crate::max_ts::Reading;
+use crate::metrics::Kind;
+use crate::outwait::locked_keys;
+use crate::txn_read::options;
 
 /// Keys looked at before others have a turn on the thread.
 const STEP_KEYS: usize = 256;

@@ -17,19 +17,19 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response as Answered, Status, Streaming};
 
-use crate::dialect::Dialect;
-use crate::kv::answer::{Answer, failed, memory};
-use crate::kv::batch::Starter;
-use crate::kv::budget::Disconnect;
-use crate::kv::call::Command;
-use crate::kv::checks;
-use crate::kv::core::Core;
-use crate::kv::failure::Failure;
-use crate::kv::gateway::{Prepared, Via};
-use crate::kv::outgoing::{Charged, Outgoing};
-use crate::kv::parts::KvParts;
-use crate::kv::pump::{MESSAGES_QUEUED_MAX, Pump};
-use crate::kv::relay::is_relayed;
+use cribwork_rpc::dialect::Dialect;
+use crate::answer::{Answer, failed, memory};
+use crate::batch::Starter;
+use crate::budget::Disconnect;
+use crate::call::Command;
+use crate::checks;
+use crate::core::Core;
+use crate::failure::Failure;
+use crate::gateway::{Prepared, Via};
+use crate::outgoing::{Charged, Outgoing};
+use crate::parts::KvParts;
+use crate::pump::{MESSAGES_QUEUED_MAX, Pump};
+use crate::relay::is_relayed;
 
 /// A unary answer up to this size is not charged to the answer budget: its HTTP/2 stream takes more.
 const UNCHARGED_BYTES: usize = 4 << 10;

@@ -15,10 +15,10 @@ use cribwork_multiraft::{ReadHandle, Replica};
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{KeyRange, RangeId, ReplicaDescriptor, Timestamp};
 
-use crate::kv::context::Target;
-use crate::kv::core::Core;
-use crate::kv::failure::{self, Failure};
-use crate::kv::follower::{Question, Questions};
+use crate::context::Target;
+use crate::core::Core;
+use crate::failure::{self, Failure};
+use crate::follower::{Question, Questions};
 
 /// How old an answer gets before a stale read has a new one fetched.
 const NEWS_AFTER: Duration = Duration::from_millis(250);

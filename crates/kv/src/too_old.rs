@@ -9,8 +9,8 @@ use cribwork_types::Timestamp;
 use cribwork_types::limits::RECORD_GONE;
 use cribwork_types::seeded::{Bug, has};
 
-use crate::kv::core::Opened;
-use crate::kv::failure::Failure;
+use crate::core::Opened;
+use crate::failure::Failure;
 
 impl Opened<'_> {
     fn too_old(&self, start_ts: Timestamp) -> Failure {

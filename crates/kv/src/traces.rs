@@ -13,14 +13,14 @@ use cribwork_types::{KeyRange, Timestamp};
 use prost::Message;
 use tokio::task::yield_now;
 
-use crate::dialect::Dialect;
-use crate::kv::answer::{Answer, Slot};
-use crate::kv::call::{Call, Command};
-use crate::kv::context::raw_key;
-use crate::kv::core::Core;
-use crate::kv::failure::Failure;
-use crate::kv::key_error::lock_info;
-use crate::kv::metrics::Kind;
+use cribwork_rpc::dialect::Dialect;
+use crate::answer::{Answer, Slot};
+use crate::call::{Call, Command};
+use crate::context::raw_key;
+use crate::core::Core;
+use crate::failure::Failure;
+use crate::key_error::lock_info;
+use crate::metrics::Kind;
 
 /// Rows looked at before others have a turn on the thread.
 const STEP_ROWS: usize = 1024;

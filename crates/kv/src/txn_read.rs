@@ -9,21 +9,21 @@ use cribwork_proto::kvrpcpb::{
 use cribwork_router::LoadSample;
 use cribwork_types::{KeyRange, Timestamp};
 
-use crate::kv::answer::{Answer, pairs_bytes};
-use crate::kv::budget::Allowance;
-use crate::kv::call::{Call, PointRead, Step};
-use crate::kv::checks;
-use crate::kv::context::{Target, scanned, txn_key, txn_span};
-use crate::kv::core::{Core, Opened};
-use crate::kv::failure::Failure;
-use crate::kv::key_error::lock_info;
-use crate::kv::load;
-use crate::kv::max_ts::Reading;
-use crate::kv::outwait::{locked_keys, locked_pairs};
-use crate::kv::raw_read::SMALL_BATCH_KEYS;
-use crate::kv::read::Read;
-use crate::kv::view::Isolated;
-use crate::kv::walk::{STEP_BYTES, Walk};
+use crate::answer::{Answer, pairs_bytes};
+use crate::budget::Allowance;
+use crate::call::{Call, PointRead, Step};
+use crate::checks;
+use crate::context::{Target, scanned, txn_key, txn_span};
+use crate::core::{Core, Opened};
+use crate::failure::Failure;
+use crate::key_error::lock_info;
+use crate::load;
+use crate::max_ts::Reading;
+use crate::outwait::{locked_keys, locked_pairs};
+use crate::raw_read::SMALL_BATCH_KEYS;
+use crate::read::Read;
+use crate::view::Isolated;
+use crate::walk::{STEP_BYTES, Walk};
 
 /// Most locks that one scan for locks returns.
 const LOCKS_MAX: usize = 16 * 1024;

@@ -21,16 +21,16 @@ use cribwork_proto::kvrpcpb::{
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{Cf, KeyRange, RangeDescriptor, Timestamp, WriteBatch};
 
-use crate::dialect::Dialect;
-use crate::kv::async_commit::{Wanted, commit_mode, earliest_commit, name_all_keys};
-use crate::kv::call::Command;
-use crate::kv::checks;
-use crate::kv::contention::{Clash, is_conflict};
-use crate::kv::context::{txn_key, txn_span};
-use crate::kv::core::{Core, Locking, When};
-use crate::kv::failure::Failure;
-use crate::kv::key_error::{key_error, lock_info};
-use crate::kv::latches::slot;
+use cribwork_rpc::dialect::Dialect;
+use crate::async_commit::{Wanted, commit_mode, earliest_commit, name_all_keys};
+use crate::call::Command;
+use crate::checks;
+use crate::contention::{Clash, is_conflict};
+use crate::context::{txn_key, txn_span};
+use crate::core::{Core, Locking, When};
+use crate::failure::Failure;
+use crate::key_error::{key_error, lock_info};
+use crate::latches::slot;
 
 /// Latches on plain keys of transactions.
 pub(crate) fn txn_keys<'k>(keys: impl Iterator<Item = &'k Bytes>) -> Locking {

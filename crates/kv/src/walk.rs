@@ -5,8 +5,8 @@ use cribwork_proto::kvrpcpb::KvPair;
 use cribwork_types::KeyRange;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
 
-use crate::kv::answer::PAIR_BYTES;
-use crate::kv::budget::HEADROOM_BYTES;
+use crate::answer::PAIR_BYTES;
+use crate::budget::HEADROOM_BYTES;
 
 /// Most rows of a step.
 const STEP_ROWS: usize = 1024;

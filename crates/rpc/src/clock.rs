@@ -88,7 +88,7 @@ impl HybridClock {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{TokioRuntime, tokio_runtime};
+    use cribwork_runtime::{TokioRuntime, tokio_runtime};
 
     #[test]
     fn a_timestamp_ahead_of_the_wall_clock_counts() {

@@ -7,7 +7,7 @@ use tonic::metadata::MetadataMap;
 
 /// How a client reads answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Dialect {
+pub enum Dialect {
     /// `cribwork-client` and other nodes: they read every error field, and page through large answers. TiKV's Rust client
     /// has the same user agent. It makes unary calls only, for which this dialect is right for it too.
     Cribwork,
@@ -19,7 +19,7 @@ pub(crate) enum Dialect {
 
 impl Dialect {
     /// The dialect of a client with this user agent. The first release of `cribwork-client` sent tonic's default.
-    pub(crate) fn of(user_agent: &[u8]) -> Self {
+    pub fn of(user_agent: &[u8]) -> Self {
         if user_agent.starts_with(b"cribwork") || user_agent.starts_with(b"tonic/") {
             Dialect::Cribwork
         } else if user_agent.split(|byte| *byte == b' ').any(|it| it.starts_with(b"grpc-go/")) {
@@ -30,7 +30,7 @@ impl Dialect {
     }
 
     /// The dialect of a call with this metadata. A call in process has no user agent.
-    pub(crate) fn of_call(metadata: &MetadataMap) -> Self {
+    pub fn of_call(metadata: &MetadataMap) -> Self {
         match metadata.get("user-agent") {
             Some(user_agent) => Self::of(user_agent.as_encoded_bytes()),
             None if metadata.contains_key("content-type") => Dialect::Tikv,
@@ -39,7 +39,7 @@ impl Dialect {
     }
 
     /// True if the client expects TiKV's own behaviour.
-    pub(crate) fn is_tikv(self) -> bool {
+    pub fn is_tikv(self) -> bool {
         self != Dialect::Cribwork
     }
 }

@@ -12,8 +12,12 @@ use cribwork_types::{ClusterId, CodecError, CodedError, Feature, FeatureLevel, S
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Status};
 
-use crate::lineage::{STALE_CODE, STALE_HINT};
-
+/// The error code of a stale or duplicate store that is refused.
+pub const STALE_CODE: &str = "CW-SERVER-STALE-STORE";
+/// What to do about it.
+pub const STALE_HINT: &str = "use the directory that last ran as this store, if you have it \
+     and it is not refused too; otherwise start with --rebuild-damaged, which sets this one aside and \
+     joins as a new store. If most nodes are refused, see `cribwork store recover --help`";
 /// Metadata key of the stable code.
 pub const CODE_METADATA: &str = "cribwork-code";
 /// Metadata key of the advice.

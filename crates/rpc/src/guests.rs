@@ -29,15 +29,15 @@ const CLIENT_PART: usize = 4;
 
 /// How much a port takes on.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct GuestLimits {
+pub struct GuestLimits {
     /// Connections, those of peers included.
-    pub(crate) connections_max: usize,
+    pub connections_max: usize,
     /// Requests whose body has not ended: this many of clients, and as many of peers.
-    pub(crate) open_requests_max: usize,
+    pub open_requests_max: usize,
 }
 
 /// The connections of one port.
-pub(crate) struct Guests {
+pub struct Guests {
     limits: GuestLimits,
     runtime: Arc<dyn Runtime>,
     present: Mutex<Present>,
@@ -65,7 +65,7 @@ struct Seat {
 }
 
 /// One connection. It leaves when the last of these is dropped.
-pub(crate) struct Guest {
+pub struct Guest {
     number: u64,
     guests: Arc<Guests>,
     stay: Arc<Stay>,
@@ -129,7 +129,7 @@ impl Group {
 }
 
 impl Guests {
-    pub(crate) fn new(limits: GuestLimits, runtime: Arc<dyn Runtime>) -> Arc<Self> {
+    pub fn new(limits: GuestLimits, runtime: Arc<dyn Runtime>) -> Arc<Self> {
         Arc::new(Self { limits, runtime, present: Mutex::default() })
     }
 
@@ -138,7 +138,7 @@ impl Guests {
     }
 
     /// Takes one more in; `stop` ends it as well.
-    pub(crate) fn admit(self: &Arc<Self>, stop: &CancellationToken) -> Arc<Guest> {
+    pub fn admit(self: &Arc<Self>, stop: &CancellationToken) -> Arc<Guest> {
         let now_ms = self.now_ms();
         let mut present = self.present.lock();
         present.next += 1;
@@ -167,28 +167,28 @@ impl Guests {
 
 impl Guest {
     /// Given when the connection has to end.
-    pub(crate) fn leave(&self) -> &CancellationToken {
+    pub fn leave(&self) -> &CancellationToken {
         &self.stay.leave
     }
 
     /// Ends the connection.
-    pub(crate) fn close(&self, why: &str) {
+    pub fn close(&self, why: &str) {
         self.stay.end(why);
     }
 
     /// True if it has to make room: then nothing more that it sends is served.
-    pub(crate) fn is_shown_out(&self) -> bool {
+    pub fn is_shown_out(&self) -> bool {
         self.stay.shown_out.load(Ordering::Relaxed)
     }
 
     /// It sent something.
-    pub(crate) fn heard(&self) {
+    pub fn heard(&self) {
         self.stay.spoken.store(true, Ordering::Relaxed);
         self.stay.heard_ms.store(self.guests.now_ms(), Ordering::Relaxed);
     }
 
     /// Moves the connection to the peers' budget.
-    pub(crate) fn mark_as_peer(&self) {
+    pub fn mark_as_peer(&self) {
         let mut present = self.guests.present.lock();
         let Some(seat) = present.clients.leave(self.number) else { return };
         let most = self.guests.limits.connections_max;
@@ -206,7 +206,7 @@ impl Guest {
 
     /// Begins a request whose body has not ended; none if the connection has to leave, as it may by this
     /// very request.
-    pub(crate) fn open_request(self: &Arc<Self>) -> Option<OpenRequest> {
+    pub fn open_request(self: &Arc<Self>) -> Option<OpenRequest> {
         let mut present = self.guests.present.lock();
         let group = present.group_of(self.number);
         let seat = group.staying.get_mut(&self.number)?;
@@ -232,7 +232,7 @@ impl Drop for Guest {
 }
 
 /// A request whose body has not ended, until it is dropped.
-pub(crate) struct OpenRequest(Arc<Guest>);
+pub struct OpenRequest(Arc<Guest>);
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
@@ -250,7 +250,7 @@ mod tests {
     use tokio::runtime::Handle;
 
     use super::*;
-    use crate::TokioRuntime;
+    use cribwork_runtime::TokioRuntime;
 
     fn guests(connections_max: usize, open_requests_max: usize) -> Arc<Guests> {
         let runtime = Arc::new(TokioRuntime::new(Handle::current()));

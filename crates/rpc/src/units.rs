@@ -2,13 +2,13 @@
 //! the configuration file and `config set` all use these parsers.
 
 mod address;
-pub(crate) mod field;
+pub mod field;
 mod log_level;
 
 use std::time::Duration;
 
-pub(crate) use self::address::{parse_address, parse_addresses, parse_endpoints};
-pub(crate) use self::log_level::parse_log_level;
+pub use self::address::{parse_address, parse_addresses, parse_endpoints};
+pub use self::log_level::parse_log_level;
 
 /// The binary units that sizes are printed in, largest first.
 const PRINTED_UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
@@ -39,7 +39,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 
 /// Spells a duration so that every released build reads it: with units in lower case. `M` stays, because it means
 /// months and `m` minutes.
-pub(crate) fn portable_duration(text: &str) -> String {
+pub fn portable_duration(text: &str) -> String {
     let has_months = text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M");
     match has_months {
         true => text.trim().to_owned(),
@@ -48,7 +48,7 @@ pub(crate) fn portable_duration(text: &str) -> String {
 }
 
 /// Reads `true`, `on`, `yes` or `1`, or their opposites, in any case.
-pub(crate) fn parse_bool(text: &str) -> Result<bool, String> {
+pub fn parse_bool(text: &str) -> Result<bool, String> {
     match text.trim().to_ascii_lowercase().as_str() {
         "true" | "on" | "yes" | "1" => Ok(true),
         "false" | "off" | "no" | "0" => Ok(false),
@@ -82,7 +82,7 @@ fn size_bytes(text: &str) -> Option<u64> {
 }
 
 /// Prints a size exactly, in the largest binary unit that divides it.
-pub(crate) fn format_size(bytes: u64) -> String {
+pub fn format_size(bytes: u64) -> String {
     match PRINTED_UNITS.iter().find(|(_, bits)| bytes > 0 && bytes.trailing_zeros() >= *bits) {
         Some((unit, bits)) => format!("{}{unit}", bytes >> bits),
         None => format!("{bytes}B"),
@@ -90,7 +90,7 @@ pub(crate) fn format_size(bytes: u64) -> String {
 }
 
 /// Spells a size so that every released build reads it. `text` is kept if it is spelt that way already.
-pub(crate) fn portable_size(text: &str, bytes: u64) -> String {
+pub fn portable_size(text: &str, bytes: u64) -> String {
     let unit = text.trim().trim_start_matches(|c: char| c.is_ascii_digit()).trim_start();
     match PORTABLE_UNITS.contains(&unit) {
         true => text.trim().to_owned(),

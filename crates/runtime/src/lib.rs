@@ -1,6 +1,7 @@
 //! The production [`Runtime`]: tokio tasks, OS threads for workers, the system's clocks and random
 //! numbers.
 
+#![forbid(unsafe_code)]
 #![allow(
     clippy::disallowed_methods,
     reason = "this is the one module that stands for clocks, threads, tasks and randomness"

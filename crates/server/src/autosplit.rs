@@ -22,12 +22,11 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
-use crate::kv::{RangeOps, key_form};
+use cribwork_pd::place::SPLIT_SIZE_BYTES;
+use cribwork_kv::{RangeOps, key_form};
 use crate::ranges::LocalRanges;
 use crate::sizes::RangeSizes;
 
-/// Above this a range is split, unless placement says otherwise.
-pub(crate) const SPLIT_SIZE_BYTES: u64 = 96 << 20;
 /// The limit under [`Quirk::SmallRanges`].
 const SMALL_RANGE_BYTES: u64 = 4 << 10;
 /// Time between two looks.

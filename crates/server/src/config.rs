@@ -17,9 +17,9 @@ use cribwork_multiraft::MultiRaftOptions;
 use cribwork_types::StoreId;
 use serde::Deserialize;
 
-use crate::ServerError;
-use crate::kv::KvLimits;
-use crate::units::field;
+use cribwork_rpc::ServerError;
+use cribwork_kv::KvLimits;
+use cribwork_rpc::units::field;
 
 /// Most addresses in a join list.
 const JOIN_MAX: usize = 256;

@@ -2,7 +2,8 @@
 
 use cribwork_fuzz::{Shape, target};
 
-use crate::{Config, ServerError, parse_duration, parse_size};
+use crate::{Config};
+use cribwork_rpc::{ServerError, parse_duration, parse_size};
 
 /// The parser's words without what it quotes, or every input would be a new shape.
 fn kind(error: &ServerError) -> String {

@@ -15,8 +15,6 @@ mod verdict;
 pub(crate) use judge::count;
 pub use judge::judge;
 pub use probe::Prober;
-pub use survey::{Contact, NoAnswer, PlacementView, Survey};
+pub use cribwork_pd::admin::{PlacementView, UNREACHABLE};
+pub use survey::{Contact, NoAnswer, Survey};
 pub use verdict::{Health, Problem, ProblemKind, Verdict};
-
-/// The state of a store that runs, but does not answer at the address that it advertises.
-pub const UNREACHABLE: &str = "unreachable";

@@ -11,7 +11,7 @@ use axum::{Json, Router};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use crate::guests::GuestLimits;
+use cribwork_rpc::guests::GuestLimits;
 use crate::incoming::Incoming;
 use crate::node_state::NodeState;
 use crate::process_metrics;

@@ -11,7 +11,7 @@ use cribwork_placement::BootstrapPlan;
 use cribwork_types::codec::{Reader, put_bytes};
 use cribwork_types::{Cf, ClusterId, CodecError, StoreId, WriteBatch};
 
-use crate::{AddressBook, ServerError, StoreInfo};
+use cribwork_rpc::{AddressBook, ServerError, StoreInfo};
 
 #[cfg(test)]
 mod fuzz;

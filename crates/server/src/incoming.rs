@@ -19,10 +19,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
-use crate::guests::{Guest, GuestLimits, Guests};
+use cribwork_rpc::guests::{Guest, GuestLimits, Guests};
 use crate::intake::Visitor;
 use crate::network::{Accepted, Io, Listener};
-use crate::{Network, ServerError};
+use crate::{Network};
+use cribwork_rpc::{ServerError};
 
 /// Pause after a connection could not be accepted: most often no file descriptor is left, and the
 /// next attempt would fail at once.

@@ -8,29 +8,24 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests unwrap and run on real time"))]
 
-mod addresses;
-pub mod admin;
 mod autosplit;
 mod bootstrap;
-mod clock;
 mod config;
-mod dialect;
+mod compat;
+mod destroy;
 mod disk;
 mod doubts;
-mod error;
 mod finisher;
 #[cfg(test)]
 mod fuzz;
 mod gc;
 mod grpc;
-mod guests;
 pub mod health;
 mod http;
 mod identity;
 mod incoming;
 mod intake;
 mod join;
-pub mod kv;
 mod lineage;
 mod loads;
 mod loadsplit;
@@ -40,28 +35,22 @@ mod network;
 mod node;
 mod node_service;
 mod node_state;
-pub mod pd;
-pub mod place;
 mod process_metrics;
 mod ranges;
 mod recover;
 mod report;
-mod runtime;
 mod sizes;
 mod spare;
 mod store;
 #[cfg(test)]
 mod tests;
-mod units;
 mod verify;
 
-pub use addresses::{AddressBook, PeerClients, StoreInfo};
-pub use clock::HybridClock;
 pub use config::{Config, EngineConfig, LimitsConfig, LogConfig, LogFormat, RaftConfig};
-pub use error::{CODE_METADATA, HINT_METADATA, ServerError};
 pub use network::{Accepted, Accepting, Io, Listener, Network, TcpNetwork};
 pub use node::{Node, NodeOptions, RunningNode};
 pub use node_state::FatalHook;
 pub use recover::ClusterRecovery;
-pub use runtime::{TokioRuntime, tokio_runtime};
-pub use units::{parse_duration, parse_size};
+pub use compat::{admin, kv, pd, place};
+pub use cribwork_rpc::{AddressBook, CODE_METADATA, HINT_METADATA, HybridClock, PeerClients, ServerError, StoreInfo, parse_duration, parse_size};
+pub use cribwork_runtime::{TokioRuntime, tokio_runtime};

@@ -21,16 +21,12 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
+use cribwork_pd::place::SPLIT_LOAD;
 use crate::autosplit::{divides, first_bound};
-use crate::kv::RangeOps;
+use cribwork_kv::RangeOps;
 use crate::loads::{Looked, RangeLoads};
 use crate::ranges::LocalRanges;
 
-/// Requests a second above which a range is split, unless placement says otherwise; every 4 KiB of data count as
-/// one more. On two cores a node serves some tens of thousands in all, and does so best from few ranges, whose
-/// entries carry many commands each. A range has to be most of what a node can do before a second node
-/// would do half of it better.
-pub(crate) const SPLIT_LOAD: u64 = 20_000;
 /// The limit under [`Quirk::BusyRanges`].
 const BUSY_LOAD: u64 = 6;
 /// Time between two looks.

@@ -12,25 +12,25 @@ use cribwork_transport::{
 };
 use cribwork_types::{ClusterId, RangeDescriptor, RangeId, ReplicaDescriptor, StoreId};
 
-use crate::admin::AdminService;
+use cribwork_pd::admin::AdminService;
 use crate::autosplit::{AutosplitMetrics, Splitter};
 use crate::bootstrap::InitOnly;
 use crate::disk::DiskWatch;
 use crate::gc::{Collector, CollectorParts, Compaction, GcMetrics};
-use crate::kv::gateway::Forwarder;
-use crate::kv::leaders::Leaders;
-use crate::kv::{KvMetrics, KvParts, KvService, LockWaits};
+use cribwork_kv::gateway::Forwarder;
+use cribwork_pd::pd::leaders::Leaders;
+use cribwork_kv::{KvMetrics, KvParts, KvService, LockWaits};
 use crate::lineage::{Ledger, LedgerParts, LineageService};
 use crate::loadsplit::{LoadSplitMetrics, LoadSplitter};
 use crate::monitor::{self, Monitor};
 use crate::node_state::NodeState;
-use crate::pd::PdService;
-use crate::place::{Place, PlaceMetrics, PlaceParts};
+use cribwork_pd::pd::PdService;
+use cribwork_pd::place::{Place, PlaceMetrics, PlaceParts};
 use crate::ranges::LocalRanges;
 use crate::report::{ReportQueue, Reporter, ReporterParts};
 use crate::sizes::RangeSizes;
 use crate::verify::{Verifier, VerifierParts, VerifyMetrics};
-use crate::{ServerError, StoreInfo};
+use cribwork_rpc::{ServerError, StoreInfo};
 
 /// The running parts of a member.
 pub(crate) struct Member {

@@ -20,16 +20,15 @@ use crate::grpc::{self, Gates};
 use crate::identity::NodeRecords;
 use crate::incoming::Incoming;
 use crate::intake::Intake;
-use crate::kv::KvService;
+use cribwork_kv::KvService;
 use crate::network::TcpNetwork;
 use crate::node_service::NodeService;
 use crate::node_state::{FatalHook, NodeState};
-use crate::place::Place;
+use cribwork_pd::place::Place;
 use crate::process_metrics::ProcessMetrics;
-use crate::{
-    AddressBook, HybridClock, Network, PeerClients, ServerError, TokioRuntime, admin::InitHook,
-    http, join, monitor, store,
-};
+use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
+use crate::{Network, admin::InitHook, http, join, monitor, store};
+use cribwork_runtime::{TokioRuntime};
 
 /// How long leaderships may take to move away before the node stops anyway.
 const HAND_OVER_MAX: Duration = Duration::from_secs(10);

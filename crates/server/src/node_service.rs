@@ -20,9 +20,9 @@ use cribwork_types::{
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 use crate::node_state::NodeState;
-use crate::place::forward::is_forwarded;
+use cribwork_pd::place::forward::is_forwarded;
 
 /// Answers other nodes. Holds the node weakly: its connections may outlive it.
 #[derive(Clone)]

@@ -20,7 +20,7 @@ use crate::identity::NodeRecords;
 use crate::member::Member;
 use crate::monitor::Monitor;
 use crate::report::DECOMMISSIONED;
-use crate::{AddressBook, HybridClock, PeerClients, ServerError, StoreInfo};
+use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError, StoreInfo};
 
 /// Services that health checks may ask for by name.
 const MEMBER_SERVICES: [&str; 3] = ["tikvpb.Tikv", "pdpb.PD", "cribwork.admin.Admin"];

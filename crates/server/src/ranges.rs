@@ -19,11 +19,11 @@ use cribwork_types::{
 };
 use tonic::transport::Channel;
 
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 use crate::finisher::Finisher;
-use crate::kv::RangeOps;
-use crate::kv::leaders::Leaders;
-use crate::place::Place;
+use cribwork_kv::RangeOps;
+use cribwork_pd::pd::leaders::Leaders;
+use cribwork_pd::place::Place;
 
 /// Times that a split is tried while the range changes under it.
 const SPLIT_ATTEMPTS: u32 = 5;
@@ -185,7 +185,7 @@ impl RangeOps for LocalRanges {
     }
 
     async fn destroy(&self, keys: KeyRange) -> Result<(), ServerError> {
-        Leaders::new(self.place.clone()).destroy(keys).await
+        crate::destroy::destroy(&Leaders::new(self.place.clone()), keys).await
     }
 
     async fn tso(&self, count: u32) -> Result<Timestamp, ServerError> {

@@ -16,8 +16,8 @@ use cribwork_multiraft::{RecoveredRange, Recovery, RecoveryPlan, StoreView};
 use cribwork_types::{ClusterId, RangeId, Runtime, StoreId, WriteBatch};
 
 use crate::identity::{Remembered, end_recovery};
-use crate::place::recover::{Next, Tables};
-use crate::{ServerError, StoreInfo};
+use cribwork_pd::place::recover::{Next, Tables};
+use cribwork_rpc::{ServerError, StoreInfo};
 
 /// What is to be written to the stores that are left, and what it means.
 pub struct ClusterRecovery {
@@ -120,9 +120,11 @@ mod tests {
     };
 
     use super::*;
-    use crate::TokioRuntime;
+    use cribwork_runtime::TokioRuntime;
     use crate::identity::NodeRecords;
-    use crate::place::tests::harness::open_groups;
+    use cribwork_engine::{LogWriter, LogWriterMetrics, LogWriterOptions};
+    use cribwork_multiraft::{MultiRaft, MultiRaftMetrics, MultiRaftOptions, NoObserver, NodeParts};
+    use prometheus_client::registry::Registry;
 
     /// A row of each range but that of placement.
     const ROWS: [&str; 3] = ["a", "n", "z"];
@@ -336,4 +338,27 @@ mod tests {
         let refused = clusters(&[remembered(one), remembered(&late)], &runtime).unwrap_err();
         assert!(refused.to_string().contains("store 3 belongs to cluster 7"), "{refused}");
     }
+
+fn open_groups(
+    engine: &Arc<MemoryEngine>,
+    store: StoreId,
+    runtime: &Arc<dyn Runtime>,
+) -> MultiRaft {
+    let writer = LogWriter::start(
+        engine.clone() as Arc<dyn Engine>,
+        runtime.clone(),
+        LogWriterOptions::default(),
+        LogWriterMetrics::register(&mut Registry::default()),
+        Arc::new(|error| panic!("{error}")),
+    );
+    let parts = NodeParts {
+        engine: engine.clone(),
+        writer,
+        runtime: runtime.clone(),
+        observer: Arc::new(NoObserver),
+        metrics: MultiRaftMetrics::default(),
+    };
+    MultiRaft::open(MultiRaftOptions::new(store), parts).unwrap()
+}
+
 }

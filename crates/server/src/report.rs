@@ -34,9 +34,9 @@ use crate::doubts::Doubts;
 use crate::gc::Collector;
 use crate::identity::NodeRecords;
 use crate::loadsplit::LoadSplitter;
-use crate::place::Place;
+use cribwork_pd::place::Place;
 use crate::sizes::RangeSizes;
-use crate::{AddressBook, HybridClock, ServerError, StoreInfo};
+use cribwork_rpc::{AddressBook, HybridClock, ServerError, StoreInfo};
 
 /// Time between two heartbeats when nothing changes.
 const PERIOD: Duration = Duration::from_secs(1);

@@ -8,7 +8,7 @@ use cribwork_proto::cribwork::admin::{NodeInfo, NodesRequest, StatusRequest, Sta
 use cribwork_types::{Runtime, RuntimeExt};
 
 use crate::config::Config;
-use crate::{PeerClients, ServerError};
+use cribwork_rpc::{PeerClients, ServerError};
 
 /// How long the others have until they can do without: longer than they take to call a node down.
 const PATIENCE: Duration = Duration::from_secs(30);

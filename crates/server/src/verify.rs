@@ -27,9 +27,9 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
-use crate::place::Place;
+use cribwork_pd::place::Place;
 use crate::ranges::LocalRanges;
-use crate::{AddressBook, PeerClients, ServerError};
+use cribwork_rpc::{AddressBook, PeerClients, ServerError};
 
 /// How long a replica may take until it has applied the entry and summed up what it holds.
 const REPLICA_LIMIT: Duration = Duration::from_secs(5);

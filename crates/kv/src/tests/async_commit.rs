@@ -5,7 +5,7 @@ use std::time::Duration;
 use cribwork_proto::kvrpcpb::*;
 use cribwork_types::Timestamp;
 
-use crate::kv::testing::{HIGH, LOW, Node, TIMESTAMPS, eventually};
+use crate::testing::{HIGH, LOW, Node, TIMESTAMPS, eventually};
 
 fn ts(physical_ms: u64) -> u64 {
     physical_ms << 18

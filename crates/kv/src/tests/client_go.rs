@@ -3,7 +3,7 @@
 use cribwork_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use cribwork_proto::kvrpcpb::*;
 
-use crate::kv::testing::{HIGH, LOW, Node};
+use crate::testing::{HIGH, LOW, Node};
 
 fn ts(physical_ms: u64) -> u64 {
     physical_ms << 18
@@ -304,7 +304,7 @@ async fn a_split_is_done_whole_or_asked_for_again() {
         let error = nodes[0].call_as_tikv(split(&["b", "c"])).await.region_error;
         error.expect("one split is missing").epoch_not_match
     };
-    crate::kv::testing::eventually("a split", is_partial).await;
+    crate::testing::eventually("a split", is_partial).await;
     let repeat = nodes[0].call_as_tikv(split(&["c"])).await;
     assert_eq!((repeat.region_error, repeat.regions.len()), (None, 1));
 }

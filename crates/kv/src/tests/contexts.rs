@@ -6,7 +6,7 @@ use cribwork_proto::kvrpcpb::*;
 use cribwork_proto::metapb::{Peer, RegionEpoch};
 use cribwork_types::{RangeDescriptor, key};
 
-use crate::kv::testing::{CLUSTER, HIGH, LOW, Node};
+use crate::testing::{CLUSTER, HIGH, LOW, Node};
 
 async fn get(node: &Node, context: Option<Context>, key: &'static str) -> RawGetResponse {
     node.call(RawGetRequest { context, key: key.into(), ..Default::default() }).await

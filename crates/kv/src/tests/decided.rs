@@ -11,10 +11,10 @@ use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
 use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use cribwork_types::{BoxFuture, Cf};
 
-use crate::dialect::Dialect;
-use crate::kv::latches::slot;
-use crate::kv::outwait::WAIT_MAX;
-use crate::kv::testing::{LOW, Node, eventually};
+use cribwork_rpc::dialect::Dialect;
+use crate::latches::slot;
+use crate::outwait::WAIT_MAX;
+use crate::testing::{LOW, Node, eventually};
 
 fn ts(physical_ms: u64) -> u64 {
     physical_ms << 18

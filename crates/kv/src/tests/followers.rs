@@ -12,7 +12,7 @@ use cribwork_proto::tikvpb::tikv_server::Tikv;
 use cribwork_types::{RuntimeExt, Timestamp};
 use tonic::Request;
 
-use crate::kv::testing::{HIGH, LOW, Node, TIMESTAMPS, eventually};
+use crate::testing::{HIGH, LOW, Node, TIMESTAMPS, eventually};
 
 fn ts(physical_ms: u64) -> u64 {
     physical_ms << 18
@@ -60,7 +60,7 @@ async fn commit(node: &Node, start: u64, value: &'static str) -> u64 {
     answer.one_pc_commit_ts
 }
 
-async fn three() -> (Vec<Node>, std::sync::Arc<crate::kv::testing::Wire>) {
+async fn three() -> (Vec<Node>, std::sync::Arc<crate::testing::Wire>) {
     Node::three(Duration::from_secs(5)).await
 }
 

@@ -6,7 +6,7 @@ use cribwork_types::Timestamp;
 use cribwork_types::limits::{KEY_BYTES_MAX, SCAN_LIMIT_MAX, VALUE_BYTES_MAX};
 use tonic::{Code, Request};
 
-use crate::kv::testing::{HIGH, LOW, Node};
+use crate::testing::{HIGH, LOW, Node};
 
 async fn put(node: &Node, key: &'static str, value: &'static str, ttl: u64) {
     let request = RawPutRequest {

@@ -7,7 +7,7 @@ use cribwork_proto::cribwork::txn::{ReadSpan, RefreshRequest, RefreshResponse};
 use cribwork_proto::kvrpcpb::*;
 use cribwork_types::{RangeId, Timestamp};
 
-use crate::kv::testing::{HIGH, LOW, Node, TIMESTAMPS, eventually};
+use crate::testing::{HIGH, LOW, Node, TIMESTAMPS, eventually};
 
 fn ts(physical_ms: u64) -> u64 {
     physical_ms << 18

@@ -4,7 +4,7 @@ use cribwork_multiraft::Room;
 use cribwork_proto::errorpb;
 use cribwork_proto::kvrpcpb::*;
 
-use crate::kv::testing::{LOW, Node};
+use crate::testing::{LOW, Node};
 
 fn ts(physical_ms: u64) -> u64 {
     physical_ms << 18

@@ -3,7 +3,7 @@
 use cribwork_proto::cribwork::txn::TracesRequest;
 use cribwork_proto::kvrpcpb::*;
 
-use crate::kv::testing::{HIGH, LOW, Node};
+use crate::testing::{HIGH, LOW, Node};
 
 const START: u64 = 10 << 18;
 

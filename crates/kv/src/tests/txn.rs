@@ -3,7 +3,7 @@
 use cribwork_proto::kvrpcpb::*;
 use cribwork_types::limits::{ANSWER_TOO_LARGE, REFUSED, VALUE_BYTES_MAX};
 
-use crate::kv::testing::{LOW, Node};
+use crate::testing::{LOW, Node};
 
 fn ts(physical_ms: u64) -> u64 {
     physical_ms << 18

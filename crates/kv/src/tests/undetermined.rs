@@ -6,8 +6,8 @@ use std::time::Duration;
 use cribwork_proto::kvrpcpb::*;
 use cribwork_types::RuntimeExt;
 
-use crate::kv::UNDETERMINED;
-use crate::kv::testing::{LOW, Node, eventually};
+use crate::UNDETERMINED;
+use crate::testing::{LOW, Node, eventually};
 
 /// A write whose outcome was given up may still sit in the log. Until that is decided, nobody may
 /// evaluate a command on its keys: here a swap would find the old value, succeed, and then

@@ -4,4 +4,4 @@ mod service;
 mod status;
 
 pub use service::{AdminService, InitHook};
-pub(crate) use status::placement_view;
+pub use status::{PlacementView, UNREACHABLE, placement_view};

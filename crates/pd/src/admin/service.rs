@@ -18,7 +18,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::status::{node_info, placement_view};
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 use crate::place::forward::{forwarded, is_forwarded};
 use crate::place::view::encoded;
 use crate::place::{Place, RangeRow};

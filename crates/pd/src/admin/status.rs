@@ -4,10 +4,22 @@ use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::admin::{NodeInfo, StatusResponse};
 use cribwork_types::StoreId;
 
-use crate::ServerError;
-use crate::health::{PlacementView, UNREACHABLE};
+use cribwork_rpc::ServerError;
 use crate::place::view::StoreRow;
 use crate::place::{Place, RangeRow};
+
+
+/// The state of a store that runs, but does not answer at the address that it advertises.
+pub const UNREACHABLE: &str = "unreachable";
+
+/// The placement leader's answers to `Admin/Status` and `Admin/Nodes`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct PlacementView {
+    /// The cluster in numbers.
+    pub status: StatusResponse,
+    /// All stores, by id.
+    pub nodes: Vec<NodeInfo>,
+}
 
 /// Fails on a node that does not lead placement.
 pub(crate) fn placement_view(place: &Place) -> Result<PlacementView, ServerError> {

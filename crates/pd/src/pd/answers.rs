@@ -8,7 +8,7 @@ use cribwork_types::limits::BATCH_KEYS_MAX;
 use cribwork_types::{KeyRange, RangeId, StoreId};
 
 use crate::place::{Place, RangeRow};
-use crate::{ServerError, StoreInfo};
+use cribwork_rpc::{ServerError, StoreInfo};
 
 /// Ranges that one scan returns at most.
 const SCAN_RANGES_MAX: usize = 10_000;

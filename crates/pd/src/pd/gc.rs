@@ -6,7 +6,7 @@
 use cribwork_proto::pdpb;
 
 use super::answers::{error_header, header};
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 use crate::place::Place;
 
 /// The keyspace id that stands for "no keyspace".

@@ -15,7 +15,7 @@ use cribwork_types::{KeyRange, Runtime, RuntimeExt, StoreId, Timestamp, key};
 use tonic::Request;
 use tonic::transport::Channel;
 
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 use crate::pd::PdService;
 use crate::place::Place;
 
@@ -24,7 +24,7 @@ const CALL_LIMIT: Duration = Duration::from_secs(2);
 
 /// What became of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub enum Fate {
     /// Its coordinator may still be at work.
     Open,
     /// Committed there, or rolled back.
@@ -33,34 +33,34 @@ pub(crate) enum Fate {
 
 /// The way to the leaders of all ranges.
 #[derive(Clone)]
-pub(crate) struct Leaders {
+pub struct Leaders {
     place: Place,
 }
 
 /// A range as placement knows it, and how to ask its leader.
-pub(crate) struct Route {
-    pub(crate) client: TikvClient<Channel>,
-    pub(crate) context: Context,
+pub struct Route {
+    pub client: TikvClient<Channel>,
+    pub context: Context,
     /// Encoded; empty for the last range.
-    pub(crate) end: Bytes,
+    pub end: Bytes,
 }
 
 impl Leaders {
-    pub(crate) fn new(place: Place) -> Self {
+    pub fn new(place: Place) -> Self {
         Self { place }
     }
 
     /// A new timestamp: what the cluster takes for now.
-    pub(crate) async fn now(&self) -> Result<Timestamp, ServerError> {
+    pub async fn now(&self) -> Result<Timestamp, ServerError> {
         self.place.tso(1).await
     }
 
-    pub(crate) fn runtime(&self) -> &Arc<dyn Runtime> {
+    pub fn runtime(&self) -> &Arc<dyn Runtime> {
         &self.place.parts().runtime
     }
 
     /// The range that holds `bound` (encoded).
-    pub(crate) async fn route(&self, bound: &Bytes) -> Result<Route, ServerError> {
+    pub async fn route(&self, bound: &Bytes) -> Result<Route, ServerError> {
         let request = GetRegionRequest { region_key: bound.clone(), ..GetRegionRequest::default() };
         let pd = PdService::new(self.place.clone());
         let found = pd.get_region(Request::new(request)).await?.into_inner();
@@ -77,7 +77,7 @@ impl Leaders {
     }
 
     /// Where ranges begin inside `span` (encoded), in order: as many as placement names at once.
-    pub(crate) async fn bounds(&self, span: &KeyRange) -> Result<Vec<Bytes>, ServerError> {
+    pub async fn bounds(&self, span: &KeyRange) -> Result<Vec<Bytes>, ServerError> {
         let request = ScanRegionsRequest {
             start_key: span.start.clone(),
             end_key: span.end.clone(),
@@ -90,7 +90,7 @@ impl Leaders {
     }
 
     /// A client of the key-value service of `store`.
-    pub(crate) async fn client(&self, store: StoreId) -> Result<TikvClient<Channel>, ServerError> {
+    pub async fn client(&self, store: StoreId) -> Result<TikvClient<Channel>, ServerError> {
         let parts = self.place.parts();
         let missing = || ServerError::NotFound(format!("the address of store {store}"));
         let address = parts.addresses.get(store).ok_or_else(missing)?.address;
@@ -98,7 +98,7 @@ impl Leaders {
     }
 
     /// How far others have to have applied the range of `request`, as its leader on `store` says.
-    pub(crate) async fn read_index(
+    pub async fn read_index(
         &self,
         store: StoreId,
         request: ReadIndexRequest,
@@ -107,7 +107,7 @@ impl Leaders {
     }
 
     /// Gives up `call` when it takes too long.
-    pub(crate) async fn limited<T: Send>(
+    pub async fn limited<T: Send>(
         &self,
         call: impl Future<Output = Result<T, ServerError>> + Send,
     ) -> Result<T, ServerError> {
@@ -117,7 +117,7 @@ impl Leaders {
 
     /// What became of the transaction that holds `lock`, as its primary says. One that was not heard of for its
     /// time to live is rolled back by the question.
-    pub(crate) async fn fate(&self, lock: &LockInfo, now: Timestamp) -> Result<Fate, ServerError> {
+    pub async fn fate(&self, lock: &LockInfo, now: Timestamp) -> Result<Fate, ServerError> {
         let end_ms = lock.lock_version.physical_ms().saturating_add(lock.ttl_ms);
         let mut request = CheckTxnStatusRequest {
             primary_key: lock.primary.clone(),

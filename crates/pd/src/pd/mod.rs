@@ -8,6 +8,7 @@ mod etcd;
 #[cfg(test)]
 mod fuzz;
 mod gc;
+pub mod leaders;
 mod service;
 mod splits;
 #[cfg(test)]

@@ -11,8 +11,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::splits::split;
 use super::{answers, gc};
-use crate::ServerError;
-use crate::dialect::Dialect;
+use cribwork_rpc::ServerError;
+use cribwork_rpc::dialect::Dialect;
 use crate::place::Place;
 use crate::place::forward::{forwarded, is_forwarded};
 

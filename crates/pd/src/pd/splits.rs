@@ -9,8 +9,8 @@ use cribwork_proto::metapb::Region;
 use cribwork_types::limits::{KEY_BYTES_MAX, SPLIT_KEYS_MAX};
 use cribwork_types::{RuntimeExt, key};
 
-use crate::ServerError;
-use crate::kv::leaders::{Leaders, Route};
+use cribwork_rpc::ServerError;
+use crate::pd::leaders::{Leaders, Route};
 use crate::place::Place;
 
 /// How long one call splits. PD's clients wait 3 s for the answer.

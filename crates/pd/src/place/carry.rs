@@ -15,7 +15,7 @@ use cribwork_types::{RangeId, ReplicaId, RuntimeExt, StoreId};
 use super::Place;
 use super::forward::forwarded;
 use super::lead::{Lead, Past, Running};
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 
 /// A transfer that takes longer is given up.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -4,7 +4,7 @@
 use super::Place;
 use super::lead::Lead;
 use super::rows;
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 
 impl Place {
     /// The external timestamp; 0 as long as nobody has set it.

@@ -7,7 +7,7 @@ use cribwork_types::{Feature, FeatureLevel, StoreId};
 use super::Place;
 use super::lead::Lead;
 use super::rows;
-use crate::{ServerError, StoreInfo};
+use cribwork_rpc::{ServerError, StoreInfo};
 
 impl Lead {
     /// What the stores that are not gone for good have said last.

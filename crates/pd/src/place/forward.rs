@@ -8,7 +8,7 @@ use tonic::Request;
 use tonic::metadata::MetadataValue;
 
 use super::Place;
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 
 /// Metadata of a request that was passed on: its receiver leads or refuses.
 pub(crate) const FORWARDED_METADATA: &str = "cribwork-forwarded";

@@ -28,7 +28,7 @@ use cribwork_types::{KeyRange, RangeId, Timestamp};
 use super::Place;
 use super::lead::Lead;
 use super::rows::{self, ServicePoint};
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 
 /// Longest name of a service that holds garbage collection back, bytes.
 const SERVICE_BYTES_MAX: usize = 256;

@@ -10,7 +10,7 @@ use cribwork_types::{RangeId, ReplicaId};
 use super::Place;
 use super::forward::forwarded;
 use super::lead::Lead;
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 
 /// Ranges with such a replica that are remembered. Others are found again later.
 const KNOWN_MAX: usize = 1024;

@@ -16,7 +16,7 @@ use super::rows::{self, MergeRow, Row, ServicePoint, Stored};
 use super::scatter::Scattering;
 use super::settings::Settings;
 use super::view::Findings;
-use crate::{ServerError, StoreInfo};
+use cribwork_rpc::{ServerError, StoreInfo};
 
 /// What a store said of itself last.
 #[derive(Clone, Copy, Debug, Default)]

@@ -19,7 +19,7 @@ use super::Place;
 use super::forward::forwarded;
 use super::lead::Lead;
 use super::rows::{self, MergeRow, MergeState};
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 
 /// How long the left range may take to promise: it goes on serving.
 const PIN_PATIENCE: Duration = Duration::from_secs(2);

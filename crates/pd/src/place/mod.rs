@@ -12,14 +12,14 @@
 mod carry;
 mod external;
 mod features;
-pub(crate) mod forward;
+pub mod forward;
 mod garbage;
 mod heal;
 mod lead;
 mod merge;
 mod metrics;
 mod orders;
-pub(crate) mod recover;
+pub mod recover;
 mod register;
 mod retention;
 mod rows;
@@ -29,8 +29,8 @@ mod serve;
 mod settings;
 #[cfg(test)]
 pub(crate) mod tests;
-pub(crate) mod view;
-pub(crate) mod waits;
+pub mod view;
+pub mod waits;
 mod wall_clock;
 
 use std::sync::Arc;
@@ -44,10 +44,11 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 pub use metrics::PlaceMetrics;
-pub(crate) use register::AWAITS_INIT;
-pub(crate) use view::RangeRow;
+pub use register::AWAITS_INIT;
+pub use settings::{SPLIT_LOAD, SPLIT_SIZE_BYTES};
+pub use view::RangeRow;
 
-use crate::{AddressBook, HybridClock, PeerClients, ServerError};
+use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
 use lead::Lead;
 use waits::OpenWaits;
 

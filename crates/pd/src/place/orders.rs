@@ -16,7 +16,7 @@ use cribwork_types::{Feature, RangeId, ReplicaRole, StoreId, key};
 use super::Place;
 use super::lead::{Lead, Running};
 use super::rows;
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 
 /// The name under which orders of people are remembered.
 const ORDERED: &str = "ordered";
@@ -85,7 +85,7 @@ impl Place {
         }
         if told != StoreState::Decommissioning {
             let left = |lead: &mut Lead| {
-                let stays = |info: &&crate::StoreInfo| {
+                let stays = |info: &&cribwork_rpc::StoreInfo| {
                     info.id != store && matches!(info.state, StoreState::Up | StoreState::Draining)
                 };
                 let wanted = lead.settings.replication_factor().get();

@@ -14,7 +14,7 @@ use cribwork_types::{
 };
 
 use super::rows::{self, Stored};
-use crate::{ServerError, StoreInfo};
+use cribwork_rpc::{ServerError, StoreInfo};
 
 /// Ids of each kind that are left out.
 const IDS_SKIPPED: u64 = 1000;

@@ -11,7 +11,7 @@ use super::forward::forwarded;
 use super::lead::Lead;
 use super::rows;
 use super::schedule::DOWN_AFTER;
-use crate::{ServerError, StoreInfo};
+use cribwork_rpc::{ServerError, StoreInfo};
 
 /// In place of a process that registered: a store of the cluster's first plan, which has been heard of.
 const PLANNED: u64 = 0;

@@ -14,7 +14,7 @@ use super::Place;
 use super::lead::Lead;
 use super::rows;
 use super::settings::ClientRetention;
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 
 /// What JuiceFS keeps by default. It first moves the safe point an hour after it has started.
 const CLIENT_GO_LIFE: Duration = Duration::from_secs(3 * 3600);

@@ -9,7 +9,7 @@ use cribwork_placement::IdAllocator;
 use cribwork_types::codec::{Reader, put_bytes};
 use cribwork_types::{Cf, CodecError, FeatureLevel, KeyRange, RangeDescriptor, RangeId, StoreId};
 
-use crate::{ServerError, StoreInfo};
+use cribwork_rpc::{ServerError, StoreInfo};
 
 #[cfg(test)]
 mod fuzz;

@@ -19,7 +19,7 @@ use cribwork_types::RangeId;
 use super::Place;
 use super::lead::Lead;
 use super::orders::{done, under_way};
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 
 /// How long a range is on the list: for what is not at rest by then, there is no room.
 const PATIENCE: Duration = Duration::from_secs(600);

@@ -15,7 +15,7 @@ use super::Place;
 use super::carry::Order;
 use super::lead::{Lead, Past, Running};
 use super::rows;
-use crate::{ServerError, StoreInfo};
+use cribwork_rpc::{ServerError, StoreInfo};
 
 /// Period of the schedulers.
 pub(super) const PERIOD: Duration = Duration::from_millis(500);

@@ -12,7 +12,7 @@ use super::Place;
 use super::forward::forwarded;
 use super::lead::{Heard, Lead, Running};
 use super::rows;
-use crate::{ServerError, StoreInfo};
+use cribwork_rpc::{ServerError, StoreInfo};
 
 fn wire_kind(kind: IdKind) -> admin::IdKind {
     match kind {

@@ -12,10 +12,8 @@ use cribwork_placement::{
 use cribwork_proto::cribwork::admin::Setting;
 use cribwork_types::quirk::{Quirk, at_work};
 
-use crate::autosplit::SPLIT_SIZE_BYTES;
-use crate::loadsplit::SPLIT_LOAD;
-use crate::units::{parse_bool, portable_duration, portable_size};
-use crate::{ServerError, parse_duration, parse_size};
+use cribwork_rpc::units::{parse_bool, portable_duration, portable_size};
+use cribwork_rpc::{ServerError, parse_duration, parse_size};
 
 const REPLICATION_FACTOR: &str = "replication_factor";
 const REPAIR_AFTER: &str = "repair_after";
@@ -27,6 +25,14 @@ const SPLIT_SIZE: &str = "split_size";
 const SPLIT_SIZE_MIN: u64 = 1 << 20;
 /// Larger, and a range could outgrow what a snapshot may carry before it is split.
 const SPLIT_SIZE_MAX: u64 = 256 << 20;
+
+/// Above this a range is split, unless placement says otherwise.
+pub const SPLIT_SIZE_BYTES: u64 = 96 << 20;
+/// Requests a second above which a range is split, unless placement says otherwise; every 4 KiB of data count as
+/// one more. On two cores a node serves some tens of thousands in all, and does so best from few ranges, whose
+/// entries carry many commands each. A range has to be most of what a node can do before a second node
+/// would do half of it better.
+pub const SPLIT_LOAD: u64 = 20_000;
 
 const SPLIT_LOAD_NAME: &str = "split_load";
 /// Less, and clients that come and go would tear the key space to pieces.

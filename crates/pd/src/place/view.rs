@@ -12,7 +12,7 @@ use cribwork_types::{KeyRange, RangeDescriptor, RangeId, ReplicaDescriptor, Stor
 use super::Place;
 use super::lead::Lead;
 use super::schedule::DOWN_AFTER;
-use crate::{ServerError, StoreInfo};
+use cribwork_rpc::{ServerError, StoreInfo};
 
 /// For how long the same voter is named for a range without a leader, seconds.
 const HEIR_TURN_S: u64 = 2;

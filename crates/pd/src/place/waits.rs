@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 
 use super::Place;
 use super::forward::forwarded;
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 
 /// Longest wait that is remembered.
 const LIMIT_MAX: Duration = Duration::from_secs(10);

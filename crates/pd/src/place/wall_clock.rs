@@ -1,6 +1,6 @@
 //! What time it is for placement, on a node whose wall clock may be wrong.
 //!
-//! The node's clock ([`HybridClock`](crate::HybridClock)) goes on without a wall clock that is wrong. The node then logs an
+//! The node's clock ([`HybridClock`](cribwork_rpc::HybridClock)) goes on without a wall clock that is wrong. The node then logs an
 //! error and tells placement in its heartbeats. If it leads placement, it transfers leadership to a member whose clock is
 //! right (`cribwork_placement::placement_handover`).
 

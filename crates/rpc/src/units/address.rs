@@ -8,7 +8,7 @@ const SCHEMES: [&str; 4] = ["http", "grpc", "tcp", "tikv"];
 const HTTP_PORT: u16 = 80;
 
 /// Reads `HOST:PORT` or a URL without a path, and returns `HOST:PORT`.
-pub(crate) fn parse_address(text: &str) -> Result<String, String> {
+pub fn parse_address(text: &str) -> Result<String, String> {
     let address = without_scheme(text.trim()).and_then(|(scheme, rest)| {
         let authority = rest.trim_end_matches('/');
         match authority.contains(['/', '?', '#']) {
@@ -20,13 +20,13 @@ pub(crate) fn parse_address(text: &str) -> Result<String, String> {
 }
 
 /// Reads a list of addresses. Repeated ones are dropped, and the order is kept.
-pub(crate) fn parse_addresses(text: &str) -> Result<Vec<String>, String> {
+pub fn parse_addresses(text: &str) -> Result<Vec<String>, String> {
     list(text, parse_address)
 }
 
 /// Reads a client's list of nodes. Released clients treat each as an HTTP URL, so a path is ignored, and the port is
 /// 80 if none is given.
-pub(crate) fn parse_endpoints(text: &str) -> Result<Vec<String>, String> {
+pub fn parse_endpoints(text: &str) -> Result<Vec<String>, String> {
     list(text, |item| {
         let address = without_scheme(item).and_then(|(scheme, rest)| {
             let authority = rest.split(['/', '?', '#']).next().unwrap_or(rest);

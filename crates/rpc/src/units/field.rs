@@ -10,7 +10,7 @@ use super::{
 };
 
 /// A duration as text.
-pub(crate) fn duration<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
+pub fn duration<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected a duration in quotes, such as \"10s\" or \"500ms\"")]
     enum Written {
@@ -21,7 +21,7 @@ pub(crate) fn duration<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, 
 }
 
 /// A size as text or as a number of bytes.
-pub(crate) fn size<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
+pub fn size<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected a size such as \"64MiB\" or a number of bytes")]
     enum Written {
@@ -35,7 +35,7 @@ pub(crate) fn size<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error>
 }
 
 /// A whole number, also in quotes.
-pub(crate) fn count<'de, D: Deserializer<'de>, T: TryFrom<u64>>(input: D) -> Result<T, D::Error> {
+pub fn count<'de, D: Deserializer<'de>, T: TryFrom<u64>>(input: D) -> Result<T, D::Error> {
     const EXPECTED: &str = "expected a whole number, 0 or more";
     #[derive(Deserialize)]
     #[serde(untagged)]
@@ -51,7 +51,7 @@ pub(crate) fn count<'de, D: Deserializer<'de>, T: TryFrom<u64>>(input: D) -> Res
 }
 
 /// A boolean, also as text or as 0 or 1.
-pub(crate) fn boolean<'de, D: Deserializer<'de>>(input: D) -> Result<bool, D::Error> {
+pub fn boolean<'de, D: Deserializer<'de>>(input: D) -> Result<bool, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected true or false")]
     enum Written {
@@ -67,12 +67,12 @@ pub(crate) fn boolean<'de, D: Deserializer<'de>>(input: D) -> Result<bool, D::Er
 }
 
 /// An address as text.
-pub(crate) fn address<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
+pub fn address<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
     parse_address(&String::deserialize(input)?).map_err(Error::custom)
 }
 
 /// An address, or empty text for none.
-pub(crate) fn optional_address<'de, D: Deserializer<'de>>(
+pub fn optional_address<'de, D: Deserializer<'de>>(
     input: D,
 ) -> Result<Option<String>, D::Error> {
     let text = Option::<String>::deserialize(input)?.filter(|text| !text.trim().is_empty());
@@ -80,7 +80,7 @@ pub(crate) fn optional_address<'de, D: Deserializer<'de>>(
 }
 
 /// Addresses as an array, or as one text with commas.
-pub(crate) fn addresses<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, D::Error> {
+pub fn addresses<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected addresses such as [\"a:20160\", \"b:20160\"]")]
     enum Written {
@@ -95,6 +95,6 @@ pub(crate) fn addresses<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<Strin
 }
 
 /// A log level or filter.
-pub(crate) fn log_level<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
+pub fn log_level<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
     parse_log_level(&String::deserialize(input)?).map_err(Error::custom)
 }

@@ -7,7 +7,7 @@ const MODULES: [&str; 9] =
 
 /// Reads a level, or a list such as `info,cribwork_client=debug`, and spells it as a `tracing` filter. Empty text
 /// means `info`.
-pub(crate) fn parse_log_level(text: &str) -> Result<String, String> {
+pub fn parse_log_level(text: &str) -> Result<String, String> {
     let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
     let directives: Vec<String> = items.map(directive).collect::<Result<_, _>>()?;
     Ok(if directives.is_empty() { "info".to_owned() } else { directives.join(",") })

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Config, EngineConfig, LimitsConfig, LogConfig, LogFormat, RaftConfig};
-use crate::units::format_size;
+use cribwork_rpc::units::format_size;
 
 type Listed = Vec<(&'static str, String)>;
 

@@ -1,8 +1,8 @@
 //! Sizes caches and budgets for the memory that a node may use.
 
 use super::{Config, LARGE_MESSAGE_BYTES};
-use crate::ServerError;
-use crate::units::format_size;
+use cribwork_rpc::ServerError;
+use cribwork_rpc::units::format_size;
 
 const MIB: u64 = 1 << 20;
 

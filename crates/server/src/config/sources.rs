@@ -4,7 +4,7 @@ use std::io::Read;
 use std::path::Path;
 
 use super::{Config, LogFormat, sizing};
-use crate::{ServerError, units};
+use cribwork_rpc::{ServerError, units};
 
 /// The largest configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;

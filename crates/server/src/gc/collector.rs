@@ -14,9 +14,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::metrics::GcMetrics;
 use super::sweep::{Pass, Swept};
-use crate::kv::KvService;
-use crate::kv::failure::Failure;
-use crate::kv::leaders::Leaders;
+use cribwork_kv::KvService;
+use cribwork_kv::failure::Failure;
+use cribwork_pd::pd::leaders::Leaders;
 use crate::report::ReportQueue;
 use crate::sizes::RangeSizes;
 

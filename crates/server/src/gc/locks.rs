@@ -11,11 +11,11 @@ use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{KeyRange, Timestamp};
 
 use super::Collector;
-use crate::dialect::Dialect;
-use crate::kv::context::{as_read, txn_span};
-use crate::kv::failure::Failure;
-use crate::kv::leaders::Fate;
-use crate::kv::view::View;
+use cribwork_rpc::dialect::Dialect;
+use cribwork_kv::context::{as_read, txn_span};
+use cribwork_kv::failure::Failure;
+use cribwork_pd::pd::leaders::Fate;
+use cribwork_kv::view::View;
 
 /// Locks that one look takes in.
 const LOCKS_MAX: usize = 256;

@@ -11,10 +11,10 @@ use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::{Cf, KeyRange, Timestamp};
 
 use super::Collector;
-use crate::kv::context::{as_read, txn_span};
-use crate::kv::failure::{self, Failure};
-use crate::kv::txn_write::txn_keys;
-use crate::kv::view::View;
+use cribwork_kv::context::{as_read, txn_span};
+use cribwork_kv::failure::{self, Failure};
+use cribwork_kv::txn_write::txn_keys;
+use cribwork_kv::view::View;
 
 /// Rows that one step looks at, and bytes of the keys that it deletes.
 const STEP_ROWS: usize = 1024;

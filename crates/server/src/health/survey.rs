@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use cribwork_placement::StoreState;
+use cribwork_pd::admin::PlacementView;
 use cribwork_proto::cribwork::admin::{NodeInfo, StatusResponse};
 use cribwork_proto::cribwork::monitor::{NodeReport, PlacementFigures};
 
@@ -39,15 +40,6 @@ impl Contact {
     pub fn store(&self) -> Option<u64> {
         self.answer.as_ref().ok().map(store_of).filter(|store| *store != 0)
     }
-}
-
-/// The placement leader's answers to `Admin/Status` and `Admin/Nodes`.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct PlacementView {
-    /// The cluster in numbers.
-    pub status: StatusResponse,
-    /// All stores, by id.
-    pub nodes: Vec<NodeInfo>,
 }
 
 /// Everything that one round of questions found.

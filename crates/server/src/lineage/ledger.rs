@@ -20,7 +20,7 @@ use prost::Message as _;
 use tokio_util::sync::CancellationToken;
 
 use super::{history, records, refusal};
-use crate::{AddressBook, HybridClock, ServerError};
+use cribwork_rpc::{AddressBook, HybridClock, ServerError};
 
 /// Time between two steps of a run. A copy of a running store that is less than about two steps old is not detected.
 const STEP_PERIOD: Duration = Duration::from_millis(500);

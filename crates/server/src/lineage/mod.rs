@@ -18,6 +18,7 @@ mod records;
 mod service;
 mod startup;
 
+use cribwork_rpc::{STALE_CODE, STALE_HINT};
 use cribwork_types::StoreId;
 use tonic::Code;
 
@@ -25,14 +26,8 @@ pub(crate) use ledger::{Ledger, LedgerParts};
 pub(crate) use service::LineageService;
 pub(crate) use startup::check_before_start;
 
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 
-/// The code of a refusal.
-pub(crate) const STALE_CODE: &str = "CW-SERVER-STALE-STORE";
-/// What to do about it.
-pub(crate) const STALE_HINT: &str = "use the directory that last ran as this store, if you have it \
-     and it is not refused too; otherwise start with --rebuild-damaged, which sets this one aside and \
-     joins as a new store. If most nodes are refused, see `cribwork store recover --help`";
 
 /// The error for a data directory that must not run as `store`. It is the peers' verdict, with a code of its own.
 fn refusal(store: StoreId, reason: &str) -> ServerError {

@@ -6,7 +6,7 @@ use cribwork_proto::cribwork::lineage::{Mark, SavedHistory, SavedMarks, SavedRef
 use cribwork_types::{Cf, ClusterId, CodecError, WriteBatch};
 use prost::Message;
 
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 
 const HISTORY_KEY: &[u8] = b"\xFFlineage-history";
 const MARKS_KEY: &[u8] = b"\xFFlineage-marks";

@@ -7,7 +7,7 @@ use cribwork_proto::cribwork::lineage::{RecallRequest, RecallResponse};
 use cribwork_types::StoreId;
 use tonic::{Request, Response, Status};
 
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 use crate::node_state::NodeState;
 
 /// Holds the node weakly, because connections may outlive it.

@@ -21,7 +21,7 @@ use super::history::{self, Gap};
 use super::{records, refusal};
 use crate::config::Config;
 use crate::identity::Remembered;
-use crate::{PeerClients, ServerError};
+use cribwork_rpc::{PeerClients, ServerError};
 
 /// How long a start waits for peers that neither answer nor refuse the connection.
 const ANSWER_LIMIT: Duration = Duration::from_millis(500);

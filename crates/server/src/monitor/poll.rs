@@ -14,12 +14,12 @@ use cribwork_proto::cribwork::monitor::PlacementFigures;
 use cribwork_types::{RangeId, StoreId};
 
 use super::service::report;
-use crate::admin::placement_view;
+use cribwork_pd::admin::placement_view;
 use crate::health::{Contact, Health, Prober, Survey, judge};
 use crate::member::Member;
 use crate::node_state::NodeState;
-use crate::place::view::Findings;
-use crate::{ServerError, StoreInfo};
+use cribwork_pd::place::view::Findings;
+use cribwork_rpc::{ServerError, StoreInfo};
 
 /// Time between two polls. It is longer while a cluster with thousands of ranges is healthy.
 const PERIOD: Duration = Duration::from_secs(1);

@@ -17,7 +17,7 @@ use futures::future::join_all;
 use tonic::{Request, Response, Status};
 
 use super::expected_peers;
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 use crate::member::Member;
 use crate::node_state::{NodeState, is_leaderless};
 

@@ -11,7 +11,9 @@ use cribwork_engine::{Engine, EngineOptions};
 use cribwork_types::{BoxFuture, Runtime};
 use tokio::sync::Notify;
 
-use crate::{Config, Node, NodeOptions, RunningNode, ServerError, TokioRuntime, tokio_runtime};
+use crate::{Config, Node, NodeOptions, RunningNode};
+use cribwork_rpc::{ServerError};
+use cribwork_runtime::{TokioRuntime, tokio_runtime};
 
 /// Sleeps of this length and more are the pauses of work in the background, not time-outs.
 const LONG_PAUSE: Duration = Duration::from_secs(45);

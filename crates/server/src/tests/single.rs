@@ -28,7 +28,8 @@ use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 
 use super::harness::{TestNode, config};
-use crate::{CODE_METADATA, RunningNode, ServerError};
+use cribwork_rpc::{CODE_METADATA, ServerError};
+use crate::{RunningNode};
 
 async fn channel(node: &RunningNode) -> Channel {
     let url = format!("http://{}", node.grpc_addr());

@@ -4,7 +4,7 @@ use cribwork_proto::cribwork::admin::{MergeRequest, RegisterRequest};
 use cribwork_types::{CodedError, FeatureLevel, StoreId};
 
 use super::harness::Life;
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 
 /// Of builds from before merges.
 const OLD: FeatureLevel = FeatureLevel(0);

@@ -16,7 +16,8 @@ use prometheus_client::registry::Registry;
 
 use crate::pd::PdService;
 use crate::place::{Place, PlaceMetrics, PlaceParts};
-use crate::{AddressBook, HybridClock, PeerClients, ServerError, TokioRuntime, tokio_runtime};
+use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
+use cribwork_runtime::{TokioRuntime, tokio_runtime};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(77);
 struct NoWire;

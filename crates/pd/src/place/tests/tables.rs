@@ -8,7 +8,7 @@ use cribwork_types::{FeatureLevel, StoreId, Timestamp};
 use tonic::Code;
 
 use super::harness::{Life, eventually};
-use crate::ServerError;
+use cribwork_rpc::ServerError;
 
 fn newcomer(address: &str, instance: u64) -> RegisterRequest {
     let (address, feature_level) = (address.to_owned(), FeatureLevel::OWN.0);
