@@ -4,9 +4,9 @@ use cribwork_proto::{errorpb, kvrpcpb};
 use cribwork_types::seeded::{Bug, has};
 use tonic::Status;
 
-use cribwork_rpc::dialect::Dialect;
 use crate::failure::{self, Failure};
 use crate::metrics::Kind;
+use cribwork_rpc::dialect::Dialect;
 
 /// Where an answer has room for an error that is no region error.
 pub(crate) enum Slot<'a> {

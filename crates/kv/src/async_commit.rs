@@ -13,13 +13,13 @@ use cribwork_proto::kvrpcpb::{
 use cribwork_types::Timestamp;
 use cribwork_types::seeded::{Bug, has};
 
-use cribwork_rpc::dialect::Dialect;
 use crate::call::Command;
 use crate::checks;
 use crate::core::Core;
 use crate::failure::Failure;
 use crate::key_error::lock_info;
 use crate::txn_write::{all_inside, txn_keys};
+use cribwork_rpc::dialect::Dialect;
 
 /// Most abandoned transactions that are finished at a time.
 const FINISHING_MAX: usize = 64;

@@ -21,13 +21,13 @@ use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::{BoxFuture, RangeId, Timestamp};
 
-use cribwork_rpc::dialect::Dialect;
 use crate::answer::{Answer, failed_in_batch, memory};
 use crate::call::{Call, Command, PointRead};
 use crate::checks::unsupported;
 use crate::core::Core;
 use crate::failure::Failure;
 use crate::max_ts::Reading;
+use cribwork_rpc::dialect::Dialect;
 
 /// Bytes of answers that are read on the spot for one message. Further reads run among the other commands, which lets
 /// other tasks in.

@@ -17,10 +17,10 @@ use cribwork_types::{Runtime, RuntimeExt};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use cribwork_rpc::dialect::Dialect;
 use crate::answer::memory;
 use crate::failure::{Failure, answer_too_large, busy};
 use crate::{KvLimits, KvMetrics};
+use cribwork_rpc::dialect::Dialect;
 
 /// Answers up to this size may use the whole budget, and are not counted while they are read.
 const SMALL_BYTES: usize = 16 << 10;

@@ -10,17 +10,17 @@ use cribwork_types::{BoxFuture, Timestamp};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use cribwork_rpc::dialect::Dialect;
 use crate::answer::Answer;
 use crate::core::{Core, Opened};
 use crate::failure::Failure;
 use crate::metrics::Kind;
+use cribwork_rpc::dialect::Dialect;
 
 /// Makes the unary call for a request.
 pub(crate) type Relay<R, A> = fn(TikvClient<Channel>, R) -> BoxFuture<Result<Response<A>, Status>>;
 
 /// A request to one range.
-pub(crate) trait Call: Sized + Send + Sync + 'static {
+pub trait Call: Sized + Send + Sync + 'static {
     /// What answers it.
     type Answer: Answer;
     /// Its name.

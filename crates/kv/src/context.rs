@@ -112,7 +112,7 @@ impl Target {
 }
 
 /// For requests of this store to itself that hold only while the range is as it was read.
-pub(crate) fn as_read(handle: &ReadHandle, store: StoreId) -> Option<Context> {
+pub fn as_read(handle: &ReadHandle, store: StoreId) -> Option<Context> {
     let range = &handle.descriptor;
     Some(Context {
         region_id: range.id.get(),
@@ -155,7 +155,7 @@ pub(crate) fn raw_span(range: &RangeDescriptor, keys: &KeyRange) -> KeyRange {
 }
 
 /// The part of an interval of transactional keys (plain) that lies in the range.
-pub(crate) fn txn_span(range: &RangeDescriptor, keys: &KeyRange) -> KeySpan {
+pub fn txn_span(range: &RangeDescriptor, keys: &KeyRange) -> KeySpan {
     KeySpan::of(keys).clip(&range.span)
 }
 

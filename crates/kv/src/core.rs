@@ -19,8 +19,6 @@ use cribwork_types::{
 use parking_lot::Mutex;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock, oneshot};
 
-use cribwork_rpc::HybridClock;
-use cribwork_rpc::dialect::Dialect;
 use crate::budget::AnswerBudget;
 use crate::call::Command;
 use crate::checks;
@@ -35,6 +33,8 @@ use crate::metrics::KvMetrics;
 use crate::parts::{KvLimits, KvParts, RangeOps};
 use crate::span_locks::SpanLocks;
 use crate::view::View;
+use cribwork_rpc::HybridClock;
+use cribwork_rpc::dialect::Dialect;
 
 /// How long the deletion of a span waits until no transactional write of its range is under way, and
 /// those for it.
@@ -52,12 +52,12 @@ const LOCK_LIFE_MAX: Duration = Duration::from_secs(3600);
 const SETTLE_PAUSE: Duration = Duration::from_millis(50);
 
 /// The state of the service.
-pub(crate) struct Core {
+pub struct Core {
     pub(crate) store: StoreId,
     cluster: ClusterId,
     pub(crate) multi: MultiRaft,
     pub(crate) runtime: Arc<dyn Runtime>,
-    pub(crate) clock: Arc<HybridClock>,
+    pub clock: Arc<HybridClock>,
     pub(crate) ranges: Arc<dyn RangeOps>,
     pub(crate) limits: KvLimits,
     pub(crate) metrics: KvMetrics,
@@ -69,7 +69,7 @@ pub(crate) struct Core {
     /// Raw values with an end that clients have written here.
     mortal_values: AtomicU64,
     /// Puts and deletions that were proposed here.
-    pub(crate) written_rows: AtomicU64,
+    pub written_rows: AtomicU64,
     pub(crate) max_ts: Arc<MaxTs>,
     pub(crate) questions: Arc<Questions>,
     /// Transactions whose clients have died and that are being finished.
@@ -87,7 +87,7 @@ pub(crate) struct Opened<'h> {
 }
 
 /// What a write takes before it is evaluated.
-pub(crate) enum Locking {
+pub enum Locking {
     /// Nothing: it overwrites without looking.
     Nothing,
     /// Latches of the raw API.
@@ -243,7 +243,7 @@ impl Core {
 
     /// As [`Core::serve`], for callers who may go away at any time: a command that must finish goes on
     /// without them.
-    pub(crate) async fn serve_detached<C: Command>(
+    pub async fn serve_detached<C: Command>(
         self: &Arc<Self>,
         command: C,
         dialect: Dialect,
@@ -382,7 +382,7 @@ impl Core {
 
     /// Notes a read at `ts`, before its snapshot is taken: commits that are decided here are above it. One in the
     /// future would carry them along, out of sight of whoever begins before then.
-    pub(crate) async fn note_read(&self, ts: Timestamp) -> Result<(), Failure> {
+    pub async fn note_read(&self, ts: Timestamp) -> Result<(), Failure> {
         self.check_issued(ts).await?;
         self.max_ts.raise(ts);
         Ok(())
@@ -427,7 +427,7 @@ impl Core {
     }
 
     /// Drops what is kept for ranges that have no replica here any more.
-    pub(crate) fn forget_departed_ranges(&self) {
+    pub fn forget_departed_ranges(&self) {
         let is_local = |range| self.multi.replica(range).is_some();
         self.spans.retain(is_local);
         self.max_ts.retain(is_local);
@@ -476,7 +476,7 @@ impl Core {
     }
 
     /// Waits until the transactional writes of `range` that are under way have had their effect, or none.
-    pub(crate) async fn drain(&self, range: RangeId) -> Result<(), Failure> {
+    pub async fn drain(&self, range: RangeId) -> Result<(), Failure> {
         let Some(span) = self.spans.existing(range) else { return Ok(()) };
         self.alone(range, span, DRAIN_WAIT).await.map(drop)
     }
@@ -518,13 +518,13 @@ impl Core {
     }
 
     /// How many raw values with an end were written here since the process started.
-    pub(crate) fn mortal_values(&self) -> u64 {
+    pub fn mortal_values(&self) -> u64 {
         self.mortal_values.load(Ordering::Relaxed)
     }
 
     /// Evaluates a write against a snapshot and proposes what comes of it. An answer that needs no
     /// write (done already, conflict, comparison failed) is a read, and is proven like one.
-    pub(crate) async fn write<A>(
+    pub async fn write<A>(
         self: &Arc<Self>,
         context: Option<&Context>,
         locking: Locking,

@@ -9,16 +9,14 @@
 
 use std::sync::Arc;
 
-use cribwork_proto::kvrpcpb::{
-    UnsafeDestroyRangeRequest, UnsafeDestroyRangeResponse,
-};
+use cribwork_proto::kvrpcpb::{UnsafeDestroyRangeRequest, UnsafeDestroyRangeResponse};
 use cribwork_types::KeyRange;
 
-use cribwork_rpc::dialect::Dialect;
 use crate::call::Command;
 use crate::checks;
 use crate::core::Core;
 use crate::failure::Failure;
+use cribwork_rpc::dialect::Dialect;
 
 impl Command for UnsafeDestroyRangeRequest {
     fn must_finish(&self) -> bool {

@@ -8,8 +8,8 @@ use cribwork_types::{
     CodedError, RangeDescriptor, RangeId, ReplicaDescriptor, ReplicaId, StoreId, Timestamp,
 };
 
-use cribwork_rpc::ServerError;
 use crate::key_error::key_error;
+use cribwork_rpc::ServerError;
 
 /// What an error text begins with if the write may or may not take effect.
 pub const UNDETERMINED: &str = "undetermined: ";
@@ -19,7 +19,7 @@ const QUEUE_BACKOFF_MS: u64 = 20;
 
 /// Why a request was not served.
 #[derive(Clone, Debug)]
-pub(crate) enum Failure {
+pub enum Failure {
     /// Wrong place or time; the request certainly had no effect.
     Region(Box<errorpb::Error>),
     /// A key refuses it.
@@ -36,7 +36,7 @@ pub(crate) enum Failure {
 
 impl Failure {
     /// The words for answers that have room for words only.
-    pub(crate) fn into_text(self) -> String {
+    pub fn into_text(self) -> String {
         match self {
             Failure::Region(error) => error.message,
             Failure::Key(error) => match error.abort.is_empty() {
@@ -94,7 +94,7 @@ fn region(message: String, fill: impl FnOnce(&mut errorpb::Error)) -> Failure {
 }
 
 /// A bound was reached.
-pub(crate) fn busy(reason: impl Into<String>, backoff_ms: u64) -> Failure {
+pub fn busy(reason: impl Into<String>, backoff_ms: u64) -> Failure {
     let reason = reason.into();
     region(reason.clone(), |error| {
         let busy = errorpb::ServerIsBusy { reason, backoff_ms, ..Default::default() };

@@ -22,16 +22,16 @@ use tonic::codec::CompressionEncoding;
 use tonic::server::NamedService;
 use tower::{Service, ServiceExt};
 
-use cribwork_rpc::dialect::Dialect;
-use cribwork_rpc::guests::Guest;
 use crate::KvService;
 use crate::budget::Disconnect;
 use crate::inbound::BatchMessages;
 use crate::outgoing::{AnswerBody, Outgoing};
+use cribwork_rpc::dialect::Dialect;
+use cribwork_rpc::guests::Guest;
 use cribwork_rpc::{AddressBook, PeerClients};
 
 /// The path of the batch stream.
-pub(crate) const BATCH_PATH: &str = "/tikvpb.Tikv/BatchCommands";
+pub const BATCH_PATH: &str = "/tikvpb.Tikv/BatchCommands";
 /// Names the store that a request is meant for, by its advertised address.
 const FORWARDED_HOST: &str = "tikv-forwarded-host";
 
@@ -61,14 +61,14 @@ impl Prepared {
 }
 
 /// Passes requests on to other stores of the cluster, and to no other address.
-pub(crate) struct Forwarder {
+pub struct Forwarder {
     addresses: Arc<AddressBook>,
     /// Not shared with the node's own calls: a client that reads slowly uses up a connection's flow-control window.
     peers: PeerClients,
 }
 
 impl Forwarder {
-    pub(crate) fn new(
+    pub fn new(
         addresses: Arc<AddressBook>,
         connector: Arc<dyn Connector>,
         runtime: Arc<dyn Runtime>,
@@ -98,14 +98,14 @@ impl Forwarder {
 
 /// The service. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Gateway {
+pub struct Gateway {
     kv: KvService,
     unary: TikvServer<KvService>,
     forwarder: Arc<Forwarder>,
 }
 
 impl Gateway {
-    pub(crate) fn new(kv: KvService, forwarder: Forwarder) -> Self {
+    pub fn new(kv: KvService, forwarder: Forwarder) -> Self {
         let unary = TikvServer::new(kv.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .accept_compressed(CompressionEncoding::Gzip);

@@ -25,7 +25,7 @@ pub(crate) fn written(batch: &WriteBatch) -> Option<LoadSample> {
 }
 
 /// In which form a family stores user keys.
-pub(crate) fn form(cf: Cf) -> KeyForm {
+pub fn form(cf: Cf) -> KeyForm {
     match cf {
         Cf::Lock => KeyForm::Encoded,
         Cf::Write | Cf::Default => KeyForm::Versioned,

@@ -19,7 +19,7 @@ macro_rules! kinds {
     ($($kind:ident = $name:literal,)*) => {
         /// A call of the service.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(crate) enum Kind {
+        pub enum Kind {
             $($kind,)*
         }
 

@@ -209,7 +209,8 @@ mod tests {
     use crate::{KvLimits, KvMetrics};
 
     fn budget() -> Arc<AnswerBudget> {
-        let runtime = Arc::new(cribwork_runtime::TokioRuntime::new(tokio::runtime::Handle::current()));
+        let runtime =
+            Arc::new(cribwork_runtime::TokioRuntime::new(tokio::runtime::Handle::current()));
         AnswerBudget::new(
             KvLimits::default(),
             runtime,

@@ -22,7 +22,6 @@ use cribwork_proto::kvrpcpb::{
 };
 use cribwork_types::{RuntimeExt, Timestamp, WriteBatch};
 
-use cribwork_rpc::dialect::Dialect;
 use crate::call::Command;
 use crate::checks;
 use crate::contention::{Clash, is_conflict};
@@ -34,6 +33,7 @@ use crate::lock_waits::{Turn, Waiter};
 use crate::resolve::release_in_range;
 use crate::txn_write::{all_inside, txn_keys};
 use crate::walk::value_room;
+use cribwork_rpc::dialect::Dialect;
 
 /// Longest wait for a lock. Clients give a call two seconds by default, and ask again.
 const WAIT_MAX: Duration = Duration::from_secs(1);

@@ -15,11 +15,11 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tonic::Status;
 
-use cribwork_rpc::dialect::Dialect;
 use crate::batch::{Starter, Weighed};
 use crate::budget::{Charge, Recipient};
 use crate::core::Core;
 use crate::outgoing::Charged;
+use cribwork_rpc::dialect::Dialect;
 
 /// Messages to the client that may wait for the connection.
 pub(crate) const MESSAGES_QUEUED_MAX: usize = 4;

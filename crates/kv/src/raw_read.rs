@@ -14,7 +14,6 @@ use cribwork_router::LoadSample;
 use cribwork_types::{Cf, KeyRange};
 use tokio::task::yield_now;
 
-use cribwork_rpc::dialect::Dialect;
 use crate::answer::pairs_bytes;
 use crate::budget::Allowance;
 use crate::call::{Call, Command, PointRead, Step};
@@ -25,6 +24,7 @@ use crate::failure::Failure;
 use crate::load;
 use crate::read::Read;
 use crate::walk::{STEP_BYTES, Walk};
+use cribwork_rpc::dialect::Dialect;
 
 /// Keys up to which a batch of gets is answered between other commands.
 pub(crate) const SMALL_BATCH_KEYS: usize = 128;

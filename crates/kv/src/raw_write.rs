@@ -15,13 +15,13 @@ use cribwork_proto::kvrpcpb::{
 };
 use cribwork_types::{Cf, KeyRange, WriteBatch};
 
-use cribwork_rpc::dialect::Dialect;
 use crate::call::{Call, Command};
 use crate::checks;
 use crate::context::{raw_key, raw_span};
 use crate::core::{Core, Locking};
 use crate::failure::Failure;
 use crate::latches::slot;
+use cribwork_rpc::dialect::Dialect;
 
 fn locking<'k>(for_cas: bool, cf: Cf, keys: impl Iterator<Item = &'k Bytes>) -> Locking {
     match for_cas {

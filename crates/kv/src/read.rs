@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use cribwork_proto::kvrpcpb;
 
-use cribwork_rpc::dialect::Dialect;
 use crate::answer::Answer;
 use crate::budget::Allowance;
 use crate::call::{Call, Command, PointRead};
@@ -12,6 +11,7 @@ use crate::context::Target;
 use crate::core::Core;
 use crate::failure::Failure;
 use crate::max_ts::Reading;
+use cribwork_rpc::dialect::Dialect;
 
 /// A request whose answer may be large.
 pub(crate) trait Read: Call {

@@ -25,7 +25,6 @@ use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{KeyRange, Timestamp};
 use tokio::task::yield_now;
 
-use cribwork_rpc::dialect::Dialect;
 use crate::answer::{Answer, Slot};
 use crate::call::{Call, Command, list};
 use crate::checks;
@@ -39,6 +38,7 @@ use crate::max_ts::Reading;
 use crate::metrics::Kind;
 use crate::outwait::locked_keys;
 use crate::txn_read::options;
+use cribwork_rpc::dialect::Dialect;
 
 /// Keys looked at before others have a turn on the thread.
 const STEP_KEYS: usize = 256;

@@ -14,10 +14,10 @@ use cribwork_proto::kvrpcpb::Context;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use cribwork_types::{ReplicaDescriptor, RuntimeExt};
 
-use cribwork_rpc::dialect::Dialect;
 use crate::call::Command;
 use crate::core::Core;
 use crate::failure::Failure;
+use cribwork_rpc::dialect::Dialect;
 
 /// `Context.request_source` of a relayed write. The leader answers it by TiKV's rules, and does not relay it again.
 const RELAYED: &str = "cribwork-relay";

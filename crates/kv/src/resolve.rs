@@ -12,13 +12,13 @@ use cribwork_proto::kvrpcpb::{Context, ResolveLockRequest, ResolveLockResponse};
 use cribwork_types::{Cf, KeyRange, Mutation, Timestamp, WriteBatch, key};
 use tokio::task::yield_now;
 
-use cribwork_rpc::dialect::Dialect;
 use crate::call::Command;
 use crate::checks;
 use crate::context::txn_span;
 use crate::core::Core;
 use crate::failure::Failure;
 use crate::txn_write::{all_inside, txn_keys};
+use cribwork_rpc::dialect::Dialect;
 
 /// Locks finished by one proposal: with the longest keys they still fit into an entry.
 const LOCKS_PER_PROPOSAL: usize = 256;

@@ -17,7 +17,6 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response as Answered, Status, Streaming};
 
-use cribwork_rpc::dialect::Dialect;
 use crate::answer::{Answer, failed, memory};
 use crate::batch::Starter;
 use crate::budget::Disconnect;
@@ -30,6 +29,7 @@ use crate::outgoing::{Charged, Outgoing};
 use crate::parts::KvParts;
 use crate::pump::{MESSAGES_QUEUED_MAX, Pump};
 use crate::relay::is_relayed;
+use cribwork_rpc::dialect::Dialect;
 
 /// A unary answer up to this size is not charged to the answer budget: its HTTP/2 stream takes more.
 const UNCHARGED_BYTES: usize = 4 << 10;
@@ -37,7 +37,7 @@ const UNCHARGED_BYTES: usize = 4 << 10;
 /// `tikvpb.Tikv` and `cribwork.txn.Txn` over the local replicas. Cheap to clone.
 #[derive(Clone)]
 pub struct KvService {
-    pub(crate) core: Arc<Core>,
+    pub core: Arc<Core>,
 }
 
 impl KvService {

@@ -7,11 +7,11 @@ use cribwork_proto::kvrpcpb::{SplitRegionRequest, SplitRegionResponse};
 use cribwork_proto::metapb::Region;
 use cribwork_types::key;
 
-use cribwork_rpc::dialect::Dialect;
 use crate::call::{Call, Command};
 use crate::checks;
 use crate::core::Core;
 use crate::failure::{self, Failure};
+use cribwork_rpc::dialect::Dialect;
 
 /// Most keys of one request. client-go sends up to 2,049.
 const SPLIT_KEYS_MAX: usize = 4096;

@@ -24,13 +24,13 @@ use prometheus_client::registry::Registry;
 use tokio::runtime::Handle;
 use tonic::Request;
 
-use cribwork_rpc::dialect::Dialect;
 use crate::answer::{Answer, failed};
 use crate::call::Command;
 use crate::{KvLimits, KvMetrics, KvParts, KvService, LockWaits, RangeOps};
 use cribwork_pd::place::waits::OpenWaits;
+use cribwork_rpc::dialect::Dialect;
 use cribwork_rpc::{HybridClock, ServerError};
-use cribwork_runtime::{TokioRuntime};
+use cribwork_runtime::TokioRuntime;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(77);
 /// Holds every key below "m".

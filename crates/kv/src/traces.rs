@@ -13,7 +13,6 @@ use cribwork_types::{KeyRange, Timestamp};
 use prost::Message;
 use tokio::task::yield_now;
 
-use cribwork_rpc::dialect::Dialect;
 use crate::answer::{Answer, Slot};
 use crate::call::{Call, Command};
 use crate::context::raw_key;
@@ -21,6 +20,7 @@ use crate::core::Core;
 use crate::failure::Failure;
 use crate::key_error::lock_info;
 use crate::metrics::Kind;
+use cribwork_rpc::dialect::Dialect;
 
 /// Rows looked at before others have a turn on the thread.
 const STEP_ROWS: usize = 1024;

@@ -21,7 +21,6 @@ use cribwork_proto::kvrpcpb::{
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{Cf, KeyRange, RangeDescriptor, Timestamp, WriteBatch};
 
-use cribwork_rpc::dialect::Dialect;
 use crate::async_commit::{Wanted, commit_mode, earliest_commit, name_all_keys};
 use crate::call::Command;
 use crate::checks;
@@ -31,9 +30,10 @@ use crate::core::{Core, Locking, When};
 use crate::failure::Failure;
 use crate::key_error::{key_error, lock_info};
 use crate::latches::slot;
+use cribwork_rpc::dialect::Dialect;
 
 /// Latches on plain keys of transactions.
-pub(crate) fn txn_keys<'k>(keys: impl Iterator<Item = &'k Bytes>) -> Locking {
+pub fn txn_keys<'k>(keys: impl Iterator<Item = &'k Bytes>) -> Locking {
     Locking::TxnKeys(keys.map(|key| slot(Cf::Lock, key)).collect())
 }
 

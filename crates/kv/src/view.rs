@@ -7,7 +7,7 @@ use cribwork_types::{Cf, KeyRange};
 
 /// A snapshot of the store, lent to one evaluation.
 #[derive(Clone, Copy)]
-pub(crate) struct View<'s>(pub(crate) &'s dyn EngineSnapshot);
+pub struct View<'s>(pub &'s dyn EngineSnapshot);
 
 fn failed(error: EngineError) -> ViewError {
     ViewError(error.to_string())

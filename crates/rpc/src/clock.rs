@@ -43,30 +43,30 @@ impl HybridClock {
     }
 
     /// As [`Self::now_ms`], but the latest time that it may be while the nodes' clocks are split evenly.
-    pub(crate) fn latest_ms(&self) -> u64 {
+    pub fn latest_ms(&self) -> u64 {
         let latest_ms = self.trusted_wall_ms().unwrap_or_else(|| self.check().latest_ms);
         latest_ms.max(self.tso_ms.load(Ordering::Relaxed))
     }
 
     /// Unix time in milliseconds by the wall clocks alone.
-    pub(crate) fn checked_ms(&self) -> u64 {
+    pub fn checked_ms(&self) -> u64 {
         self.trusted_wall_ms().unwrap_or_else(|| self.check().earliest_ms)
     }
 
     /// Takes a reading of a peer's clock, Unix milliseconds.
-    pub(crate) fn hear(&self, peer: StoreId, time_ms: u64) {
+    pub fn hear(&self, peer: StoreId, time_ms: u64) {
         self.cluster.lock().hear(peer, time_ms, self.runtime.now());
         self.check();
     }
 
     /// What this node tells its peers of its clock, Unix milliseconds.
-    pub(crate) fn own_ms(&self) -> u64 {
+    pub fn own_ms(&self) -> u64 {
         let mut cluster = self.cluster.lock();
         cluster.own_ms(self.runtime.wall_ms(), self.runtime.now())
     }
 
     /// Checks the wall clock now.
-    pub(crate) fn check(&self) -> ClusterTime {
+    pub fn check(&self) -> ClusterTime {
         let mut cluster = self.cluster.lock();
         let (wall_ms, now) = (self.runtime.wall_ms(), self.runtime.now());
         let time = cluster.read(wall_ms, now);

@@ -22,10 +22,10 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
-use cribwork_pd::place::SPLIT_SIZE_BYTES;
-use cribwork_kv::{RangeOps, key_form};
 use crate::ranges::LocalRanges;
 use crate::sizes::RangeSizes;
+use cribwork_kv::{RangeOps, key_form};
+use cribwork_pd::place::SPLIT_SIZE_BYTES;
 
 /// The limit under [`Quirk::SmallRanges`].
 const SMALL_RANGE_BYTES: u64 = 4 << 10;

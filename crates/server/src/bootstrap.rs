@@ -33,12 +33,12 @@ use cribwork_types::{ClusterId, CodedError, RuntimeExt, StoreId};
 use futures::future::join_all;
 use tonic::{Request, Response, Status};
 
-use cribwork_pd::admin::InitHook;
 use crate::identity::InitProgress;
+use crate::member;
 use crate::node_service::detached;
 use crate::node_state::NodeState;
-use cribwork_rpc::{ServerError};
-use crate::{member};
+use cribwork_pd::admin::InitHook;
+use cribwork_rpc::ServerError;
 
 /// How long an initialisation waits for the nodes of the join list.
 const INIT_PATIENCE: Duration = Duration::from_secs(30);

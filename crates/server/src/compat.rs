@@ -7,7 +7,9 @@ pub mod admin {
 
 /// The key-value service, from `cribwork-kv`.
 pub mod kv {
-    pub use cribwork_kv::{KvLimits, KvMetrics, KvParts, KvService, LockWaits, RangeOps, UNDETERMINED};
+    pub use cribwork_kv::{
+        KvLimits, KvMetrics, KvParts, KvService, LockWaits, RangeOps, UNDETERMINED,
+    };
 }
 
 /// The `pdpb.PD` service, from `cribwork-pd`.

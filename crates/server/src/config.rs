@@ -17,8 +17,8 @@ use cribwork_multiraft::MultiRaftOptions;
 use cribwork_types::StoreId;
 use serde::Deserialize;
 
-use cribwork_rpc::ServerError;
 use cribwork_kv::KvLimits;
+use cribwork_rpc::ServerError;
 use cribwork_rpc::units::field;
 
 /// Most addresses in a join list.

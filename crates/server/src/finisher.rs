@@ -16,8 +16,8 @@ use cribwork_types::{BoxFuture, key};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use cribwork_rpc::ServerError;
 use cribwork_pd::pd::leaders::{Leaders, Route};
+use cribwork_rpc::ServerError;
 
 /// How long one transaction is worked on.
 const PATIENCE: Duration = Duration::from_secs(10);

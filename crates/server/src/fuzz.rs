@@ -2,7 +2,7 @@
 
 use cribwork_fuzz::{Shape, target};
 
-use crate::{Config};
+use crate::Config;
 use cribwork_rpc::{ServerError, parse_duration, parse_size};
 
 /// The parser's words without what it quotes, or every input would be a new shape.

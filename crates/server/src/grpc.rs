@@ -30,20 +30,20 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 use tower::Service;
 use tower::util::MapRequestLayer;
 
-use cribwork_rpc::ServerError;
-use cribwork_pd::admin::AdminService;
 use crate::bootstrap::InitOnly;
-use cribwork_rpc::guests::GuestLimits;
 use crate::incoming::Incoming;
 use crate::intake::Intake;
-use cribwork_kv::KvService;
-use cribwork_kv::gateway::{Forwarder, Gateway};
 use crate::lineage::LineageService;
 use crate::monitor::MonitorService;
 use crate::node_service::NodeService;
 use crate::node_state::NodeState;
-use cribwork_pd::pd::PdService;
 use crate::process_metrics;
+use cribwork_kv::KvService;
+use cribwork_kv::gateway::{Forwarder, Gateway};
+use cribwork_pd::admin::AdminService;
+use cribwork_pd::pd::PdService;
+use cribwork_rpc::ServerError;
+use cribwork_rpc::guests::GuestLimits;
 
 /// Streams that one connection may have open, as in TiKV by default. A client without batched commands has
 /// one for each request under way; what is beyond waits at the client.

@@ -12,9 +12,9 @@ mod probe;
 mod survey;
 mod verdict;
 
+pub use cribwork_pd::admin::{PlacementView, UNREACHABLE};
 pub(crate) use judge::count;
 pub use judge::judge;
 pub use probe::Prober;
-pub use cribwork_pd::admin::{PlacementView, UNREACHABLE};
 pub use survey::{Contact, NoAnswer, Survey};
 pub use verdict::{Health, Problem, ProblemKind, Verdict};

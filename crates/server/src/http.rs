@@ -11,10 +11,10 @@ use axum::{Json, Router};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use cribwork_rpc::guests::GuestLimits;
 use crate::incoming::Incoming;
 use crate::node_state::NodeState;
 use crate::process_metrics;
+use cribwork_rpc::guests::GuestLimits;
 
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 

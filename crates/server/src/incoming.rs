@@ -19,11 +19,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
-use cribwork_rpc::guests::{Guest, GuestLimits, Guests};
+use crate::Network;
 use crate::intake::Visitor;
 use crate::network::{Accepted, Io, Listener};
-use crate::{Network};
-use cribwork_rpc::{ServerError};
+use cribwork_rpc::ServerError;
+use cribwork_rpc::guests::{Guest, GuestLimits, Guests};
 
 /// Pause after a connection could not be accepted: most often no file descriptor is left, and the
 /// next attempt would fail at once.

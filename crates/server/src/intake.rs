@@ -29,8 +29,8 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::Status;
 use tonic::body::Body;
 
-use cribwork_rpc::guests::{Guest, OpenRequest};
 use cribwork_kv::gateway::BATCH_PATH;
+use cribwork_rpc::guests::{Guest, OpenRequest};
 
 /// Bytes of unfinished messages that the node holds for clients, and again for peers: one of the largest, and many of usual size.
 const UNFINISHED_BYTES_MAX: usize = 24 << 20;

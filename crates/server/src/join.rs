@@ -9,10 +9,10 @@ use cribwork_placement::{BootstrapPlan, IdAllocator, PlannedStore};
 use cribwork_proto::cribwork::admin::{RegisterRequest, RegisterResponse};
 use cribwork_types::{ClusterId, CodedError, FeatureLevel, RangeDescriptor, RuntimeExt, StoreId};
 
+use crate::member;
 use crate::node_state::NodeState;
 use cribwork_pd::place::AWAITS_INIT;
 use cribwork_rpc::{ServerError, StoreInfo};
-use crate::{member};
 
 /// Pause between two rounds over the join list.
 const ROUND_PAUSE: Duration = Duration::from_millis(500);

@@ -10,8 +10,8 @@
 
 mod autosplit;
 mod bootstrap;
-mod config;
 mod compat;
+mod config;
 mod destroy;
 mod disk;
 mod doubts;
@@ -46,11 +46,14 @@ mod store;
 mod tests;
 mod verify;
 
+pub use compat::{admin, kv, pd, place};
 pub use config::{Config, EngineConfig, LimitsConfig, LogConfig, LogFormat, RaftConfig};
+pub use cribwork_rpc::{
+    AddressBook, CODE_METADATA, HINT_METADATA, HybridClock, PeerClients, ServerError, StoreInfo,
+    parse_duration, parse_size,
+};
+pub use cribwork_runtime::{TokioRuntime, tokio_runtime};
 pub use network::{Accepted, Accepting, Io, Listener, Network, TcpNetwork};
 pub use node::{Node, NodeOptions, RunningNode};
 pub use node_state::FatalHook;
 pub use recover::ClusterRecovery;
-pub use compat::{admin, kv, pd, place};
-pub use cribwork_rpc::{AddressBook, CODE_METADATA, HINT_METADATA, HybridClock, PeerClients, ServerError, StoreInfo, parse_duration, parse_size};
-pub use cribwork_runtime::{TokioRuntime, tokio_runtime};

@@ -21,11 +21,11 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
-use cribwork_pd::place::SPLIT_LOAD;
 use crate::autosplit::{divides, first_bound};
-use cribwork_kv::RangeOps;
 use crate::loads::{Looked, RangeLoads};
 use crate::ranges::LocalRanges;
+use cribwork_kv::RangeOps;
+use cribwork_pd::place::SPLIT_LOAD;
 
 /// The limit under [`Quirk::BusyRanges`].
 const BUSY_LOAD: u64 = 6;

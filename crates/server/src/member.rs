@@ -12,24 +12,24 @@ use cribwork_transport::{
 };
 use cribwork_types::{ClusterId, RangeDescriptor, RangeId, ReplicaDescriptor, StoreId};
 
-use cribwork_pd::admin::AdminService;
 use crate::autosplit::{AutosplitMetrics, Splitter};
 use crate::bootstrap::InitOnly;
 use crate::disk::DiskWatch;
 use crate::gc::{Collector, CollectorParts, Compaction, GcMetrics};
-use cribwork_kv::gateway::Forwarder;
-use cribwork_pd::pd::leaders::Leaders;
-use cribwork_kv::{KvMetrics, KvParts, KvService, LockWaits};
 use crate::lineage::{Ledger, LedgerParts, LineageService};
 use crate::loadsplit::{LoadSplitMetrics, LoadSplitter};
 use crate::monitor::{self, Monitor};
 use crate::node_state::NodeState;
-use cribwork_pd::pd::PdService;
-use cribwork_pd::place::{Place, PlaceMetrics, PlaceParts};
 use crate::ranges::LocalRanges;
 use crate::report::{ReportQueue, Reporter, ReporterParts};
 use crate::sizes::RangeSizes;
 use crate::verify::{Verifier, VerifierParts, VerifyMetrics};
+use cribwork_kv::gateway::Forwarder;
+use cribwork_kv::{KvMetrics, KvParts, KvService, LockWaits};
+use cribwork_pd::admin::AdminService;
+use cribwork_pd::pd::PdService;
+use cribwork_pd::pd::leaders::Leaders;
+use cribwork_pd::place::{Place, PlaceMetrics, PlaceParts};
 use cribwork_rpc::{ServerError, StoreInfo};
 
 /// The running parts of a member.

@@ -20,15 +20,15 @@ use crate::grpc::{self, Gates};
 use crate::identity::NodeRecords;
 use crate::incoming::Incoming;
 use crate::intake::Intake;
-use cribwork_kv::KvService;
 use crate::network::TcpNetwork;
 use crate::node_service::NodeService;
 use crate::node_state::{FatalHook, NodeState};
-use cribwork_pd::place::Place;
 use crate::process_metrics::ProcessMetrics;
-use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
 use crate::{Network, admin::InitHook, http, join, monitor, store};
-use cribwork_runtime::{TokioRuntime};
+use cribwork_kv::KvService;
+use cribwork_pd::place::Place;
+use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
+use cribwork_runtime::TokioRuntime;
 
 /// How long leaderships may take to move away before the node stops anyway.
 const HAND_OVER_MAX: Duration = Duration::from_secs(10);

@@ -20,9 +20,9 @@ use cribwork_types::{
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
-use cribwork_rpc::ServerError;
 use crate::node_state::NodeState;
 use cribwork_pd::place::forward::is_forwarded;
+use cribwork_rpc::ServerError;
 
 /// Answers other nodes. Holds the node weakly: its connections may outlive it.
 #[derive(Clone)]

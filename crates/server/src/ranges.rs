@@ -19,11 +19,11 @@ use cribwork_types::{
 };
 use tonic::transport::Channel;
 
-use cribwork_rpc::ServerError;
 use crate::finisher::Finisher;
 use cribwork_kv::RangeOps;
 use cribwork_pd::pd::leaders::Leaders;
 use cribwork_pd::place::Place;
+use cribwork_rpc::ServerError;
 
 /// Times that a split is tried while the range changes under it.
 const SPLIT_ATTEMPTS: u32 = 5;

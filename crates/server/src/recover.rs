@@ -120,10 +120,12 @@ mod tests {
     };
 
     use super::*;
-    use cribwork_runtime::TokioRuntime;
     use crate::identity::NodeRecords;
     use cribwork_engine::{LogWriter, LogWriterMetrics, LogWriterOptions};
-    use cribwork_multiraft::{MultiRaft, MultiRaftMetrics, MultiRaftOptions, NoObserver, NodeParts};
+    use cribwork_multiraft::{
+        MultiRaft, MultiRaftMetrics, MultiRaftOptions, NoObserver, NodeParts,
+    };
+    use cribwork_runtime::TokioRuntime;
     use prometheus_client::registry::Registry;
 
     /// A row of each range but that of placement.
@@ -339,26 +341,25 @@ mod tests {
         assert!(refused.to_string().contains("store 3 belongs to cluster 7"), "{refused}");
     }
 
-fn open_groups(
-    engine: &Arc<MemoryEngine>,
-    store: StoreId,
-    runtime: &Arc<dyn Runtime>,
-) -> MultiRaft {
-    let writer = LogWriter::start(
-        engine.clone() as Arc<dyn Engine>,
-        runtime.clone(),
-        LogWriterOptions::default(),
-        LogWriterMetrics::register(&mut Registry::default()),
-        Arc::new(|error| panic!("{error}")),
-    );
-    let parts = NodeParts {
-        engine: engine.clone(),
-        writer,
-        runtime: runtime.clone(),
-        observer: Arc::new(NoObserver),
-        metrics: MultiRaftMetrics::default(),
-    };
-    MultiRaft::open(MultiRaftOptions::new(store), parts).unwrap()
-}
-
+    fn open_groups(
+        engine: &Arc<MemoryEngine>,
+        store: StoreId,
+        runtime: &Arc<dyn Runtime>,
+    ) -> MultiRaft {
+        let writer = LogWriter::start(
+            engine.clone() as Arc<dyn Engine>,
+            runtime.clone(),
+            LogWriterOptions::default(),
+            LogWriterMetrics::register(&mut Registry::default()),
+            Arc::new(|error| panic!("{error}")),
+        );
+        let parts = NodeParts {
+            engine: engine.clone(),
+            writer,
+            runtime: runtime.clone(),
+            observer: Arc::new(NoObserver),
+            metrics: MultiRaftMetrics::default(),
+        };
+        MultiRaft::open(MultiRaftOptions::new(store), parts).unwrap()
+    }
 }

@@ -34,8 +34,8 @@ use crate::doubts::Doubts;
 use crate::gc::Collector;
 use crate::identity::NodeRecords;
 use crate::loadsplit::LoadSplitter;
-use cribwork_pd::place::Place;
 use crate::sizes::RangeSizes;
+use cribwork_pd::place::Place;
 use cribwork_rpc::{AddressBook, HybridClock, ServerError, StoreInfo};
 
 /// Time between two heartbeats when nothing changes.

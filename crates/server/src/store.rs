@@ -13,8 +13,8 @@ use crate::config::Config;
 use crate::lineage::{STALE_CODE, STALE_HINT, check_before_start};
 use crate::node_state::FatalHook;
 use crate::process_metrics::open_files_max;
+use crate::spare;
 use cribwork_rpc::{PeerClients, ServerError};
-use crate::{spare};
 
 /// Exit code of a process whose disk failed (`EX_SOFTWARE` of sysexits).
 const EXIT_DISK_FAILED: i32 = 70;

@@ -27,8 +27,8 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
-use cribwork_pd::place::Place;
 use crate::ranges::LocalRanges;
+use cribwork_pd::place::Place;
 use cribwork_rpc::{AddressBook, PeerClients, ServerError};
 
 /// How long a replica may take until it has applied the entry and summed up what it holds.

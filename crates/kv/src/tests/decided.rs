@@ -11,10 +11,10 @@ use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
 use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use cribwork_types::{BoxFuture, Cf};
 
-use cribwork_rpc::dialect::Dialect;
 use crate::latches::slot;
 use crate::outwait::WAIT_MAX;
 use crate::testing::{LOW, Node, eventually};
+use cribwork_rpc::dialect::Dialect;
 
 fn ts(physical_ms: u64) -> u64 {
     physical_ms << 18

@@ -16,9 +16,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use cribwork_rpc::dialect::Dialect;
 use crate::KvLimits;
 use crate::testing::{EVERYBODY, LOW, Node, eventually};
+use cribwork_rpc::dialect::Dialect;
 
 type Answers = BoxStream<'static, Result<BatchCommandsResponse, Status>>;
 

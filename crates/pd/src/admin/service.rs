@@ -18,10 +18,10 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::status::{node_info, placement_view};
-use cribwork_rpc::ServerError;
 use crate::place::forward::{forwarded, is_forwarded};
 use crate::place::view::encoded;
 use crate::place::{Place, RangeRow};
+use cribwork_rpc::ServerError;
 
 /// Ranges that one answer holds at most; the caller goes on behind the last.
 const RANGES_PER_ANSWER_MAX: usize = 4096;

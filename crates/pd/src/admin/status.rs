@@ -4,10 +4,9 @@ use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::admin::{NodeInfo, StatusResponse};
 use cribwork_types::StoreId;
 
-use cribwork_rpc::ServerError;
 use crate::place::view::StoreRow;
 use crate::place::{Place, RangeRow};
-
+use cribwork_rpc::ServerError;
 
 /// The state of a store that runs, but does not answer at the address that it advertises.
 pub const UNREACHABLE: &str = "unreachable";
@@ -22,7 +21,7 @@ pub struct PlacementView {
 }
 
 /// Fails on a node that does not lead placement.
-pub(crate) fn placement_view(place: &Place) -> Result<PlacementView, ServerError> {
+pub fn placement_view(place: &Place) -> Result<PlacementView, ServerError> {
     let (stores, ranges) = (place.stores()?, place.all_ranges()?);
     let (operators, tso_physical_ms) = place.running()?;
     let staying = stores.iter().filter(|store| store.info.state != StoreState::Decommissioned);

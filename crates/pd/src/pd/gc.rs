@@ -6,8 +6,8 @@
 use cribwork_proto::pdpb;
 
 use super::answers::{error_header, header};
-use cribwork_rpc::ServerError;
 use crate::place::Place;
+use cribwork_rpc::ServerError;
 
 /// The keyspace id that stands for "no keyspace".
 const NULL_KEYSPACE: u32 = u32::MAX;

@@ -15,9 +15,9 @@ use cribwork_types::{KeyRange, Runtime, RuntimeExt, StoreId, Timestamp, key};
 use tonic::Request;
 use tonic::transport::Channel;
 
-use cribwork_rpc::ServerError;
 use crate::pd::PdService;
 use crate::place::Place;
+use cribwork_rpc::ServerError;
 
 /// How long one call may take.
 const CALL_LIMIT: Duration = Duration::from_secs(2);

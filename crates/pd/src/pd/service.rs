@@ -11,10 +11,10 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::splits::split;
 use super::{answers, gc};
-use cribwork_rpc::ServerError;
-use cribwork_rpc::dialect::Dialect;
 use crate::place::Place;
 use crate::place::forward::{forwarded, is_forwarded};
+use cribwork_rpc::ServerError;
+use cribwork_rpc::dialect::Dialect;
 
 /// Serves `pdpb.PD` on any node.
 #[derive(Clone)]

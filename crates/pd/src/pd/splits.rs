@@ -9,9 +9,9 @@ use cribwork_proto::metapb::Region;
 use cribwork_types::limits::{KEY_BYTES_MAX, SPLIT_KEYS_MAX};
 use cribwork_types::{RuntimeExt, key};
 
-use cribwork_rpc::ServerError;
 use crate::pd::leaders::{Leaders, Route};
 use crate::place::Place;
+use cribwork_rpc::ServerError;
 
 /// How long one call splits. PD's clients wait 3 s for the answer.
 const PATIENCE: Duration = Duration::from_secs(2);

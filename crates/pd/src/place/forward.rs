@@ -28,7 +28,7 @@ pub(crate) fn forwarded<T>(message: T) -> Request<T> {
 }
 
 /// True if another node passed this request on.
-pub(crate) fn is_forwarded<T>(request: &Request<T>) -> bool {
+pub fn is_forwarded<T>(request: &Request<T>) -> bool {
     request.metadata().contains_key(FORWARDED_METADATA)
 }
 

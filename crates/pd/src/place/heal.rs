@@ -105,7 +105,7 @@ impl Place {
     ///
     /// # Errors
     /// [`ServerError`] if placement has no leader for long, or knows no such replica.
-    pub(crate) async fn report_differing(&self, found: &Differing) -> Result<(), ServerError> {
+    pub async fn report_differing(&self, found: &Differing) -> Result<(), ServerError> {
         let request = ReportDifferingRequest { cluster_id: self.cluster().get(), ..told(found) };
         self.serve_report_differing(request, false).await.map(drop)
     }
@@ -114,7 +114,7 @@ impl Place {
     ///
     /// # Errors
     /// [`ServerError`] if placement has no leader for long.
-    pub(crate) async fn report_equal(&self, range: RangeId) -> Result<(), ServerError> {
+    pub async fn report_equal(&self, range: RangeId) -> Result<(), ServerError> {
         let request = ReportDifferingRequest {
             cluster_id: self.cluster().get(),
             range: range.get(),
@@ -123,7 +123,7 @@ impl Place {
         self.serve_report_differing(request, false).await.map(drop)
     }
 
-    pub(crate) async fn serve_report_differing(
+    pub async fn serve_report_differing(
         &self,
         request: ReportDifferingRequest,
         passed_on: bool,

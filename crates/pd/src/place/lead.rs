@@ -231,7 +231,7 @@ impl Place {
     }
 
     /// Who leads group 0, as its replica here sees it; on other stores, who said so last.
-    pub(crate) fn leader_store(&self) -> Option<StoreId> {
+    pub fn leader_store(&self) -> Option<StoreId> {
         match self.holder() {
             Some(holder) => holder.leader().leader.map(|leader| leader.store),
             None => {

@@ -161,7 +161,7 @@ impl Place {
     }
 
     /// The stores that hold group 0, as far as is known here.
-    pub(crate) fn members(&self) -> Vec<StoreId> {
+    pub fn members(&self) -> Vec<StoreId> {
         match self.holder() {
             Some(holder) => holder.descriptor().voters().map(|voter| voter.store).collect(),
             None => self.inner.members.lock().clone(),
@@ -169,7 +169,7 @@ impl Place {
     }
 
     /// The leader of placement, `leader`, says who holds group 0.
-    pub(crate) fn heard(&self, leader: StoreId, members: Vec<StoreId>) {
+    pub fn heard(&self, leader: StoreId, members: Vec<StoreId>) {
         self.inner.heard_leader.store(leader.get(), Ordering::Relaxed);
         if !members.is_empty() {
             *self.inner.members.lock() = members;

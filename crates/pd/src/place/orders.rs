@@ -78,7 +78,7 @@ impl Place {
     }
 
     /// Has a store leave for good; how many replicas it has left.
-    pub(crate) async fn decommission(&self, store: StoreId) -> Result<Progress, ServerError> {
+    pub async fn decommission(&self, store: StoreId) -> Result<Progress, ServerError> {
         let told = self.told(store)?;
         if told == StoreState::Decommissioned {
             return Ok(done(format!("store {store} is decommissioned: it can be stopped")));
@@ -115,7 +115,7 @@ impl Place {
     }
 
     /// The settings of the cluster, one of them changed first if `value` says so.
-    pub(crate) async fn config(
+    pub async fn config(
         &self,
         key: &str,
         value: Option<&str>,
@@ -137,7 +137,7 @@ impl Place {
     }
 
     /// What was decided about a range lately, and what each scheduler thinks of it now.
-    pub(crate) fn explain_range(&self, range: RangeId) -> Result<ExplainResponse, ServerError> {
+    pub fn explain_range(&self, range: RangeId) -> Result<ExplainResponse, ServerError> {
         let (now, wall_ms) = (self.parts().runtime.now(), self.parts().runtime.wall_ms());
         let decisions = self.with_lead(|lead| {
             let (view, policy) = lead.decide_by(now);

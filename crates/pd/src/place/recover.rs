@@ -23,12 +23,12 @@ const IDS_SKIPPED: u64 = 1000;
 const CLOCKS_APART_MS: u64 = 10_000;
 
 /// What is left of the tables.
-pub(crate) struct Tables {
+pub struct Tables {
     stored: Stored,
 }
 
 /// What the cluster is from then on.
-pub(crate) struct Next<'a> {
+pub struct Next<'a> {
     pub(crate) cluster: ClusterId,
     /// The stores that are left.
     pub(crate) left: &'a BTreeSet<StoreId>,
@@ -39,7 +39,7 @@ pub(crate) struct Next<'a> {
 
 impl Tables {
     /// Takes in the rows that are left. Without any, the tables begin anew, with all settings at their defaults.
-    pub(crate) fn read(rows: &[(Bytes, Bytes)]) -> Result<Self, ServerError> {
+    pub fn read(rows: &[(Bytes, Bytes)]) -> Result<Self, ServerError> {
         let mut stored = Stored::default();
         for (key, value) in rows {
             stored.row(key, value.clone())?;
@@ -48,26 +48,26 @@ impl Tables {
     }
 
     /// Takes in a store that is not in the tables.
-    pub(crate) fn learn(&mut self, store: StoreInfo) {
+    pub fn learn(&mut self, store: StoreInfo) {
         if self.stored.stores.iter().all(|known| known.id != store.id) {
             self.stored.stores.push(store);
         }
     }
 
     /// The epochs of ranges as they were last reported.
-    pub(crate) fn epochs(&self) -> BTreeMap<RangeId, RangeEpoch> {
+    pub fn epochs(&self) -> BTreeMap<RangeId, RangeEpoch> {
         self.stored.ranges.iter().map(|range| (range.id, range.epoch)).collect()
     }
 
     /// The stores that are lost and were not gone for good before.
-    pub(crate) fn lost(&self, left: &BTreeSet<StoreId>) -> Vec<StoreId> {
+    pub fn lost(&self, left: &BTreeSet<StoreId>) -> Vec<StoreId> {
         let stores = self.stored.stores.iter();
         let lost = stores.filter(|it| !left.contains(&it.id));
         lost.filter(|it| it.state != StoreState::Decommissioned).map(|it| it.id).collect()
     }
 
     /// Counts on above every id that is `named` anywhere; from where on ids are free.
-    pub(crate) fn skip_ids(&mut self, named: HighestIds) -> Result<FreeIds, ServerError> {
+    pub fn skip_ids(&mut self, named: HighestIds) -> Result<FreeIds, ServerError> {
         let known = self.stored.stores.iter().map(|it| it.id).max().unwrap_or_default();
         let ids = self.stored.ids.get_or_insert_default();
         for (kind, named) in [
@@ -83,7 +83,7 @@ impl Tables {
     }
 
     /// Adds to `batch` what takes the place of all rows.
-    pub(crate) fn write(self, next: &Next<'_>, batch: &mut WriteBatch) -> Result<(), ServerError> {
+    pub fn write(self, next: &Next<'_>, batch: &mut WriteBatch) -> Result<(), ServerError> {
         let stored = self.stored;
         let mut ids = stored.ids.unwrap_or_default();
         // Each range that begins anew has taken one of both.

@@ -17,7 +17,7 @@ use cribwork_rpc::{ServerError, StoreInfo};
 const PLANNED: u64 = 0;
 
 /// Why a store of the first plan cannot register as a newcomer.
-pub(crate) const AWAITS_INIT: &str = "waits for its part of `init`";
+pub const AWAITS_INIT: &str = "waits for its part of `init`";
 /// Longest zone and HTTP address, in bytes. Every answer to a heartbeat repeats those of all stores.
 const LABEL_BYTES_MAX: usize = 300;
 
@@ -145,7 +145,7 @@ impl Place {
         self.serve_register(request, false).await
     }
 
-    pub(crate) async fn serve_register(
+    pub async fn serve_register(
         &self,
         request: RegisterRequest,
         passed_on: bool,

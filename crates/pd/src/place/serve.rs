@@ -68,7 +68,7 @@ impl Place {
         self.serve_alloc_ids(kind, count, false).await
     }
 
-    pub(crate) async fn serve_alloc_ids(
+    pub async fn serve_alloc_ids(
         &self,
         kind: IdKind,
         count: u32,
@@ -101,7 +101,7 @@ impl Place {
         self.serve_heartbeat(request, false).await
     }
 
-    pub(crate) async fn serve_heartbeat(
+    pub async fn serve_heartbeat(
         &self,
         request: HeartbeatRequest,
         passed_on: bool,

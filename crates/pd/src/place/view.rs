@@ -24,7 +24,7 @@ const HEARTBEAT_POLL: Duration = Duration::from_millis(20);
 
 /// What the leader has found by asking the stores. It changes what is reported, not what is scheduled.
 #[derive(Debug, Default)]
-pub(crate) struct Findings {
+pub struct Findings {
     /// Stores that send heartbeats, but do not answer at their addresses.
     pub(crate) unreachable: BTreeSet<StoreId>,
     /// Voters that do not keep up with their leaders.
@@ -33,7 +33,7 @@ pub(crate) struct Findings {
 
 /// A range as the directory knows it.
 #[derive(Clone, Debug)]
-pub(crate) struct RangeRow {
+pub struct RangeRow {
     pub(crate) descriptor: Arc<RangeDescriptor>,
     /// On a live store, or none.
     pub(crate) leader: Option<ReplicaDescriptor>,
@@ -57,7 +57,7 @@ impl RangeRow {
 
 /// A store as the registry knows it.
 #[derive(Clone, Debug)]
-pub(crate) struct StoreRow {
+pub struct StoreRow {
     pub(crate) info: StoreInfo,
     /// It was heard of a moment ago.
     pub(crate) is_live: bool,
@@ -67,7 +67,7 @@ pub(crate) struct StoreRow {
     pub(crate) replicas: u64,
     pub(crate) used_bytes: u64,
     pub(crate) capacity_bytes: u64,
-    pub(crate) disk_full: bool,
+    pub disk_full: bool,
 }
 
 fn row(lead: &Lead, entry: &RangeEntry, now: Duration) -> RangeRow {
@@ -168,12 +168,12 @@ impl Place {
 
     /// Where each store is and what it was told to do, by id. Costs the same for any number of ranges: every client asks
     /// when a store has died.
-    pub(crate) fn store_infos(&self) -> Result<Vec<StoreInfo>, ServerError> {
+    pub fn store_infos(&self) -> Result<Vec<StoreInfo>, ServerError> {
         self.look(|lead, _| lead.stores.values().cloned().collect())
     }
 
     /// All stores, by id, with what they hold.
-    pub(crate) fn stores(&self) -> Result<Vec<StoreRow>, ServerError> {
+    pub fn stores(&self) -> Result<Vec<StoreRow>, ServerError> {
         self.look(|lead, now| {
             let mut led = std::collections::BTreeMap::<StoreId, u64>::new();
             for entry in lead.directory.map().iter() {
@@ -201,13 +201,13 @@ impl Place {
     }
 
     /// True if this node leads placement and gets the heartbeats of `store`.
-    pub(crate) fn hears(&self, store: StoreId) -> bool {
+    pub fn hears(&self, store: StoreId) -> bool {
         self.look(|lead, now| lead.hears(store, now)).unwrap_or(false)
     }
 
     /// Returns once a new leader has had the time to hear all stores, and at once on other nodes. Before that,
     /// its tables would show running stores as down and their ranges as leaderless.
-    pub(crate) async fn await_heartbeats(&self) {
+    pub async fn await_heartbeats(&self) {
         let is_awaited = |lead: &Lead, info: &StoreInfo, now| {
             let has_reported = lead.heard.get(&info.id).is_some_and(|heard| heard.full);
             let is_live = self.parts().multi.store_is_live(info.id);
@@ -225,12 +225,12 @@ impl Place {
     }
 
     /// Replaces what the last poll of the stores found.
-    pub(crate) fn set_findings(&self, findings: Findings) -> Result<(), ServerError> {
+    pub fn set_findings(&self, findings: Findings) -> Result<(), ServerError> {
         self.with_lead(|lead| lead.findings = findings)
     }
 
     /// The leader's part of a node's report.
-    pub(crate) fn figures(&self) -> Result<PlacementFigures, ServerError> {
+    pub fn figures(&self) -> Result<PlacementFigures, ServerError> {
         self.look(|lead, now| {
             let factor = lead.settings.replication_factor().get();
             let mut figures = PlacementFigures {

@@ -36,7 +36,7 @@ fn from_wire(wait: LockWait) -> Wait {
 
 /// The waits that go on, and how each of them is told that it has to end.
 #[derive(Debug, Default)]
-pub(crate) struct OpenWaits(Mutex<Table>);
+pub struct OpenWaits(Mutex<Table>);
 
 #[derive(Debug, Default)]
 struct Table {
@@ -53,7 +53,7 @@ struct OpenWait<'w> {
 impl OpenWaits {
     /// `wait` goes on until this is dropped. Gives the waits that lead back to it as soon as it has to give way to
     /// them, and none if there is no room for it.
-    pub(crate) async fn wait(&self, wait: Wait) -> Vec<Wait> {
+    pub async fn wait(&self, wait: Wait) -> Vec<Wait> {
         let (sender, refused) = oneshot::channel();
         let Some(_open) = self.open(wait, sender) else { return Vec::new() };
         refused.await.unwrap_or_default()
@@ -87,11 +87,7 @@ impl Place {
     ///
     /// # Errors
     /// [`ServerError`] if placement has no leader for long.
-    pub(crate) async fn begin_wait(
-        &self,
-        wait: Wait,
-        limit: Duration,
-    ) -> Result<Vec<Wait>, ServerError> {
+    pub async fn begin_wait(&self, wait: Wait, limit: Duration) -> Result<Vec<Wait>, ServerError> {
         let request = BeginWaitRequest {
             cluster_id: self.cluster().get(),
             wait: Some(to_wire(wait)),
@@ -102,7 +98,7 @@ impl Place {
         Ok(answer.cycle.into_iter().map(from_wire).collect())
     }
 
-    pub(crate) async fn serve_begin_wait(
+    pub async fn serve_begin_wait(
         &self,
         request: BeginWaitRequest,
         passed_on: bool,

@@ -21,14 +21,14 @@ impl Place {
 
     /// The leader of placement says what time it is, Unix milliseconds; 0 if its build does not. This is all that a
     /// store without replicas, or among older builds, learns of other clocks.
-    pub(crate) fn hear_time(&self, leader: StoreId, time_ms: u64) {
+    pub fn hear_time(&self, leader: StoreId, time_ms: u64) {
         if time_ms > 0 && leader != self.parts().store {
             self.parts().clock.hear(leader, time_ms);
         }
     }
 
     /// True if the wall clock has jumped, or disagrees with the peers' clocks.
-    pub(crate) fn has_wrong_clock(&self) -> bool {
+    pub fn has_wrong_clock(&self) -> bool {
         self.parts().clock.check().own_clock_is_wrong
     }
 

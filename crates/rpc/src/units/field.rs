@@ -72,9 +72,7 @@ pub fn address<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> 
 }
 
 /// An address, or empty text for none.
-pub fn optional_address<'de, D: Deserializer<'de>>(
-    input: D,
-) -> Result<Option<String>, D::Error> {
+pub fn optional_address<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
     let text = Option::<String>::deserialize(input)?.filter(|text| !text.trim().is_empty());
     text.as_deref().map(parse_address).transpose().map_err(Error::custom)
 }

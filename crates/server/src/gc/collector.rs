@@ -14,11 +14,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::metrics::GcMetrics;
 use super::sweep::{Pass, Swept};
+use crate::report::ReportQueue;
+use crate::sizes::RangeSizes;
 use cribwork_kv::KvService;
 use cribwork_kv::failure::Failure;
 use cribwork_pd::pd::leaders::Leaders;
-use crate::report::ReportQueue;
-use crate::sizes::RangeSizes;
 
 /// Time between two looks at all ranges, if they are few ([`unhurried`]).
 const PERIOD: Duration = Duration::from_secs(1);

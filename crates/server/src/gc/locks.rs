@@ -11,11 +11,11 @@ use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{KeyRange, Timestamp};
 
 use super::Collector;
-use cribwork_rpc::dialect::Dialect;
 use cribwork_kv::context::{as_read, txn_span};
 use cribwork_kv::failure::Failure;
-use cribwork_pd::pd::leaders::Fate;
 use cribwork_kv::view::View;
+use cribwork_pd::pd::leaders::Fate;
+use cribwork_rpc::dialect::Dialect;
 
 /// Locks that one look takes in.
 const LOCKS_MAX: usize = 256;

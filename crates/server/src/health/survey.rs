@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+pub(super) use cribwork_pd::admin::PlacementView;
 use cribwork_placement::StoreState;
-use cribwork_pd::admin::PlacementView;
 use cribwork_proto::cribwork::admin::{NodeInfo, StatusResponse};
 use cribwork_proto::cribwork::monitor::{NodeReport, PlacementFigures};
 

@@ -18,7 +18,7 @@ mod records;
 mod service;
 mod startup;
 
-use cribwork_rpc::{STALE_CODE, STALE_HINT};
+pub(crate) use cribwork_rpc::{STALE_CODE, STALE_HINT};
 use cribwork_types::StoreId;
 use tonic::Code;
 
@@ -27,7 +27,6 @@ pub(crate) use service::LineageService;
 pub(crate) use startup::check_before_start;
 
 use cribwork_rpc::ServerError;
-
 
 /// The error for a data directory that must not run as `store`. It is the peers' verdict, with a code of its own.
 fn refusal(store: StoreId, reason: &str) -> ServerError {

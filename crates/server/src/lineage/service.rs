@@ -7,8 +7,8 @@ use cribwork_proto::cribwork::lineage::{RecallRequest, RecallResponse};
 use cribwork_types::StoreId;
 use tonic::{Request, Response, Status};
 
-use cribwork_rpc::ServerError;
 use crate::node_state::NodeState;
+use cribwork_rpc::ServerError;
 
 /// Holds the node weakly, because connections may outlive it.
 pub(crate) struct LineageService(Weak<NodeState>);

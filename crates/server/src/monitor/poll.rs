@@ -14,10 +14,10 @@ use cribwork_proto::cribwork::monitor::PlacementFigures;
 use cribwork_types::{RangeId, StoreId};
 
 use super::service::report;
-use cribwork_pd::admin::placement_view;
 use crate::health::{Contact, Health, Prober, Survey, judge};
 use crate::member::Member;
 use crate::node_state::NodeState;
+use cribwork_pd::admin::placement_view;
 use cribwork_pd::place::view::Findings;
 use cribwork_rpc::{ServerError, StoreInfo};
 

@@ -17,9 +17,9 @@ use futures::future::join_all;
 use tonic::{Request, Response, Status};
 
 use super::expected_peers;
-use cribwork_rpc::ServerError;
 use crate::member::Member;
 use crate::node_state::{NodeState, is_leaderless};
+use cribwork_rpc::ServerError;
 
 /// Lagging replicas that one report lists.
 const LAGGING_MAX: usize = 16 * 1024;

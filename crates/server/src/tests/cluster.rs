@@ -13,8 +13,8 @@ use cribwork_types::{Cf, RangeId, StoreId, WriteBatch, key};
 use tempfile::TempDir;
 
 use super::harness::{TestNode, config, eventually, free_addresses};
-use crate::{Config};
-use cribwork_rpc::{ServerError};
+use crate::Config;
+use cribwork_rpc::ServerError;
 
 struct Cluster {
     _dir: TempDir,

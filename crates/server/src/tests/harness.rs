@@ -12,7 +12,7 @@ use cribwork_types::{BoxFuture, Runtime};
 use tokio::sync::Notify;
 
 use crate::{Config, Node, NodeOptions, RunningNode};
-use cribwork_rpc::{ServerError};
+use cribwork_rpc::ServerError;
 use cribwork_runtime::{TokioRuntime, tokio_runtime};
 
 /// Sleeps of this length and more are the pauses of work in the background, not time-outs.

@@ -28,8 +28,8 @@ use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 
 use super::harness::{TestNode, config};
+use crate::RunningNode;
 use cribwork_rpc::{CODE_METADATA, ServerError};
-use crate::{RunningNode};
 
 async fn channel(node: &RunningNode) -> Channel {
     let url = format!("http://{}", node.grpc_addr());
