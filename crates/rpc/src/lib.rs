@@ -5,9 +5,10 @@
 
 mod addresses;
 mod clock;
+pub mod connection_limiter;
 pub mod dialect;
 mod error;
-pub mod guests;
+
 pub mod units;
 
 pub use addresses::{AddressBook, PeerClients, StoreInfo};
