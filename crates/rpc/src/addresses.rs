@@ -1,4 +1,4 @@
-//! Where the other nodes are, and open connections to them.
+//! The addresses of the other nodes, and a cache of connections to them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use tonic::transport::Channel;
 
 use crate::ServerError;
 
-/// Most connections that a node keeps open to others for calls (Raft messages have their own).
+/// Maximum number of cached RPC connections. Raft messages use separate connections.
 const CHANNELS_MAX: usize = 256;
-/// Time for a connection to come about.
+/// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What is known of one store.
+/// The addresses, zone and state of a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreInfo {
     /// Its id.
@@ -32,12 +32,12 @@ pub struct StoreInfo {
     pub http: String,
     /// Failure domain; empty for none.
     pub zone: String,
-    /// Where it is in its life.
+    /// Lifecycle state.
     pub state: StoreState,
 }
 
 impl StoreInfo {
-    /// The state with this name; a name of a later build counts as up.
+    /// Parses a state's name. An unknown name, which a later build may send, counts as up.
     pub fn state_named(name: &str) -> StoreState {
         use StoreState::{Decommissioned, Decommissioning, Down, Draining, Up};
         let all = [Down, Draining, Decommissioning, Decommissioned];
@@ -69,19 +69,19 @@ impl From<admin::StoreInfo> for StoreInfo {
     }
 }
 
-/// All stores of the cluster, as last heard from placement.
+/// All stores of the cluster, as last received from the placement driver.
 #[derive(Default)]
 pub struct AddressBook {
     stores: RwLock<BTreeMap<StoreId, StoreInfo>>,
 }
 
 impl AddressBook {
-    /// An empty book.
+    /// Creates an empty address book.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The stores of a fresh cluster.
+    /// Creates the address book of a new cluster.
     pub fn from_plan(plan: &BootstrapPlan) -> Self {
         let book = Self::new();
         for store in &plan.stores {
@@ -95,7 +95,7 @@ impl AddressBook {
         book
     }
 
-    /// Takes in what is known of one store; true if that is news.
+    /// Inserts or updates a store. Returns true if anything changed.
     pub fn set(&self, store: StoreInfo) -> bool {
         let mut stores = self.stores.write();
         if stores.get(&store.id) == Some(&store) {
@@ -105,12 +105,12 @@ impl AddressBook {
         true
     }
 
-    /// What is known of `store`.
+    /// The entry for `store`.
     pub fn get(&self, store: StoreId) -> Option<StoreInfo> {
         self.stores.read().get(&store).cloned()
     }
 
-    /// All stores, by id.
+    /// All stores, ordered by id.
     pub fn all(&self) -> Vec<StoreInfo> {
         self.stores.read().values().cloned().collect()
     }
@@ -122,8 +122,8 @@ impl AddressResolver for AddressBook {
     }
 }
 
-/// Connections for calls to other nodes, by address; opened at the first need, kept, and opened anew
-/// after [`PeerClients::forget`].
+/// RPC connections to other nodes, by address. A connection is opened on first use and cached until
+/// [`PeerClients::forget`] is called.
 pub struct PeerClients {
     connector: Arc<dyn Connector>,
     runtime: Arc<dyn Runtime>,
@@ -131,22 +131,22 @@ pub struct PeerClients {
 }
 
 impl PeerClients {
-    /// No connection is open yet.
+    /// Creates an empty cache.
     pub fn new(connector: Arc<dyn Connector>, runtime: Arc<dyn Runtime>) -> Self {
         Self { connector, runtime, channels: Mutex::default() }
     }
 
-    /// For calls of the `Node` service at `address`.
+    /// A client for the `Node` service at `address`.
     ///
     /// # Errors
-    /// [`ServerError::Transport`] if no connection comes about within a second.
+    /// [`ServerError::Transport`] if no connection is established within a second.
     pub async fn node_client(&self, address: &str) -> Result<NodeClient<Channel>, ServerError> {
         Ok(NodeClient::new(self.channel(address).await?)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    /// For calls of the `PD` service at `address`.
+    /// A client for the `PD` service at `address`.
     ///
     /// # Errors
     /// As [`PeerClients::node_client`].
@@ -156,12 +156,12 @@ impl PeerClients {
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    /// A call failed for the connection's sake: the next one gets a new connection.
+    /// Drops the cached connection after a connection error, so that the next call reconnects.
     pub fn forget(&self, address: &str) {
         self.channels.lock().remove(address);
     }
 
-    /// The connection to `address`, for other services there.
+    /// The connection to `address`, for other services.
     ///
     /// # Errors
     /// As [`PeerClients::node_client`].
@@ -173,7 +173,7 @@ impl PeerClients {
         let channel = opened.unwrap_or(Err(TransportError::Stalled { what: "connecting" }))?;
         let mut channels = self.channels.lock();
         if channels.len() >= CHANNELS_MAX {
-            // More addresses than any cluster has: old ones. Calls under way keep theirs alive.
+            // No cluster has this many addresses, so most are stale. Calls in flight keep their connections alive.
             channels.clear();
         }
         channels.insert(address.to_owned(), channel.clone());
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_book_tells_news_from_repetition() {
+    fn set_reports_whether_the_entry_changed() {
         let book = AddressBook::new();
         let mut store = StoreInfo { id: StoreId(2), address: "b:1".into(), ..StoreInfo::default() };
         assert!(book.set(store.clone()));

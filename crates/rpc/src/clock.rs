@@ -1,5 +1,8 @@
-//! What time it is on this node: the wall clock, checked against the peers' clocks. Raw values expire by it, but never
-//! later than by placement's timestamps, so that a node whose clock is slow does not show what other nodes hide.
+//! The node's hybrid clock: the wall clock, checked against the peers' clocks, and never behind the newest timestamp
+//! seen.
+//!
+//! Raw values expire by this clock. The timestamp bound keeps a node with a slow clock from returning values that other
+//! nodes treat as expired.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +14,7 @@ use parking_lot::Mutex;
 /// How far the wall clock may move against the monotonic clock before it is checked again, milliseconds.
 const DRIFT_MAX_MS: u64 = 100;
 
-/// Unix milliseconds from two sources, the larger one.
+/// Unix time in milliseconds: the later of the checked wall clock and the newest timestamp seen.
 pub struct HybridClock {
     runtime: Arc<dyn Runtime>,
     /// Physical part of the newest timestamp seen.
@@ -23,15 +26,15 @@ pub struct HybridClock {
 }
 
 impl HybridClock {
-    /// Over the wall clock of `runtime`; no timestamp seen yet.
+    /// Creates a clock that reads the wall clock of `runtime` and has seen no timestamp.
     pub fn new(runtime: Arc<dyn Runtime>) -> Self {
         let cluster = Mutex::new(ClusterClock::new(runtime.wall_ms(), runtime.now()));
         Self { runtime, tso_ms: AtomicU64::new(0), cluster, trusted_offset_ms: AtomicU64::new(0) }
     }
 
-    /// A timestamp was handed out, here or elsewhere.
+    /// Records a timestamp that the timestamp oracle issued, on this node or another.
     pub fn observe(&self, ts: Timestamp) {
-        // "Newest committed" is no point in time.
+        // `Timestamp::MAX` means "read the newest committed version" and is not a point in time.
         if ts != Timestamp::MAX {
             self.tso_ms.fetch_max(ts.physical_ms(), Ordering::Relaxed);
         }
@@ -42,30 +45,30 @@ impl HybridClock {
         self.checked_ms().max(self.tso_ms.load(Ordering::Relaxed))
     }
 
-    /// As [`Self::now_ms`], but the latest time that it may be while the nodes' clocks are split evenly.
+    /// Like [`Self::now_ms`], but returns the later candidate if the nodes' clocks are split evenly.
     pub fn latest_ms(&self) -> u64 {
         let latest_ms = self.trusted_wall_ms().unwrap_or_else(|| self.check().latest_ms);
         latest_ms.max(self.tso_ms.load(Ordering::Relaxed))
     }
 
-    /// Unix time in milliseconds by the wall clocks alone.
+    /// Unix time in milliseconds, from the wall clocks only.
     pub fn checked_ms(&self) -> u64 {
         self.trusted_wall_ms().unwrap_or_else(|| self.check().earliest_ms)
     }
 
-    /// Takes a reading of a peer's clock, Unix milliseconds.
-    pub fn hear(&self, peer: StoreId, time_ms: u64) {
+    /// Records a reading of a peer's clock, in Unix milliseconds.
+    pub fn observe_peer(&self, peer: StoreId, time_ms: u64) {
         self.cluster.lock().hear(peer, time_ms, self.runtime.now());
         self.check();
     }
 
-    /// What this node tells its peers of its clock, Unix milliseconds.
+    /// The clock reading that this node sends to its peers, in Unix milliseconds.
     pub fn own_ms(&self) -> u64 {
         let mut cluster = self.cluster.lock();
         cluster.own_ms(self.runtime.wall_ms(), self.runtime.now())
     }
 
-    /// Checks the wall clock now.
+    /// Checks the wall clock against the peers' clocks now.
     pub fn check(&self) -> ClusterTime {
         let mut cluster = self.cluster.lock();
         let (wall_ms, now) = (self.runtime.wall_ms(), self.runtime.now());
@@ -111,9 +114,9 @@ mod tests {
         let clock = HybridClock::new(runtime.clone());
         let (own, theirs) = (clock.now_ms(), runtime.wall_ms() - 86_400_000);
         let near = |time: u64, to: u64| time.abs_diff(to) < 60_000;
-        clock.hear(StoreId(2), theirs);
+        clock.observe_peer(StoreId(2), theirs);
         assert!(near(clock.now_ms(), theirs) && near(clock.latest_ms(), own));
-        clock.hear(StoreId(3), theirs);
+        clock.observe_peer(StoreId(3), theirs);
         assert!(near(clock.now_ms(), theirs) && near(clock.latest_ms(), theirs));
     }
 }

@@ -1,15 +1,15 @@
-//! Who is connected to a port, and who has to leave when there are too many.
+//! Limits the connections and open requests of a port.
 //!
-//! Everything that a connection may take is bounded by itself (streams, windows, headers), so the number of
-//! connections bounds the whole. Nobody is turned away at the door, because then whoever comes first
-//! and stays could keep all others out: the one that is least likely to be missed is shown out instead.
+//! Each resource of a connection (streams, windows, headers) has its own bound, so limiting the number of connections
+//! bounds the total. New connections are never rejected, because early clients could then lock out all others. Instead,
+//! an existing connection is evicted:
 //!
-//! Invariants: at most [`Guests::new`]'s number of connections are kept, and as many requests whose
-//! message has not arrived as a port has room for; beyond, the connection ends that has been silent
-//! longest, or holds the most such requests.
+//! - Above [`ConnectionLimits::connections_max`], the idlest connection is closed.
+//! - Above [`ConnectionLimits::open_requests_max`], the connection with the most open requests is closed. A request is
+//!   open until its body has been received.
 //!
-//! A connection counts as a peer's from its first call of a service that only nodes use. Peers have a budget of
-//! their own, and only another peer can evict one.
+//! A connection counts as a peer's from its first call of a service that only nodes use. Peers have their own budget,
+//! and only another peer can evict one.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,33 +21,33 @@ use cribwork_types::Runtime;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-/// A connection that has said nothing for this long goes before any that has: clients speak at once.
-const FIRST_WORDS: Duration = Duration::from_secs(1);
-/// One in this many connections is left to clients, however many peers there are. A new connection counts as a
-/// client's until its first call, so it needs that room too.
-const CLIENT_PART: usize = 4;
+/// A connection that has sent nothing this long after connecting is evicted first. Real clients send at once.
+const FIRST_DATA_GRACE: Duration = Duration::from_secs(1);
+/// One in this many connections is reserved for clients, however many peers there are. A new connection counts as a
+/// client's until its first call, so peers need that reserve too.
+const CLIENT_RESERVE_DIVISOR: usize = 4;
 
-/// How much a port takes on.
+/// The limits of one port.
 #[derive(Clone, Copy, Debug)]
-pub struct GuestLimits {
-    /// Connections, those of peers included.
+pub struct ConnectionLimits {
+    /// Maximum number of connections, including those of peers.
     pub connections_max: usize,
-    /// Requests whose body has not ended: this many of clients, and as many of peers.
+    /// Maximum number of requests whose body is still being received. Applies to clients and to peers separately.
     pub open_requests_max: usize,
 }
 
-/// The connections of one port.
-pub struct Guests {
-    limits: GuestLimits,
+/// Tracks the connections of one port, and evicts some when a limit is exceeded.
+pub struct ConnectionLimiter {
+    limits: ConnectionLimits,
     runtime: Arc<dyn Runtime>,
-    present: Mutex<Present>,
+    connections: Mutex<Connections>,
 }
 
-/// Who is there and stays: a connection that has to leave counts no more from that moment on, or all others
-/// would have to leave as well before it is gone.
+/// The admitted connections. An evicted connection is removed at once, before its socket closes. Otherwise the limit
+/// would remain exceeded and all other connections would be evicted too.
 #[derive(Default)]
-struct Present {
-    next: u64,
+struct Connections {
+    last_id: u64,
     clients: Group,
     peers: Group,
 }
@@ -55,47 +55,48 @@ struct Present {
 /// Connections that share one budget.
 #[derive(Default)]
 struct Group {
-    staying: BTreeMap<u64, Seat>,
+    admitted: BTreeMap<u64, Slot>,
     open_requests: usize,
 }
 
-struct Seat {
-    stay: Arc<Stay>,
+struct Slot {
+    state: Arc<ConnectionState>,
     open_requests: usize,
 }
 
-/// One connection. It leaves when the last of these is dropped.
-pub struct Guest {
-    number: u64,
-    guests: Arc<Guests>,
-    stay: Arc<Stay>,
+/// The permit of one admitted connection. Dropping it frees the connection's slot.
+pub struct ConnectionPermit {
+    id: u64,
+    limiter: Arc<ConnectionLimiter>,
+    state: Arc<ConnectionState>,
 }
 
-/// What is known of a connection; apart from [`Guest`], whose drop takes the lock under which this is read.
-struct Stay {
-    number: u64,
-    /// Given when it has to end.
-    leave: CancellationToken,
-    /// It has to end because of what it is, not because the node stops.
-    shown_out: AtomicBool,
+/// The shared state of a connection. It is separate from [`ConnectionPermit`], whose drop takes the lock under which
+/// this is read.
+struct ConnectionState {
+    id: u64,
+    /// Cancelled when the connection must close.
+    closing: CancellationToken,
+    /// True if the connection was evicted, as opposed to closed by the node's shutdown.
+    evicted: AtomicBool,
     /// Whether it has sent anything.
-    spoken: AtomicBool,
-    /// Runtime clock in milliseconds when it was last heard.
-    heard_ms: AtomicU64,
+    has_sent: AtomicBool,
+    /// When it last sent data, in milliseconds of the runtime clock.
+    last_active_ms: AtomicU64,
 }
 
-impl Stay {
-    fn end(&self, why: &str) {
-        tracing::debug!(guest = self.number, "{why}: a connection is closed");
-        self.shown_out.store(true, Ordering::Relaxed);
-        self.leave.cancel();
+impl ConnectionState {
+    fn close(&self, why: &str) {
+        tracing::debug!(connection = self.id, "{why}: closing a connection");
+        self.evicted.store(true, Ordering::Relaxed);
+        self.closing.cancel();
     }
 }
 
-impl Present {
-    /// The group of connection `number`; the clients if it has left.
-    fn group_of(&mut self, number: u64) -> &mut Group {
-        match self.peers.staying.contains_key(&number) {
+impl Connections {
+    /// The group of connection `id`, or the clients' group if it has been removed.
+    fn group_of(&mut self, id: u64) -> &mut Group {
+        match self.peers.admitted.contains_key(&id) {
             true => &mut self.peers,
             false => &mut self.clients,
         }
@@ -103,143 +104,145 @@ impl Present {
 }
 
 impl Group {
-    /// Takes away a connection that never spoke, or else the one that has been silent longest.
-    fn show_out_idlest(&mut self, now_ms: u64) -> Option<Arc<Stay>> {
-        let silent_ms = now_ms.saturating_sub(FIRST_WORDS.as_millis() as u64);
-        self.show_out(|seat| {
-            let heard = seat.stay.heard_ms.load(Ordering::Relaxed);
-            let mute = !seat.stay.spoken.load(Ordering::Relaxed) && heard <= silent_ms;
-            (!mute, heard)
+    /// Removes a connection that has never sent data, or else the one that has been idle longest.
+    fn evict_idlest(&mut self, now_ms: u64) -> Option<Arc<ConnectionState>> {
+        let grace_start_ms = now_ms.saturating_sub(FIRST_DATA_GRACE.as_millis() as u64);
+        self.evict(|slot| {
+            let last_active = slot.state.last_active_ms.load(Ordering::Relaxed);
+            let never_sent =
+                !slot.state.has_sent.load(Ordering::Relaxed) && last_active <= grace_start_ms;
+            (!never_sent, last_active)
         })
     }
 
-    /// Takes away the one with the lowest rank; what is returned is to be told.
-    fn show_out<K: Ord>(&mut self, rank: impl Fn(&Seat) -> K) -> Option<Arc<Stay>> {
-        let seat = self.staying.values().min_by_key(|seat| rank(seat))?;
-        let stay = seat.stay.clone();
-        self.leave(stay.number);
-        Some(stay)
+    /// Removes the connection with the lowest rank. The caller must close it.
+    fn evict<K: Ord>(&mut self, rank: impl Fn(&Slot) -> K) -> Option<Arc<ConnectionState>> {
+        let slot = self.admitted.values().min_by_key(|slot| rank(slot))?;
+        let state = slot.state.clone();
+        self.remove(state.id);
+        Some(state)
     }
 
-    fn leave(&mut self, number: u64) -> Option<Seat> {
-        let seat = self.staying.remove(&number)?;
-        self.open_requests -= seat.open_requests;
-        Some(seat)
+    fn remove(&mut self, id: u64) -> Option<Slot> {
+        let slot = self.admitted.remove(&id)?;
+        self.open_requests -= slot.open_requests;
+        Some(slot)
     }
 }
 
-impl Guests {
-    pub fn new(limits: GuestLimits, runtime: Arc<dyn Runtime>) -> Arc<Self> {
-        Arc::new(Self { limits, runtime, present: Mutex::default() })
+impl ConnectionLimiter {
+    /// Creates a limiter without connections.
+    pub fn new(limits: ConnectionLimits, runtime: Arc<dyn Runtime>) -> Arc<Self> {
+        Arc::new(Self { limits, runtime, connections: Mutex::default() })
     }
 
     fn now_ms(&self) -> u64 {
         self.runtime.now().as_millis() as u64
     }
 
-    /// Takes one more in; `stop` ends it as well.
-    pub fn admit(self: &Arc<Self>, stop: &CancellationToken) -> Arc<Guest> {
+    /// Admits a connection, evicting another one at the limit. Cancelling `stop` closes the connection too.
+    pub fn admit(self: &Arc<Self>, stop: &CancellationToken) -> Arc<ConnectionPermit> {
         let now_ms = self.now_ms();
-        let mut present = self.present.lock();
-        present.next += 1;
-        let number = present.next;
-        let stay = Arc::new(Stay {
-            number,
-            leave: stop.child_token(),
-            shown_out: AtomicBool::new(false),
-            spoken: AtomicBool::new(false),
-            heard_ms: AtomicU64::new(now_ms),
+        let mut connections = self.connections.lock();
+        connections.last_id += 1;
+        let id = connections.last_id;
+        let state = Arc::new(ConnectionState {
+            id,
+            closing: stop.child_token(),
+            evicted: AtomicBool::new(false),
+            has_sent: AtomicBool::new(false),
+            last_active_ms: AtomicU64::new(now_ms),
         });
-        // Before the new connection is entered, so that busy clients cannot have it turned away.
-        let mut leaver = None;
-        let count = present.clients.staying.len() + present.peers.staying.len();
+        // Evict before inserting, so that the new connection is not the victim when all clients are busy.
+        let mut victim = None;
+        let count = connections.clients.admitted.len() + connections.peers.admitted.len();
         if count >= self.limits.connections_max {
-            leaver = present.clients.show_out_idlest(now_ms);
+            victim = connections.clients.evict_idlest(now_ms);
         }
-        present.clients.staying.insert(number, Seat { stay: stay.clone(), open_requests: 0 });
-        drop(present);
-        if let Some(leaver) = leaver {
-            leaver.end("too many connections");
+        connections.clients.admitted.insert(id, Slot { state: state.clone(), open_requests: 0 });
+        drop(connections);
+        if let Some(victim) = victim {
+            victim.close("too many connections");
         }
-        Arc::new(Guest { number, guests: self.clone(), stay })
+        Arc::new(ConnectionPermit { id, limiter: self.clone(), state })
     }
 }
 
-impl Guest {
-    /// Given when the connection has to end.
-    pub fn leave(&self) -> &CancellationToken {
-        &self.stay.leave
+impl ConnectionPermit {
+    /// A token that is cancelled when the connection must close.
+    pub fn closing(&self) -> &CancellationToken {
+        &self.state.closing
     }
 
-    /// Ends the connection.
+    /// Evicts this connection, and logs `why`.
     pub fn close(&self, why: &str) {
-        self.stay.end(why);
+        self.state.close(why);
     }
 
-    /// True if it has to make room: then nothing more that it sends is served.
-    pub fn is_shown_out(&self) -> bool {
-        self.stay.shown_out.load(Ordering::Relaxed)
+    /// True if the connection was evicted. Nothing more that it sends is served.
+    pub fn is_evicted(&self) -> bool {
+        self.state.evicted.load(Ordering::Relaxed)
     }
 
-    /// It sent something.
-    pub fn heard(&self) {
-        self.stay.spoken.store(true, Ordering::Relaxed);
-        self.stay.heard_ms.store(self.guests.now_ms(), Ordering::Relaxed);
+    /// Records that the connection has sent data.
+    pub fn record_activity(&self) {
+        self.state.has_sent.store(true, Ordering::Relaxed);
+        self.state.last_active_ms.store(self.limiter.now_ms(), Ordering::Relaxed);
     }
 
     /// Moves the connection to the peers' budget.
     pub fn mark_as_peer(&self) {
-        let mut present = self.guests.present.lock();
-        let Some(seat) = present.clients.leave(self.number) else { return };
-        let most = self.guests.limits.connections_max;
-        let mut leaver = None;
-        if present.peers.staying.len() >= most - most.div_ceil(CLIENT_PART) {
-            leaver = present.peers.show_out_idlest(self.guests.now_ms());
+        let mut connections = self.limiter.connections.lock();
+        let Some(slot) = connections.clients.remove(self.id) else { return };
+        let max = self.limiter.limits.connections_max;
+        let mut victim = None;
+        if connections.peers.admitted.len() >= max - max.div_ceil(CLIENT_RESERVE_DIVISOR) {
+            victim = connections.peers.evict_idlest(self.limiter.now_ms());
         }
-        present.peers.open_requests += seat.open_requests;
-        present.peers.staying.insert(self.number, seat);
-        drop(present);
-        if let Some(leaver) = leaver {
-            leaver.end("too many connections of peers");
+        connections.peers.open_requests += slot.open_requests;
+        connections.peers.admitted.insert(self.id, slot);
+        drop(connections);
+        if let Some(victim) = victim {
+            victim.close("too many peer connections");
         }
     }
 
-    /// Begins a request whose body has not ended; none if the connection has to leave, as it may by this
-    /// very request.
+    /// Counts a request whose body is still being received. Returns `None` if the connection is evicted, which this
+    /// request itself may cause.
     pub fn open_request(self: &Arc<Self>) -> Option<OpenRequest> {
-        let mut present = self.guests.present.lock();
-        let group = present.group_of(self.number);
-        let seat = group.staying.get_mut(&self.number)?;
-        seat.open_requests += 1;
+        let mut connections = self.limiter.connections.lock();
+        let group = connections.group_of(self.id);
+        let slot = group.admitted.get_mut(&self.id)?;
+        slot.open_requests += 1;
         group.open_requests += 1;
-        let mut leaver = None;
-        if group.open_requests > self.guests.limits.open_requests_max {
-            leaver = group.show_out(|seat| Reverse(seat.open_requests));
+        let mut victim = None;
+        if group.open_requests > self.limiter.limits.open_requests_max {
+            victim = group.evict(|slot| Reverse(slot.open_requests));
         }
-        let stays = group.staying.contains_key(&self.number);
-        drop(present);
-        if let Some(leaver) = leaver {
-            leaver.end("too many open requests");
+        let is_admitted = group.admitted.contains_key(&self.id);
+        drop(connections);
+        if let Some(victim) = victim {
+            victim.close("too many open requests");
         }
-        stays.then(|| OpenRequest(self.clone()))
+        is_admitted.then(|| OpenRequest(self.clone()))
     }
 }
 
-impl Drop for Guest {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.guests.present.lock().group_of(self.number).leave(self.number);
+        self.limiter.connections.lock().group_of(self.id).remove(self.id);
     }
 }
 
-/// A request whose body has not ended, until it is dropped.
-pub struct OpenRequest(Arc<Guest>);
+/// Counts as an open request of its connection until dropped.
+pub struct OpenRequest(Arc<ConnectionPermit>);
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
-        let mut present = self.0.guests.present.lock();
-        let group = present.group_of(self.0.number);
-        if let Some(seat) = group.staying.get_mut(&self.0.number) {
-            seat.open_requests -= 1;
+        let mut connections = self.0.limiter.connections.lock();
+        let group = connections.group_of(self.0.id);
+        if let Some(slot) = group.admitted.get_mut(&self.0.id) {
+            slot.open_requests -= 1;
             group.open_requests -= 1;
         }
     }
@@ -252,91 +255,93 @@ mod tests {
     use super::*;
     use cribwork_runtime::TokioRuntime;
 
-    fn guests(connections_max: usize, open_requests_max: usize) -> Arc<Guests> {
+    fn limiter(connections_max: usize, open_requests_max: usize) -> Arc<ConnectionLimiter> {
         let runtime = Arc::new(TokioRuntime::new(Handle::current()));
-        Guests::new(GuestLimits { connections_max, open_requests_max }, runtime)
+        ConnectionLimiter::new(ConnectionLimits { connections_max, open_requests_max }, runtime)
     }
 
-    fn heard_at(guest: &Guest, ms: u64) {
-        guest.stay.spoken.store(true, Ordering::Relaxed);
-        guest.stay.heard_ms.store(ms, Ordering::Relaxed);
+    fn active_at(permit: &ConnectionPermit, ms: u64) {
+        permit.state.has_sent.store(true, Ordering::Relaxed);
+        permit.state.last_active_ms.store(ms, Ordering::Relaxed);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_too_many_shows_out_the_one_that_is_silent_longest() {
-        let (guests, stop) = (guests(3, 9), CancellationToken::new());
-        tokio::time::advance(FIRST_WORDS).await;
-        let [a, b, c] = [(); 3].map(|()| guests.admit(&stop));
-        heard_at(&a, 700);
-        heard_at(&b, 600);
-        heard_at(&c, 650);
-        let d = guests.admit(&stop);
-        let left = |guests: [&Guest; 4]| guests.map(|guest| guest.leave().is_cancelled());
-        assert_eq!(left([&a, &b, &c, &d]), [false, true, false, false]);
-        assert_eq!(guests.present.lock().clients.staying.len(), 3, "before it is gone");
+    async fn the_connection_limit_evicts_the_idlest_connection() {
+        let (limiter, stop) = (limiter(3, 9), CancellationToken::new());
+        tokio::time::advance(FIRST_DATA_GRACE).await;
+        let [a, b, c] = [(); 3].map(|()| limiter.admit(&stop));
+        active_at(&a, 700);
+        active_at(&b, 600);
+        active_at(&c, 650);
+        let d = limiter.admit(&stop);
+        let closed =
+            |permits: [&ConnectionPermit; 4]| permits.map(|permit| permit.closing().is_cancelled());
+        assert_eq!(closed([&a, &b, &c, &d]), [false, true, false, false]);
+        assert_eq!(limiter.connections.lock().clients.admitted.len(), 3, "even before it closes");
         drop(b);
 
-        // One that has never said a word goes first, once it had the time to.
-        tokio::time::advance(FIRST_WORDS * 2).await;
-        heard_at(&a, 1);
-        let e = guests.admit(&stop);
-        assert_eq!(left([&a, &c, &d, &e]), [false, false, true, false]);
+        // A connection that has never sent data is evicted first, after the grace period.
+        tokio::time::advance(FIRST_DATA_GRACE * 2).await;
+        active_at(&a, 1);
+        let e = limiter.admit(&stop);
+        assert_eq!(closed([&a, &c, &d, &e]), [false, false, true, false]);
         stop.cancel();
-        assert!(e.leave().is_cancelled(), "the node's own stop ends all");
+        assert!(e.closing().is_cancelled(), "shutdown closes all connections");
     }
 
     #[tokio::test]
-    async fn one_request_too_many_shows_out_who_holds_the_most() {
-        let (guests, stop) = (guests(9, 5), CancellationToken::new());
-        let [modest, greedy] = [(); 2].map(|()| guests.admit(&stop));
+    async fn the_request_limit_evicts_the_connection_with_the_most_requests() {
+        let (limiter, stop) = (limiter(9, 5), CancellationToken::new());
+        let [modest, greedy] = [(); 2].map(|()| limiter.admit(&stop));
         let one = modest.open_request();
         let many: Vec<_> = (0..4).map(|_| greedy.open_request()).collect();
-        assert!(many.iter().all(Option::is_some) && !greedy.leave().is_cancelled());
+        assert!(many.iter().all(Option::is_some) && !greedy.closing().is_cancelled());
         let another = modest.open_request();
-        assert!(greedy.leave().is_cancelled() && !modest.leave().is_cancelled());
-        // What the greedy one still begins, and has not ended yet, drives nobody else out.
+        assert!(greedy.closing().is_cancelled() && !modest.closing().is_cancelled());
+        // Further requests of the evicted connection evict no other connection.
         let more: Vec<_> = (0..9).map(|_| greedy.open_request()).collect();
-        assert!(more.iter().all(Option::is_none), "none of it is begun");
+        assert!(more.iter().all(Option::is_none), "none of them is admitted");
         let third = modest.open_request();
-        assert!(!modest.leave().is_cancelled());
-        assert_eq!(guests.present.lock().clients.open_requests, 3);
+        assert!(!modest.closing().is_cancelled());
+        assert_eq!(limiter.connections.lock().clients.open_requests, 3);
         drop((one, many, another, more, third));
-        assert_eq!(guests.present.lock().clients.open_requests, 0);
+        assert_eq!(limiter.connections.lock().clients.open_requests, 0);
     }
 
     #[tokio::test(start_paused = true)]
     async fn clients_never_evict_a_peer() {
-        let (guests, stop) = (guests(4, 5), CancellationToken::new());
-        let peer = guests.admit(&stop);
+        let (limiter, stop) = (limiter(4, 5), CancellationToken::new());
+        let peer = limiter.admit(&stop);
         let early = peer.open_request();
         peer.mark_as_peer();
         let streams: Vec<_> = (0..4).map(|_| peer.open_request().unwrap()).collect();
-        tokio::time::advance(FIRST_WORDS * 2).await;
+        tokio::time::advance(FIRST_DATA_GRACE * 2).await;
         // The peer is the idlest connection, and holds the most requests.
-        let clients: Vec<_> = (0..20).map(|_| guests.admit(&stop)).collect();
-        let staying = || clients.iter().filter(|client| !client.is_shown_out());
-        assert_eq!(staying().count(), 3);
-        let requests: Vec<_> = staying().flat_map(|it| [it, it]).map(Guest::open_request).collect();
-        assert_eq!(staying().count(), 2, "six requests are one too many");
-        assert!(!peer.is_shown_out());
+        let clients: Vec<_> = (0..20).map(|_| limiter.admit(&stop)).collect();
+        let admitted = || clients.iter().filter(|client| !client.is_evicted());
+        assert_eq!(admitted().count(), 3);
+        let requests: Vec<_> =
+            admitted().flat_map(|it| [it, it]).map(ConnectionPermit::open_request).collect();
+        assert_eq!(admitted().count(), 2, "six requests are one too many");
+        assert!(!peer.is_evicted());
         drop((early, streams, requests));
-        assert_eq!(guests.present.lock().peers.open_requests, 0);
+        assert_eq!(limiter.connections.lock().peers.open_requests, 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn peers_get_in_past_busy_clients_and_leave_them_a_quarter() {
-        let (guests, stop) = (guests(8, 9), CancellationToken::new());
-        let clients: Vec<_> = (0..8).map(|_| guests.admit(&stop)).collect();
-        clients.iter().for_each(|client| heard_at(client, u64::MAX));
+    async fn peers_evict_busy_clients_but_leave_them_a_quarter() {
+        let (limiter, stop) = (limiter(8, 9), CancellationToken::new());
+        let clients: Vec<_> = (0..8).map(|_| limiter.admit(&stop)).collect();
+        clients.iter().for_each(|client| active_at(client, u64::MAX));
         let peers = [(); 6].map(|()| {
-            let peer = guests.admit(&stop);
+            let peer = limiter.admit(&stop);
             peer.mark_as_peer();
             peer
         });
-        assert!(peers.iter().all(|peer| !peer.is_shown_out()));
-        assert_eq!(clients.iter().filter(|client| !client.is_shown_out()).count(), 2);
-        let seventh = guests.admit(&stop);
+        assert!(peers.iter().all(|peer| !peer.is_evicted()));
+        assert_eq!(clients.iter().filter(|client| !client.is_evicted()).count(), 2);
+        let seventh = limiter.admit(&stop);
         seventh.mark_as_peer();
-        assert!(peers[0].is_shown_out() && !seventh.is_shown_out());
+        assert!(peers[0].is_evicted() && !seventh.is_evicted());
     }
 }

@@ -1,17 +1,17 @@
 //! Which kind of client a request comes from.
 //!
-//! `cribwork-client` and TiKV's clients send the same messages but react differently to errors, and no form of an unknown
-//! outcome is safe for both. The gRPC user agent tells them apart. See `docs/decisions/0036-errors-by-client.md`.
+//! `cribwork-client` and TiKV's clients send the same messages but react differently to errors, and no way of reporting
+//! an unknown outcome is safe for both. The gRPC user agent distinguishes them. See `docs/decisions/0036`.
 
 use tonic::metadata::MetadataMap;
 
-/// How a client reads answers.
+/// How a client interprets responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
-    /// `cribwork-client` and other nodes: they read every error field, and page through large answers. TiKV's Rust client
-    /// has the same user agent. It makes unary calls only, for which this dialect is right for it too.
+    /// `cribwork-client` and other nodes: they read every error field, and page through large responses. TiKV's Rust
+    /// client has the same user agent. It only makes unary calls, and for those this dialect suits it too.
     Cribwork,
-    /// client-java and unknown clients: they overlook some error fields, and take a key error for a certain failure.
+    /// client-java and unknown clients: they ignore some error fields, and treat a key error as a definite failure.
     Tikv,
     /// client-go: as [`Dialect::Tikv`], and it may ignore a leader hint.
     Go,
@@ -29,7 +29,7 @@ impl Dialect {
         }
     }
 
-    /// The dialect of a call with this metadata. A call in process has no user agent.
+    /// The dialect of a call with this metadata. An in-process call has no user agent.
     pub fn of_call(metadata: &MetadataMap) -> Self {
         match metadata.get("user-agent") {
             Some(user_agent) => Self::of(user_agent.as_encoded_bytes()),

@@ -1,5 +1,5 @@
-//! What can go wrong in a node, above the crates that it is made of, and how an error travels over
-//! gRPC: as a status with the metadata `cribwork-code` and `cribwork-hint`.
+//! The error type of a node, which wraps those of the lower crates. Over gRPC, an error is a status with the metadata
+//! `cribwork-code` and `cribwork-hint`.
 
 use std::path::PathBuf;
 
@@ -12,50 +12,50 @@ use cribwork_types::{ClusterId, CodecError, CodedError, Feature, FeatureLevel, S
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Status};
 
-/// The error code of a stale or duplicate store that is refused.
+/// The error code with which a stale or duplicate store is rejected.
 pub const STALE_CODE: &str = "CW-SERVER-STALE-STORE";
-/// What to do about it.
+/// The hint for [`STALE_CODE`].
 pub const STALE_HINT: &str = "use the directory that last ran as this store, if you have it \
      and it is not refused too; otherwise start with --rebuild-damaged, which sets this one aside and \
      joins as a new store. If most nodes are refused, see `cribwork store recover --help`";
 /// Metadata key of the stable code.
 pub const CODE_METADATA: &str = "cribwork-code";
-/// Metadata key of the advice.
+/// Metadata key of the hint.
 pub const HINT_METADATA: &str = "cribwork-hint";
 
 /// An error of a node.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ServerError {
-    /// A replica did not do what it was asked.
+    /// A replica rejected or failed a request.
     #[error(transparent)]
     Raft(#[from] RaftError),
-    /// The store failed, or the data directory cannot be used.
+    /// The storage engine failed, or the data directory cannot be used.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// A key-value command was refused or could not be evaluated.
+    /// A key-value command was rejected or could not be evaluated.
     #[error(transparent)]
     Mvcc(#[from] MvccError),
-    /// Placement arithmetic refused.
+    /// The placement logic rejected a request.
     #[error(transparent)]
     Placement(#[from] PlacementError),
-    /// A connection to another node did not come about or broke.
+    /// A connection to another node could not be established, or broke.
     #[error(transparent)]
     Transport(#[from] TransportError),
     /// A message to another node was not queued.
     #[error(transparent)]
     Send(#[from] SendError),
-    /// Bytes that do not decode.
+    /// Bytes could not be decoded.
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// The configuration cannot be used.
+    /// The configuration is invalid.
     #[error("configuration: {0}")]
     Config(String),
     /// A port could not be opened.
     #[error("cannot listen on {address}: {why}")]
     Listen {
-        /// What was asked for.
+        /// The requested address.
         address: String,
-        /// What the system says.
+        /// The operating system's error.
         why: String,
     },
     /// A file could not be read.
@@ -63,10 +63,10 @@ pub enum ServerError {
     File {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         why: String,
     },
-    /// The node is no member of a cluster yet.
+    /// The node does not belong to a cluster yet.
     #[error("not initialised: run `cribwork init`")]
     Uninitialised,
     /// The cluster exists already.
@@ -75,93 +75,94 @@ pub enum ServerError {
         /// The cluster.
         cluster: ClusterId,
     },
-    /// A node that the new cluster needs does not take part; nothing was written.
+    /// A node that the new cluster needs cannot take part. Nothing was written.
     #[error("cannot initialise: {address}: {why}")]
     InitRefused {
         /// The node.
         address: String,
-        /// What is wrong with it.
+        /// The reason.
         why: String,
     },
-    /// The new cluster is planned, but not every node has its part yet.
+    /// The bootstrap plan is stored, but some node has not applied it yet.
     #[error("initialisation is unfinished: {address}: {why}")]
     InitUnfinished {
-        /// The node that has not.
+        /// A node that has not applied the plan.
         address: String,
-        /// What is wrong with it.
+        /// The reason.
         why: String,
     },
-    /// The store of this node is damaged, and the others cannot do without it.
+    /// This node's store is damaged, but cannot be rebuilt because the cluster still needs its data.
     #[error("the damaged store is kept: {why}")]
     StillNeeded {
-        /// What they lack.
+        /// What the other stores lack.
         why: String,
     },
-    /// A recovery from the loss of a majority has written to this store, and maybe not to all others.
-    #[error("this store is part of a recovery that was cut short")]
+    /// A loss-of-quorum recovery has written to this store, but possibly not to all the others.
+    #[error("this store is part of a recovery that was interrupted")]
     RecoveryUnfinished,
-    /// The other side is a member of another cluster.
+    /// The request comes from a member of another cluster.
     #[error("cluster mismatch: this is cluster {ours}, the request is for cluster {theirs}")]
     WrongCluster {
         /// This node's cluster.
         ours: ClusterId,
-        /// The other one.
+        /// The sender's cluster.
         theirs: ClusterId,
     },
-    /// Some nodes run a build that could not read what this would write.
-    #[error("{} has to wait until all nodes know it; {}", feature.name(), held_back_by(stores))]
+    /// Some nodes run a build that cannot read what this request would write.
+    #[error("{} cannot be used until all nodes support it; {}", feature.name(), held_back_by(stores))]
     NotAgreed {
-        /// What they have to know.
+        /// The feature that all nodes must support.
         feature: Feature,
-        /// Who does not, or was not heard of.
+        /// The stores that do not support it, or have not reported their feature level.
         stores: Vec<StoreId>,
     },
-    /// The build of a node cannot read what the others have written, or may write at any time.
-    #[error("this build knows features up to level {knows}, and the cluster uses level {needed}")]
+    /// A node's build cannot read what the other nodes have written or may write at any time.
+    #[error(
+        "this build supports features up to level {knows}, but the cluster uses level {needed}"
+    )]
     OldBuild {
-        /// What the build knows.
+        /// The highest level that the build supports.
         knows: FeatureLevel,
-        /// What the cluster uses.
+        /// The level that the cluster uses.
         needed: FeatureLevel,
     },
-    /// This node does not lead the placement group, and must not or cannot forward.
-    #[error("this node does not lead placement")]
+    /// This node is not the placement leader, and must not or cannot forward the request.
+    #[error("this node is not the placement leader")]
     NotPlacementLeader {
-        /// Who does, if known.
+        /// The placement leader, if known.
         leader: Option<StoreId>,
     },
-    /// The directory has a gap at a key: its range is being split, and not both sides have been
-    /// reported yet.
+    /// The range directory has a gap at the key: its range is being split, and one half has not been reported yet.
     #[error("the key's range is being split")]
     DirectoryGap,
-    /// An argument that no node accepts.
+    /// An argument is invalid. No other node would accept it either.
     #[error("{0}")]
     Invalid(String),
-    /// What was asked for does not exist.
+    /// The requested object does not exist.
     #[error("{0} not found")]
     NotFound(String),
     /// A bounded queue is full.
     #[error("{what} is full")]
     Busy {
-        /// Which queue.
+        /// The name of the queue.
         what: &'static str,
     },
-    /// Something did not happen in time.
-    #[error("{what} took too long")]
+    /// An operation timed out.
+    #[error("{what} timed out")]
     Timeout {
-        /// What.
+        /// The operation.
         what: &'static str,
     },
-    /// Another node answered with an error.
+    /// Another node responded with an error.
     #[error("{message}")]
     Remote {
         /// Its gRPC code.
         grpc: Code,
         /// Its stable code; empty if it gave none.
         code: String,
-        /// Its words.
+        /// Its message.
         message: String,
-        /// Its advice; may be empty.
+        /// Its hint; may be empty.
         hint: String,
     },
     /// The node is shutting down.
@@ -170,13 +171,13 @@ pub enum ServerError {
 }
 
 impl ServerError {
-    /// True if whoever is asked next, a moment later, may well succeed: no leader yet, or a broken
-    /// connection. Narrower than [`CodedError::is_retryable`] only in that a busy node is left alone.
+    /// True if a prompt retry, possibly at another node, is likely to succeed: for example, there is no leader yet, or
+    /// a connection broke. Unlike [`CodedError::is_retryable`], it is false for a busy node.
     pub fn is_transient(&self) -> bool {
         self.is_retryable() && !matches!(self, ServerError::Busy { .. })
     }
 
-    /// The gRPC code that stands for this error.
+    /// The gRPC code for this error.
     pub fn grpc_code(&self) -> Code {
         match self {
             ServerError::Raft(error) => raft_code(error),
@@ -226,12 +227,12 @@ impl ServerError {
     }
 }
 
-/// What keeps the feature level from rising.
+/// Describes why the feature level cannot be raised.
 fn held_back_by(stores: &[StoreId]) -> String {
     let ids: Vec<String> = stores.iter().map(StoreId::to_string).collect();
     match ids.is_empty() {
-        true => "they do, but the feature level has not risen".to_owned(),
-        false => format!("not yet: store {}", ids.join(", ")),
+        true => "all of them do, but the feature level has not been raised".to_owned(),
+        false => format!("waiting for store {}", ids.join(", ")),
     }
 }
 
@@ -268,8 +269,8 @@ impl From<Status> for ServerError {
             let value = status.metadata().get(name).and_then(|value| value.to_str().ok());
             value.unwrap_or_default().to_owned()
         };
-        // A status that came from another node has no source: this one is of a connection that broke
-        // on the way, most often because that node has died. Others can still answer.
+        // A status sent by another node has no source. A status with a source comes from a broken connection, usually
+        // because that node has died, so another node may still respond.
         let broke = std::error::Error::source(&status).is_some();
         ServerError::Remote {
             grpc: if broke { Code::Unavailable } else { status.code() },
@@ -280,7 +281,7 @@ impl From<Status> for ServerError {
     }
 }
 
-/// A status with its causes: tonic hides "connection refused" in a source.
+/// Formats a status with its causes, because tonic hides "connection refused" in a source.
 fn describe(status: &Status) -> String {
     let mut text = status.message().to_owned();
     let mut source = std::error::Error::source(status);
@@ -364,15 +365,15 @@ impl CodedError for ServerError {
             ServerError::Uninitialised => {
                 "run `cribwork init --endpoints <one of the nodes>` once, when all nodes are started"
             }
-            ServerError::AlreadyInitialised { .. } => "nothing is to be done: use the cluster",
+            ServerError::AlreadyInitialised { .. } => "no action is needed: the cluster is ready",
             ServerError::InitRefused { .. } => {
                 "start every node of the join list with an empty data directory, then run init again"
             }
             ServerError::InitUnfinished { .. } => {
-                "start that node, then run init again at the same node: it goes on where it stopped"
+                "start that node, then run init again at the same node: it resumes where it stopped"
             }
             ServerError::StillNeeded { .. } => {
-                "bring the others back first; what is lost is lost only once this store is given up"
+                "bring the other nodes back first; the data is only lost once this store is discarded"
             }
             ServerError::RecoveryUnfinished => {
                 "run the same `cribwork store recover` with --yes again, then start the nodes"
@@ -381,8 +382,8 @@ impl CodedError for ServerError {
                 "check the addresses: one of the two nodes belongs to another cluster"
             }
             ServerError::NotAgreed { .. } => {
-                "upgrade those nodes, or decommission them if they are gone, and switch \
-                 hold_features off; a cluster that has just begun agrees within seconds"
+                "upgrade those nodes, or decommission them if they are gone, and turn \
+                 hold_features off; a new cluster raises its feature level within seconds"
             }
             ServerError::OldBuild { .. } => {
                 "run the build that the other nodes run, or a newer one"
@@ -391,13 +392,15 @@ impl CodedError for ServerError {
             ServerError::NotPlacementLeader { .. } => "retry: a leader is being elected",
             ServerError::DirectoryGap => "retry: the new ranges are about to be reported",
             ServerError::Invalid(_) => "correct the request",
-            ServerError::NotFound(_) => "list what there is: `cribwork ranges`, `cribwork nodes`",
+            ServerError::NotFound(_) => {
+                "list what exists with `cribwork ranges` or `cribwork nodes`"
+            }
             ServerError::Busy { .. } => "back off and retry",
             ServerError::Timeout { .. } => {
-                "check that the nodes run and reach each other, then retry"
+                "check that the nodes are running and can reach each other, then retry"
             }
-            ServerError::Remote { .. } => "look at the log of the node that answered",
-            ServerError::Shutdown => "ask another node",
+            ServerError::Remote { .. } => "check the log of the node that responded",
+            ServerError::Shutdown => "retry at another node",
         }
     }
 }
@@ -411,7 +414,7 @@ mod tests {
         let status = ServerError::Uninitialised.status();
         assert_eq!(status.code(), Code::Unavailable);
         let received = ServerError::from(status);
-        assert!(received.is_retryable(), "somebody may run init");
+        assert!(received.is_retryable(), "an operator may still run init");
         let forwarded = received.status();
         assert_eq!(forwarded.code(), Code::Unavailable);
         let code = forwarded.metadata().get(CODE_METADATA).and_then(|code| code.to_str().ok());
@@ -420,14 +423,14 @@ mod tests {
         assert!(forwarded.message().contains("cribwork init"));
     }
 
-    /// A node that passed a request on to one that then died must try another, and not tell its
-    /// client that the request was refused for good.
+    /// If the target of a forwarded request dies, the forwarding node must try another one, and not report a permanent
+    /// failure to its client.
     #[test]
-    fn a_connection_that_breaks_is_no_refusal() {
+    fn a_broken_connection_is_transient() {
         let reset = std::io::Error::from(std::io::ErrorKind::ConnectionReset);
         let broken = ServerError::from(Status::from_error(Box::new(reset)));
         assert!(broken.is_transient(), "{broken}");
         assert_eq!(broken.grpc_code(), Code::Unavailable);
-        assert!(!ServerError::from(Status::unknown("a node's own words")).is_transient());
+        assert!(!ServerError::from(Status::unknown("sent by a node")).is_transient());
     }
 }

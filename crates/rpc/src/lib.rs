@@ -1,4 +1,13 @@
-//! What the gRPC services of a node share: errors, addresses, the clock, units and connection limits.
+//! What the gRPC services of a node share.
+//!
+//! Modules, lowest first:
+//!
+//! - `error`: [`ServerError`] and its encoding as a gRPC status.
+//! - [`units`]: parsers for durations, sizes, addresses and log levels.
+//! - [`dialect`]: which kind of client sent a request.
+//! - `clock`: [`HybridClock`], the node's wall clock, checked against its peers.
+//! - [`connection_limiter`]: limits on the connections and open requests of a port.
+//! - `addresses`: the [`AddressBook`] of all stores, and [`PeerClients`], the connections to them.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests unwrap and run on real time"))]

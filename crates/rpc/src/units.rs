@@ -1,5 +1,5 @@
-//! Values as people write them: durations, sizes, booleans, addresses and log levels. Flags, environment variables,
-//! the configuration file and `config set` all use these parsers.
+//! Parsers for durations, sizes, booleans, addresses and log levels. Flags, environment variables, the configuration
+//! file and `config set` all use them.
 
 mod address;
 pub mod field;
@@ -28,17 +28,17 @@ const UNITS: [(&[&str], u64); 9] = [
     (&["tb"], 1_000_000_000_000),
 ];
 
-/// Reads a duration such as `10s`, `500ms` or `1m 30s`.
+/// Parses a duration such as `10s`, `500ms` or `1m 30s`.
 ///
 /// # Errors
-/// A sentence that names the text and an example.
+/// A message that quotes the text and gives an example.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let why = |error| format!("{text:?} is not a duration such as \"10s\" or \"500ms\": {error}");
     humantime::parse_duration(&portable_duration(text)).map_err(why)
 }
 
-/// Spells a duration so that every released build reads it: with units in lower case. `M` stays, because it means
-/// months and `m` minutes.
+/// Normalises a duration so that every released build can parse it: units are put in lower case. `M` is kept, because
+/// it means months while `m` means minutes.
 pub fn portable_duration(text: &str) -> String {
     let has_months = text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M");
     match has_months {
@@ -47,7 +47,7 @@ pub fn portable_duration(text: &str) -> String {
     }
 }
 
-/// Reads `true`, `on`, `yes` or `1`, or their opposites, in any case.
+/// Parses `true`, `on`, `yes` or `1`, or their opposites, ignoring case.
 pub fn parse_bool(text: &str) -> Result<bool, String> {
     match text.trim().to_ascii_lowercase().as_str() {
         "true" | "on" | "yes" | "1" => Ok(true),
@@ -56,10 +56,10 @@ pub fn parse_bool(text: &str) -> Result<bool, String> {
     }
 }
 
-/// Reads a size in bytes such as `64MiB`, `1.5 GB`, `512M` or `1024`. A fraction of a byte is dropped.
+/// Parses a size in bytes such as `64MiB`, `1.5 GB`, `512M` or `1024`. A fraction of a byte is dropped.
 ///
 /// # Errors
-/// A sentence that names the text and an example.
+/// A message that quotes the text and gives an example.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     size_bytes(text.trim())
         .ok_or_else(|| format!("{text:?} is not a size such as \"64MiB\", \"1.5GB\" or \"1024\""))
@@ -89,7 +89,7 @@ pub fn format_size(bytes: u64) -> String {
     }
 }
 
-/// Spells a size so that every released build reads it. `text` is kept if it is spelt that way already.
+/// Formats a size so that every released build can parse it. `text` is kept if it already has such a form.
 pub fn portable_size(text: &str, bytes: u64) -> String {
     let unit = text.trim().trim_start_matches(|c: char| c.is_ascii_digit()).trim_start();
     match PORTABLE_UNITS.contains(&unit) {

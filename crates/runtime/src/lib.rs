@@ -4,7 +4,7 @@
 #![forbid(unsafe_code)]
 #![allow(
     clippy::disallowed_methods,
-    reason = "this is the one module that stands for clocks, threads, tasks and randomness"
+    reason = "this is the only crate that may use clocks, threads, tasks and randomness directly"
 )]
 
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle};
 use tokio::time::Instant;
 
-/// Time between two looks whether the workers have ended.
+/// Polling interval while waiting for worker threads to exit.
 const JOIN_POLL: Duration = Duration::from_millis(2);
 
-/// Everything a node needs from the machine beside disk and network.
+/// The [`Runtime`] of a real node: clocks, timers, tasks, threads and random numbers.
 #[derive(Clone, Debug)]
 pub struct TokioRuntime {
     handle: Handle,
@@ -28,13 +28,13 @@ pub struct TokioRuntime {
 }
 
 impl TokioRuntime {
-    /// Tasks run on the runtime behind `handle`.
+    /// Creates a runtime that spawns its tasks on `handle`.
     pub fn new(handle: Handle) -> Self {
         Self { handle, start: Instant::now(), workers: Arc::default() }
     }
 
-    /// Waits until all workers have ended, as they do when their node has stopped; false if one still runs after
-    /// `limit`. A process that ends before that takes the store away from under them.
+    /// Waits for all worker threads, which exit once their node has stopped. Returns false if one is still running
+    /// after `limit`. If the process exits earlier, the storage engine is torn down while they still use it.
     pub fn join_workers(&self, limit: Duration) -> bool {
         let until = self.now() + limit;
         loop {
@@ -55,7 +55,7 @@ impl Runtime for TokioRuntime {
 
     fn wall_ms(&self) -> u64 {
         let since = SystemTime::now().duration_since(UNIX_EPOCH);
-        // A clock before 1970 is as good as none.
+        // A clock before 1970 is treated as unset.
         since.map_or(0, |since| since.as_millis() as u64)
     }
 
@@ -67,8 +67,8 @@ impl Runtime for TokioRuntime {
         self.handle.spawn(task);
     }
 
-    /// A thread with a single-threaded runtime of its own, so that the worker may block without
-    /// holding up any task, and its timers fire even when the node's threads are all busy.
+    /// Runs the worker on its own thread with its own single-threaded runtime. It may then block without delaying any
+    /// task, and its timers fire even when all of the node's threads are busy.
     fn spawn_worker(&self, name: &str, worker: BoxFuture<()>) {
         let started = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
             match Builder::new_current_thread().enable_time().build() {
@@ -82,22 +82,22 @@ impl Runtime for TokioRuntime {
                 workers.retain(|worker| !worker.is_finished());
                 workers.push(worker);
             }
-            // The worker is dropped: whoever waits for it hears that it ended.
+            // The worker's future is dropped, so a task that waits for it sees its channel close.
             Err(error) => tracing::error!(%error, name, "cannot start a thread"),
         }
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<()> {
-        // Inside the block: the timer belongs to the runtime that polls, not to the caller's.
+        // The timer is created inside the block, so it belongs to the runtime that polls it, not the caller's.
         Box::pin(async move { tokio::time::sleep(duration).await })
     }
 }
 
-/// A tokio runtime for a node: with one worker everything runs on the calling thread (the cheapest
-/// form: no task ever changes threads), with more on a pool of that many.
+/// Builds a tokio runtime for a node. With one worker, everything runs on the calling thread, which is cheapest because
+/// no task changes threads. With more, tasks run on a pool of that size.
 ///
 /// # Errors
-/// What the system says if it gives no threads or no event queue.
+/// The operating system's error if it cannot create the threads or the event queue.
 pub fn tokio_runtime(workers: usize) -> std::io::Result<tokio::runtime::Runtime> {
     let mut builder = match workers {
         0 | 1 => Builder::new_current_thread(),
@@ -130,7 +130,7 @@ mod tests {
                 let _ = sender.send(name);
             }),
         );
-        // The node's own thread is blocked here, not polled: the worker does without it.
+        // The node's own thread is blocked here, so the worker must not depend on it.
         let name = receiver.blocking_recv().unwrap();
         assert_eq!(name.as_deref(), Some("test-worker"));
         assert!(runtime.join_workers(Duration::from_secs(10)));

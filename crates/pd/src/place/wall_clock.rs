@@ -23,7 +23,7 @@ impl Place {
     /// store without replicas, or among older builds, learns of other clocks.
     pub fn hear_time(&self, leader: StoreId, time_ms: u64) {
         if time_ms > 0 && leader != self.parts().store {
-            self.parts().clock.hear(leader, time_ms);
+            self.parts().clock.observe_peer(leader, time_ms);
         }
     }
 

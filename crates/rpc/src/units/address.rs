@@ -90,7 +90,7 @@ fn checked_host(host: &str) -> Result<String, &'static str> {
     match host {
         "" => Err("the host is missing"),
         "*" => Ok("0.0.0.0".to_owned()),
-        _ if !host.chars().all(is_name) => Err("the host has a character that no host name has"),
+        _ if !host.chars().all(is_name) => Err("the host contains an invalid character"),
         _ if numbers.is_some_and(|parts| parts.len() > 4 || is_out_of_range(&parts)) => {
             Err("the host is not an IPv4 address")
         }
