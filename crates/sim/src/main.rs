@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::io::Write;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,7 +12,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use cribwork_sim::{FaultKind, Found, Mutant, Plan, Report, StoreKind, minimize, mutants, run};
+use cribwork_sim::{
+    FaultKind, Found, Mutant, Plan, Report, ScoreTable, StoreKind, minimize, mutants, run,
+};
 use cribwork_types::seeded::Bug;
 
 /// Exit code of a run that found a violation.
@@ -112,6 +115,9 @@ struct MutantsArgs {
     /// Only these bugs.
     #[arg(long, value_delimiter = ',', value_parser = bug)]
     bugs: Vec<Bug>,
+    /// A page like docs/mutants.md. Its seeds are tried first, and it is updated with the seeds that were found.
+    #[arg(long, value_name = "FILE")]
+    table: Option<PathBuf>,
     /// Bugs at once.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
@@ -372,14 +378,12 @@ fn score(
 ) -> anyhow::Result<Vec<Mutant>> {
     let next = AtomicU64::new(0);
     let results: Mutex<Vec<(usize, anyhow::Result<Mutant>)>> = Mutex::default();
+    let table = args.table.as_deref().map(TableFile::open).transpose()?;
     in_parallel(args.jobs, || {
         loop {
             let at = next.fetch_add(1, Ordering::Relaxed) as usize;
             let Some(bug) = bugs.get(at).copied() else { return };
-            let result = mutants(bug, args.first_seed, args.max_seeds, |seed, bug| {
-                let common = Common { bug: Some(bug), ..args.common.clone() };
-                child(seed, &common)
-            });
+            let result = find(bug, args, table.as_ref());
             if let Ok(mutant) = &result {
                 done(mutant);
             }
@@ -389,6 +393,43 @@ fn score(
     let mut results = results.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner());
     results.sort_by_key(|(at, _)| *at);
     results.into_iter().map(|(_, result)| result).collect()
+}
+
+/// The file of `--table`.
+struct TableFile {
+    path: PathBuf,
+    table: parking_lot::Mutex<ScoreTable>,
+}
+
+impl TableFile {
+    fn open(path: &Path) -> anyhow::Result<Self> {
+        let page = std::fs::read_to_string(path).map_err(anyhow::Error::from);
+        let table = page.and_then(|page| ScoreTable::parse(&page));
+        let table = table.with_context(|| format!("cannot read {}", path.display()))?;
+        Ok(Self { path: path.to_owned(), table: table.into() })
+    }
+
+    /// Saves each result at once, so that an interrupted search loses nothing.
+    fn record(&self, bug: Bug, seed: u64, checker: &str) -> anyhow::Result<()> {
+        let mut table = self.table.lock();
+        table.record(bug, seed, checker);
+        std::fs::write(&self.path, table.render())
+            .with_context(|| format!("cannot write {}", self.path.display()))
+    }
+}
+
+/// Runs seeds with `bug` until one finds it.
+fn find(bug: Bug, args: &MutantsArgs, file: Option<&TableFile>) -> anyhow::Result<Mutant> {
+    let common = Common { bug: Some(bug), ..args.common.clone() };
+    let Some(file) = file else {
+        return mutants(bug, args.first_seed, args.max_seeds, |seed, _| child(seed, &common));
+    };
+    let order = file.table.lock().search_order(bug, args.first_seed, args.max_seeds);
+    let mutant = mutants(bug, 0, order.len() as u64, |at, _| child(order[at as usize], &common))?;
+    if mutant.caught {
+        file.record(bug, order[mutant.seeds as usize - 1], &mutant.checker)?;
+    }
+    Ok(mutant)
 }
 
 fn nightly_command(args: &NightlyArgs) -> anyhow::Result<bool> {
@@ -412,7 +453,7 @@ fn nightly_command(args: &NightlyArgs) -> anyhow::Result<bool> {
     });
     let (first_seed, bugs) = (args.seeds.0, Vec::new());
     let NightlyArgs { max_seeds, jobs, .. } = *args;
-    let mutants = MutantsArgs { max_seeds, first_seed, bugs, jobs, common };
+    let mutants = MutantsArgs { max_seeds, first_seed, bugs, table: None, jobs, common };
     let scored = AtomicU64::new(0);
     let all = score(Bug::ALL, &mutants, |mutant| {
         let scored = scored.fetch_add(1, Ordering::Relaxed) + 1;

@@ -138,22 +138,18 @@ fn mutants_tells_how_many_seeds_each_took() {
     assert!(mutants.iter().all(|mutant| mutant["caught"] == true), "{mutants:?}");
 }
 
-/// Any of the first seeds of the theme may find a bug: which one does changes with every change of the server.
+/// The search starts at the seeds in docs/mutants.md, and goes on if a change to the server has outdated them.
 #[test]
 fn the_model_of_client_go_finds_the_bugs_that_our_client_cannot() {
-    for bug in [
-        "optimistic-unchecked",
-        "undetermined-as-abort",
-        "async-repeat-falls-back",
-        "checked-key-locked",
-    ] {
-        let finds = |seed: u64| {
-            let (_, code) =
-                report(&["--seed", &seed.to_string(), "--duration", "20s", "--bug", bug]);
-            code == Some(2)
-        };
-        assert!((4..).step_by(16).take(24).any(finds), "no run finds {bug}");
-    }
+    let directory = tempfile::tempdir().unwrap();
+    let table = directory.path().join("mutants.md");
+    std::fs::write(&table, include_str!("../../../docs/mutants.md")).unwrap();
+    let bugs =
+        "optimistic-unchecked,undetermined-as-abort,async-repeat-falls-back,checked-key-locked";
+    let search = ["--max-seeds", "300", "--duration", "30s", "--table", table.to_str().unwrap()];
+    let output = sim(&[&["mutants", "--bugs", bugs], &search[..]].concat());
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(printed.ends_with("4 of 4 caught\n"), "{printed}");
 }
 
 #[test]
