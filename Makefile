@@ -1,27 +1,44 @@
-# Everything a person or CI does with this repository. `make` alone lists the targets.
+# Builds, tests and checks of this repository. `make` alone lists the targets.
 
-# RocksDB is C++ and costs twenty minutes of two cores. It is compiled through ccache, and the cache and
-# cargo's target directory lie outside the repository, so that it is paid for once a machine: debug and
-# release, another clone and a cleaned tree all find it there. A plain `cargo build` works too; it only
-# pays by itself.
+# RocksDB takes twenty minutes to compile on two cores. It is compiled through ccache, and the cache and cargo's target
+# directory are outside the repository, so all profiles and clones of a machine share one compilation.
+CACHE := $(HOME)/.cache/cribwork
 export CC := ccache gcc
 export CXX := ccache g++
-export CCACHE_DIR ?= $(HOME)/.cache/cribwork/ccache
+export CCACHE_DIR ?= $(CACHE)/ccache
 export CCACHE_MAXSIZE ?= 5G
-export CARGO_TARGET_DIR ?= $(HOME)/.cache/cribwork/target
 export PATH := $(HOME)/.cargo/bin:$(PATH)
 
-# Given to what a target runs: make demo ARGS="--nodes 5 --duration 30s"
+# ROCKSDB=conda links conda-forge's build of the same RocksDB version instead, and compiles none of it. Such a binary
+# needs the library in the cache directory, so it is for development and CI, never for a release.
+ROCKSDB ?= bundled
+ifeq ($(ROCKSDB),conda)
+export CARGO_TARGET_DIR ?= $(CACHE)/target-conda
+export ROCKSDB_LIB_DIR := $(CACHE)/rocksdb/lib
+export RUSTDOCFLAGS := -C link-arg=-Wl,-rpath,$(ROCKSDB_LIB_DIR)
+# RUSTFLAGS replaces the flags of .cargo/config.toml, so it repeats them.
+export RUSTFLAGS := --cfg tokio_unstable $(RUSTDOCFLAGS)
+else ifeq ($(ROCKSDB),bundled)
+export CARGO_TARGET_DIR ?= $(CACHE)/target
+else
+$(error ROCKSDB is '$(ROCKSDB)': use bundled or conda)
+endif
+
+# Arguments for the program that a target runs: make demo ARGS="--nodes 5 --duration 30s"
 ARGS ?=
 
+# Cargo unifies the features of what it builds together, and the simulator enables the mutants.
+WORKSPACE := --workspace --exclude cribwork-sim
+
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo test clients upgrade chaos verify lint fix bench peers sim mutants nightly fuzz figures
+.PHONY: help setup build demo test test-build test-workspace test-sim clients upgrade chaos verify lint fix bench peers sim mutants nightly fuzz figures
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-8s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 setup: ## check for what the build needs; as root on Debian or Ubuntu, install what is missing
 	@deploy/setup.sh
+	$(if $(filter conda,$(ROCKSDB)),@deploy/conda-rocksdb.sh $(CACHE)/rocksdb)
 
 build: setup ## build the cribwork binary (release)
 	cargo build --release -p cribwork-cli
@@ -30,12 +47,20 @@ build: setup ## build the cribwork binary (release)
 demo: build ## a cluster in one process that moves money and checks every cent (ARGS="--nodes 5 ...")
 	$(CARGO_TARGET_DIR)/release/cribwork demo $(ARGS)
 
-# Binaries first, with the very features that the tests are built with: the tests of real processes run
-# the `cribwork` of the same profile.
-test: setup ## all tests, those of real processes and of the simulator included
-	cargo build --workspace --exclude cribwork-sim --bins --tests
-	cargo test --workspace --exclude cribwork-sim $(ARGS)
-	cargo test --profile sim -p cribwork-sim
+test: setup ## all tests: units, real processes, the examples and the simulator
+	@$(MAKE) --no-print-directory --jobs 2 --output-sync=target test-workspace test-sim
+
+# The end-to-end tests run the `cribwork` binary of their own profile, so it is built with the same features.
+test-build: setup
+	cargo build $(WORKSPACE) --bins --tests
+
+test-workspace: test-build
+	cargo test $(WORKSPACE) $(ARGS)
+	examples/run.sh $(CARGO_TARGET_DIR)/debug/cribwork $(CARGO_TARGET_DIR)/debug
+
+# The simulator has no real-time deadlines, so it runs in the CPU time that the other tests spend waiting.
+test-sim: setup
+	nice -n 19 cargo test --profile sim -p cribwork-sim
 
 # Not a part of `test`, because they need Go, Java and Python. BIN=path tests that binary and builds none.
 clients: $(if $(BIN),,build) ## TiKV's clients and applications against real clusters (ARGS="juicefs java" BIN=path)
@@ -45,29 +70,28 @@ clients: $(if $(BIN),,build) ## TiKV's clients and applications against real clu
 upgrade: $(if $(BIN),,build) ## a rolling upgrade under load from each released commit (BIN=path; docs/upgrades.md)
 	tests/upgrade/run.sh gate $(or $(BIN),$(CARGO_TARGET_DIR)/release/cribwork) $(ARGS)
 
-# The simulator has bugs to put in, so nothing else is built together with it.
 sim: setup ## simulated clusters with faults, by seed (ARGS="--seeds 1..101 --jobs 2")
 	cargo run --profile sim -p cribwork-sim -- run $(or $(ARGS),--seeds 1..21 --jobs 2)
 
-mutants: setup ## how many of the seeded bugs the simulator finds, and how soon
-	cargo run --profile sim -p cribwork-sim -- mutants $(ARGS)
+mutants: setup ## check that the simulator finds every mutant, and update docs/mutants.md
+	cargo run --profile sim -p cribwork-sim -- mutants \
+		$(or $(ARGS),--table docs/mutants.md --max-seeds 300 --duration 30s --jobs 2)
 
-nightly: setup ## thousands of seeds and every seeded bug: hours; exit code 2 if anything is wrong (ARGS="--jobs 8")
+nightly: setup ## thousands of seeds and every mutant: hours; exit code 2 if anything is wrong (ARGS="--jobs 8")
 	cargo run --profile sim -p cribwork-sim -- nightly $(ARGS)
 
-chaos: setup ## faults on real processes under load, as root (ARGS="--duration 3m --kinds ..."; docs/chaos.md)
+chaos: setup ## faults on real processes under load, as root (ARGS="--duration 3m --kinds ..."; docs/testing.md)
 	@deploy/setup.sh chaos
 	cargo build --release -p cribwork-cli
 	cargo build --release -p cribwork-chaos
 	$(CARGO_TARGET_DIR)/release/cribwork-chaos $(ARGS)
 
-figures: build ## measure whether the promised figures hold, about an hour (ARGS="kill drain"; tests/figures)
+figures: build ## measure the figures of docs/performance.md, about an hour (ARGS="kill drain"; tests/figures)
 	cargo build --release -p cribwork-checker --example second_opinion
 	tests/figures/all.sh $(ARGS)
 
-# The tests of the modules `fuzz`, built as `make test` builds them.
-fuzz: setup ## hostile bytes for every decoder (ARGS="--duration 10m --target frames --jobs 2")
-	cargo build --workspace --exclude cribwork-sim --bins --tests
+# Runs the tests in the `fuzz` modules for longer.
+fuzz: test-build ## fuzz every decoder (ARGS="--duration 10m --target frames --jobs 2")
 	cargo run --quiet -p cribwork-xtask -- fuzz $(ARGS)
 
 verify: setup ## read-only checks: format, lints, layering, tidiness, documentation
@@ -81,7 +105,7 @@ verify: setup ## read-only checks: format, lints, layering, tidiness, documentat
 lint: ## read-only checks of the shell, Python, Go and Java code in tests/clients and tests/upgrade
 	tests/clients/lint.sh
 
-fix: setup ## repair what a machine can: format, lints
+fix: setup ## apply rustfmt and clippy's automatic fixes
 	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	cargo fmt --all
 
@@ -89,6 +113,6 @@ bench: setup ## criterion benchmarks, then one table
 	cargo bench -p cribwork-benches $(ARGS)
 	@cargo run --quiet -p cribwork-xtask -- bench-table
 
-peers: build ## beside etcd (run) and PostgreSQL (bank), about ten minutes (ARGS="run"; benches/README.md)
+peers: build ## compare with etcd (run) and PostgreSQL (bank), about ten minutes (ARGS="run"; benches/README.md)
 	cargo build --release -p cribwork-peers
 	set -e; for script in $(or $(ARGS),run bank); do benches/peers/$$script.sh; done

@@ -8,7 +8,8 @@ use std::time::Duration;
 /// Ports are taken from below those that the system gives to outgoing connections (32768 and up on
 /// Linux): a node's port must not be taken, while the node is down, by somebody who dials it.
 const FIRST_PORT: u32 = 21_000;
-const PORTS: u32 = 11_000;
+/// The client tests, which may run at the same time, take the ports above and below.
+const PORTS: u32 = 7_000;
 /// How long an HTTP request may take.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -6,7 +6,8 @@ import socket
 HOST = "127.0.0.1"
 
 # Below the ephemeral range, so that no outgoing connection takes the port of a node while that node is down.
-_unused = random.sample(range(21_000, 32_000), 11_000)
+# Above the range of the Rust tests, which may run at the same time.
+_unused = random.sample(range(28_000, 32_000), 4_000)
 
 
 def free_address() -> str:
