@@ -80,7 +80,7 @@ mutants: setup ## check that the simulator finds every mutant, and update docs/m
 nightly: setup ## thousands of seeds and every mutant: hours; exit code 2 if anything is wrong (ARGS="--jobs 8")
 	cargo run --profile sim -p cribwork-sim -- nightly $(ARGS)
 
-chaos: setup ## faults on real processes under load, as root (ARGS="--duration 3m --kinds ..."; docs/testing.md)
+chaos: setup ## faults on real processes under load, as root (ARGS="--duration 3m --kinds ..."; docs/reference/chaos.md)
 	@deploy/setup.sh chaos
 	cargo build --release -p cribwork-cli
 	cargo build --release -p cribwork-chaos

@@ -17,7 +17,7 @@ def test_the_package_passes_its_checks(cluster: Cluster, package: str) -> None:
 
 
 def test_the_tikv_client_example_runs_and_exits_cleanly(cluster: Cluster) -> None:
-    program = example("README.md", "from tikv_client import", cluster)
+    program = example("docs/applications.md", "from tikv_client import", cluster)
     # Without its last line, up to half of the example's runs crash while the interpreter shuts down.
     for _ in range(10):
         assert run([sys.executable, "-c", program], cluster.directory / "example.log") == "b'Ada'\n"
@@ -25,5 +25,5 @@ def test_the_tikv_client_example_runs_and_exits_cleanly(cluster: Cluster) -> Non
 
 
 def test_the_tikv_python_example_runs(cluster: Cluster) -> None:
-    program = example("README.md", "with tikv.RawClient", cluster)
+    program = example("docs/applications.md", "with tikv.RawClient", cluster)
     assert run([sys.executable, "-c", program], cluster.directory / "example.log") == "b'user/1' b'Ada'\n"
