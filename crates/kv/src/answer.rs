@@ -1,4 +1,4 @@
-//! Answers: what all of them have in common, and where each has room for an error.
+//! The trait that all responses implement, and where each response type carries an error.
 
 use cribwork_proto::{errorpb, kvrpcpb};
 use cribwork_types::seeded::{Bug, has};
@@ -8,35 +8,35 @@ use crate::failure::{self, Failure};
 use crate::metrics::Kind;
 use cribwork_rpc::dialect::Dialect;
 
-/// Where an answer has room for an error that is no region error.
+/// The field in which a response carries an error that is not a region error.
 pub(crate) enum Slot<'a> {
-    /// A text.
+    /// An error string.
     Text(&'a mut String),
     /// One key error.
     Key(&'a mut Option<Box<kvrpcpb::KeyError>>),
-    /// Many of them.
+    /// A list of key errors.
     Keys(&'a mut Vec<kvrpcpb::KeyError>),
-    /// Nowhere but in a pair.
+    /// No error field: the error goes into a `KvPair`.
     Pairs(&'a mut Vec<kvrpcpb::KvPair>),
 }
 
-/// The answer to a call.
+/// The response to a KV request.
 pub(crate) trait Answer: prost::Message + Default + Send + 'static {
-    /// The region error.
+    /// The region error field.
     fn region_error(&mut self) -> &mut Option<Box<errorpb::Error>>;
-    /// Where other errors go.
+    /// The field for all other errors.
     fn slot(&mut self) -> Slot<'_>;
-    /// Bytes of values in it, roughly: answers are gathered up to a size.
+    /// Approximate bytes of the values in it. Responses are batched up to a size.
     fn weight(&self) -> usize {
         0
     }
 
-    /// Its rows, if it is a list of them. They are field 2 of the message.
+    /// The rows, if the response is a list of rows. They are field 2 of the message.
     fn rows(&mut self) -> Option<&mut Vec<kvrpcpb::KvPair>> {
         None
     }
 
-    /// The answer that carries `failure` in its own error fields.
+    /// Builds a response that carries `failure` in its own error fields.
     fn of(failure: Failure) -> Self {
         let mut answer = Self::default();
         if let Failure::Region(error) = failure {
@@ -56,8 +56,8 @@ pub(crate) trait Answer: prost::Message + Default + Send + 'static {
     }
 }
 
-/// True for calls whose own error field client-go or client-java never reads. They would take a refusal there for an
-/// empty result, a rollback or a success.
+/// True for RPCs whose error field client-go or client-java never reads. These clients would mistake a refusal in that
+/// field for an empty result, a rollback or a success.
 fn overlooks_errors(kind: Kind) -> bool {
     matches!(
         kind,
@@ -70,12 +70,13 @@ fn overlooks_errors(kind: Kind) -> bool {
     )
 }
 
-/// A failure in a form that the client notices and reads correctly.
+/// Encodes a failure so that the client notices it and interprets it correctly.
 ///
 /// # Errors
-/// A status if the call has to fail as an RPC. That is how TiKV's clients learn that the outcome of a transactional command
-/// is unknown: they take a key error for a certain failure, and a region error for "no effect". A raw command says so in
-/// its text instead, because clients repeat a failed RPC and a repeated compare-and-swap would fail on itself.
+/// A gRPC status if the RPC itself has to fail. That is how TiKV's clients learn that the outcome of a transactional
+/// command is unknown: they treat a key error as a definite failure, and a region error as "no effect". A raw command
+/// reports an unknown outcome in its error string instead, because clients retry a failed RPC, and a retried
+/// compare-and-swap would fail against its own write.
 pub(crate) fn failed<A: Answer>(
     kind: Kind,
     dialect: Dialect,
@@ -105,9 +106,9 @@ pub(crate) fn failed<A: Answer>(
     }
 }
 
-/// As [`failed`], on a batch stream, where a command has no status of its own. `None` stands for a response without a
-/// command, which every version of client-go treats as a failed RPC. `cribwork-client` would take that for a refusal, and
-/// gets a key error that begins with [`failure::UNDETERMINED`].
+/// As [`failed`], for a batch stream, where a command has no gRPC status of its own. `None` stands for a response
+/// without a command, which every version of client-go treats as a failed RPC. `cribwork-client` would treat that as a
+/// refusal, so it gets a key error that begins with [`failure::UNDETERMINED`].
 pub(crate) fn failed_in_batch<A: Answer>(
     kind: Kind,
     dialect: Dialect,
@@ -120,17 +121,17 @@ pub(crate) fn failed_in_batch<A: Answer>(
     }
 }
 
-/// What a pair costs on the wire beside its key and value, with room to spare.
+/// Upper bound on the bytes that a pair takes on the wire in addition to its key and value.
 pub(crate) const PAIR_BYTES: usize = 32;
-/// What a pair costs in memory beyond that: its place in a list, and two allocations.
+/// Further bytes that a pair takes in memory: its slot in a vector, and two allocations.
 const PAIR_MEMORY_BYTES: usize = 96;
 
-/// Bytes of memory that an answer of this weight and with this many rows takes.
+/// Bytes of memory that a response with this weight and number of rows takes.
 pub(crate) fn memory(weight: usize, rows: usize) -> usize {
     weight + rows * PAIR_MEMORY_BYTES
 }
 
-/// Bytes of pairs in an answer, never less than they take on the wire.
+/// Upper bound on the encoded size of `pairs`.
 pub(crate) fn pairs_bytes(pairs: &[kvrpcpb::KvPair]) -> usize {
     let bytes = |pair: &kvrpcpb::KvPair| {
         let error = pair.error.as_ref().map_or(0, prost::Message::encoded_len);
@@ -196,7 +197,7 @@ answers! {
         GcResponse;
     Keys(errors):
         PrewriteResponse,
-        // All of its lists: values come in one or in another.
+        // The whole message: which list holds the values depends on the wake-up mode.
         PessimisticLockResponse = prost::Message::encoded_len,
         PessimisticRollbackResponse,
         FlushResponse,

@@ -1,4 +1,4 @@
-//! Async commit and one-phase commit: what a prewrite is asked for, and who finishes what its client left.
+//! Async commit and 1PC: the commit mode of a prewrite, `CheckSecondaryLocks`, and recovery after a client has died.
 
 use std::sync::Arc;
 
@@ -21,10 +21,10 @@ use crate::key_error::lock_info;
 use crate::txn_write::{all_inside, txn_keys};
 use cribwork_rpc::dialect::Dialect;
 
-/// Most abandoned transactions that are finished at a time.
+/// Maximum number of abandoned transactions that are recovered concurrently.
 const FINISHING_MAX: usize = 64;
 
-/// How the client wants the transaction committed.
+/// The commit mode that the client requests.
 pub(crate) fn commit_mode(async_commit: bool, one_phase: bool, others: Vec<Bytes>) -> CommitMode {
     match (async_commit, one_phase) {
         (_, true) => CommitMode::OnePhase,
@@ -33,18 +33,18 @@ pub(crate) fn commit_mode(async_commit: bool, one_phase: bool, others: Vec<Bytes
     }
 }
 
-/// Above all that the transaction itself has read.
+/// The lowest possible commit timestamp: above every read of the transaction itself.
 pub(crate) fn earliest_commit(params: &PrewriteParams) -> Timestamp {
     params.min_commit_ts.max(params.start_ts.next()).max(params.for_update_ts.next())
 }
 
-/// What a prewrite asked for, beside what it is evaluated with.
+/// The commit options of a prewrite that `PrewriteParams` does not hold.
 pub(crate) struct Wanted {
-    /// The answer is to name the commit timestamp of a single phase.
+    /// The response reports the commit timestamp as `one_pc_commit_ts`.
     pub(crate) one_phase: bool,
-    /// All keys of the transaction are certainly in this prewrite.
+    /// This prewrite is known to hold all keys of the transaction.
     whole: bool,
-    /// Not to be committed above this by itself; zero for no limit.
+    /// Above this timestamp the prewrite falls back to two-phase commit; zero for no limit.
     pub(crate) max_commit_ts: Timestamp,
 }
 
@@ -53,8 +53,8 @@ impl Wanted {
         let mut keys = request.mutations.iter().map(|mutation| &mutation.key);
         Self {
             one_phase: request.try_one_pc,
-            // Not every key has to be named that is only checked. TiKV's Go client leaves them out, and always sets a
-            // limit: of its transactions, another request may refuse what this one would commit.
+            // `secondaries` need not list keys that are only checked. client-go leaves them out and always sets
+            // `max_commit_ts`. In its transactions, another request may still fail, so this one must not commit.
             whole: request.max_commit_ts == 0
                 && request.secondaries.len() + 1 == request.mutations.len()
                 && keys.any(|key| *key == request.primary_lock),
@@ -62,16 +62,16 @@ impl Wanted {
         }
     }
 
-    /// Fixes where and how the transaction commits, given the earliest `commit_ts`.
+    /// Sets the commit mode and the minimum commit timestamp, given the earliest allowed `commit_ts`.
     ///
-    /// An async commit that is whole is committed at once: there is nobody else to wait for, and nothing is left
-    /// for others to finish if the client dies. Its client commits it again, which changes nothing.
+    /// An async commit whose keys are all in this prewrite is committed at once: it depends on no other prewrite, and
+    /// leaves nothing to recover if the client dies. The client's later commit request has no effect.
     pub(crate) fn settle(&self, params: &mut PrewriteParams, commit_ts: Timestamp) {
         if params.mode == CommitMode::TwoPhase {
             return;
         }
-        // client-go commits at the largest minimum that it is told, and resolvers at the largest one among the locks.
-        // So a prewrite that takes no lock must not raise it.
+        // client-go commits at the largest `min_commit_ts` in its responses, and resolvers at the largest among the
+        // locks. So a prewrite that takes no lock must not raise it.
         let only_checks = params.mutations.iter().all(|it| it.op == PrewriteOp::CheckNotExists)
             && self.max_commit_ts != Timestamp::ZERO
             && !has(Bug::CheckedKeyLocked);
@@ -82,8 +82,8 @@ impl Wanted {
     }
 }
 
-/// The keys that decide about an async commit: the primary is one of them. Clients ask for the locks on
-/// those that are named here, and some would forget it.
+/// Adds the primary to the `secondaries` of an async commit lock. Clients check the locks of the listed keys to
+/// determine the outcome, and some would omit the primary.
 pub(crate) fn name_all_keys(mut lock: LockInfo) -> LockInfo {
     if lock.use_async_commit {
         lock.secondaries.push(lock.primary.clone());
@@ -92,8 +92,9 @@ pub(crate) fn name_all_keys(mut lock: LockInfo) -> LockInfo {
 }
 
 impl Core {
-    /// Has the transaction of `primary`, the lock of an async commit, finished if that has expired: its client is
-    /// dead, and who met its locks may not know how. Whoever asks again finds it done.
+    /// Starts recovery of the async commit whose primary lock is `primary`, if that lock has expired. Its client is
+    /// dead, and the client that found its locks may be unable to resolve them. A retry then finds the transaction
+    /// finished.
     pub(crate) fn finish_abandoned(self: &Arc<Self>, primary: &kvrpcpb::LockInfo) {
         let start_ts = Timestamp(primary.lock_version);
         let end_ms = start_ts.physical_ms().saturating_add(primary.lock_ttl);
@@ -136,8 +137,9 @@ impl Command for CheckSecondaryLocksRequest {
     }
 }
 
-/// Fewer locks than keys mean that the transaction is rolled back, but not every client counts them. So one is
-/// named that is not of an async commit: that sends all of them to the primary, which then decides.
+/// Builds the response. Fewer locks than keys mean that the transaction is rolled back, but not every client counts
+/// them. So a rollback is reported as a lock without `use_async_commit`, which makes every client fall back to checking
+/// the primary.
 fn secondaries_answer(
     status: SecondariesStatus,
     start_ts: Timestamp,

@@ -1,12 +1,12 @@
-//! Starts the commands of one batch message.
+//! Dispatches the commands of one `BatchCommands` message.
 //!
 //! ```text
-//!  request message --> for each command: --> point read, lease held --> answered on the spot
-//!                                        \-> anything else ----------> runs among the others
+//!  request message --> for each command: --> point read, lease valid --> served inline
+//!                                        \-> anything else -----------> runs concurrently with the others
 //! ```
 //!
-//! Reads of one message share a snapshot: all of them came before it was taken, and none is answered
-//! before it was checked.
+//! The inline reads of one message share one snapshot for each range. That is linearizable: all of them arrived before
+//! the snapshot was taken, and none is served before the lease was checked.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,11 +29,10 @@ use crate::failure::Failure;
 use crate::max_ts::Reading;
 use cribwork_rpc::dialect::Dialect;
 
-/// Bytes of answers that are read on the spot for one message. Further reads run among the other commands, which lets
-/// other tasks in.
+/// Bytes that one message may read inline. Further reads run as ordinary commands, which yield to other tasks.
 const INLINE_BYTES_MAX: usize = 1 << 20;
 
-/// An answer and the memory that it takes.
+/// A response and the memory that it takes.
 pub(crate) struct Weighed {
     /// `None` fails the command as an RPC.
     pub(crate) reply: Option<Reply>,
@@ -41,13 +40,13 @@ pub(crate) struct Weighed {
 }
 
 impl Weighed {
-    /// An answer that holds no data.
+    /// A response that holds no data.
     pub(crate) fn light(reply: Option<Reply>) -> Self {
         Self { reply, bytes: 0 }
     }
 }
 
-/// A command that is not answered on the spot.
+/// A command that is not served inline.
 pub(crate) type Run = BoxFuture<Weighed>;
 
 fn weighed<C: Call>(
@@ -64,7 +63,7 @@ fn weighed<C: Call>(
     }
 }
 
-/// Views that the reads of one message share.
+/// The snapshots that the reads of one message share.
 #[derive(Default)]
 pub(crate) struct Views {
     known: Vec<(RangeId, Arc<Replica>, Option<ReadHandle>)>,
@@ -72,7 +71,7 @@ pub(crate) struct Views {
 }
 
 impl Views {
-    /// The place of a range among the views, if it is known.
+    /// The index of a range in `known`.
     fn position(&mut self, range: RangeId) -> Option<usize> {
         let is = |view: &(RangeId, _, _)| view.0 == range;
         if !self.known.get(self.last).is_some_and(is) {
@@ -87,39 +86,40 @@ impl Views {
         }
         let replica = core.multi.replica(range)?;
         self.last = self.known.len();
-        // What is read on the spot cannot stand still in between.
+        // An inline read cannot be paused, so this buggify site sends reads down the slow path.
         let view = if at_work(Quirk::HeldRead) { None } else { replica.try_read() };
         self.known.push((range, replica.clone(), view));
         Some(replica)
     }
 
-    /// The range's view; none if its lease does not hold.
+    /// The range's snapshot, or `None` if this replica holds no valid leader lease.
     fn handle(&mut self, range: RangeId) -> Option<&ReadHandle> {
         let at = self.position(range)?;
         self.known[at].2.as_ref()
     }
 }
 
-/// Starts commands of one message.
+/// Dispatches the commands of one message.
 pub(crate) struct Starter<'c> {
     core: &'c Arc<Core>,
     dialect: Dialect,
     views: Views,
-    /// Bytes of the answers that were read on the spot.
+    /// Bytes of the responses that were read inline.
     inline_bytes: usize,
-    /// Commands that may still be started; reads on the spot do not count.
+    /// Commands that may still be started. Inline reads do not count.
     room: usize,
-    /// Whoever runs the commands may drop them half-way.
+    /// The caller may drop a command's future before it completes.
     detached: bool,
-    /// Snapshots of which a read has to wait, for a commit or for a look at the time. Known before any view is taken: a
-    /// commit that ends later may be missing in it.
+    /// Timestamps at which reads cannot be served inline, because of an in-memory lock or because the timestamp has to
+    /// be checked with the placement driver. Computed before any snapshot is taken, since a commit that completes later
+    /// may be missing from the snapshot.
     blocked: BTreeSet<Timestamp>,
-    /// The message has commits in it, which may be what the locks that its reads meet wait for.
+    /// The message contains commits, which may remove the locks that its reads find.
     commits: bool,
 }
 
 impl<'c> Starter<'c> {
-    /// For the commands in `cmds`, of which `room` may run at once.
+    /// A dispatcher for `cmds`, of which at most `room` may run concurrently.
     pub(crate) fn new<'m>(
         core: &'c Arc<Core>,
         dialect: Dialect,
@@ -127,7 +127,7 @@ impl<'c> Starter<'c> {
         cmds: impl Iterator<Item = &'m Cmd> + Clone,
     ) -> Self {
         let commits = cmds.clone().any(|cmd| matches!(cmd, Cmd::Commit(_)));
-        // Before any snapshot is taken: what commits from now on is above all these reads.
+        // Raise `max_ts` before any snapshot is taken, so that later commits are above all these reads.
         let reads = cmds.filter_map(snapshot_read);
         let past = |ts: &Timestamp| *ts != Timestamp::MAX && core.is_current(*ts);
         let newest = reads.clone().map(|(ts, _)| ts).filter(past).max();
@@ -141,12 +141,12 @@ impl<'c> Starter<'c> {
         Self { core, dialect, views, inline_bytes: 0, room, detached: false, blocked, commits }
     }
 
-    /// For one command of a client in this process, whose future may be dropped at any time.
+    /// A dispatcher for one command of an in-process client, whose future may be dropped at any time.
     pub(crate) fn detached(core: &'c Arc<Core>, cmd: &Cmd) -> Self {
         Self { detached: true, ..Self::new(core, Dialect::Cribwork, 1, std::iter::once(cmd)) }
     }
 
-    /// None if it has to wait for something.
+    /// Serves a read inline. Returns `None` if the read would have to wait.
     fn read_now<R: PointRead>(&mut self, request: &R) -> Option<Result<R::Answer, Failure>> {
         if !request.is_small()
             || self.inline_bytes > INLINE_BYTES_MAX
@@ -210,7 +210,7 @@ impl<'c> Starter<'c> {
         answer: impl FnOnce(Weighed),
     ) -> Option<Run> {
         if self.room == 0 {
-            let failure = self.core.busy("too many commands of this stream are under way");
+            let failure = self.core.busy("too many commands are in flight on this stream");
             self.core.metrics.observe(C::KIND, Duration::ZERO, Some(&failure));
             answer(weighed::<C>(Err(failure), self.dialect, wrap));
             return None;
@@ -226,7 +226,7 @@ impl<'c> Starter<'c> {
         }))
     }
 
-    /// Starts one command: answers it through `done`, or gives what is to be run.
+    /// Starts one command: passes its response to `done`, or returns the future that runs it.
     pub(crate) fn start(&mut self, cmd: Cmd, done: impl FnOnce(Weighed)) -> Option<Run> {
         match cmd {
             Cmd::RawGet(request) => self.read(request, Reply::RawGet, done),
@@ -274,7 +274,7 @@ impl<'c> Starter<'c> {
     }
 }
 
-/// Always "not slow": placement moves the leaders off a slow store, so clients need not avoid it.
+/// Always reports "not slow": the placement driver moves leaders off a slow store, so clients need not avoid it.
 fn health(core: &Core) -> GetHealthFeedbackResponse {
     let (store_id, feedback_seq_no) = (core.store.get(), core.clock.now_ms());
     let feedback = HealthFeedback { store_id, feedback_seq_no, slow_score: 1 };
@@ -286,12 +286,12 @@ fn at_once(reply: Reply, done: impl FnOnce(Weighed)) -> Option<Run> {
     None
 }
 
-/// The answer to a call that this server does not have.
+/// Responds to a command that this server does not support.
 fn missing<A: Answer>(call: &str, wrap: fn(A) -> Reply, done: impl FnOnce(Weighed)) -> Option<Run> {
     at_once(wrap(unsupported(call).unwrap_or_else(A::of)), done)
 }
 
-/// Time and keys of a snapshot read that may be answered on the spot.
+/// The timestamp and keys of a snapshot read that may be served inline.
 fn snapshot_read(cmd: &Cmd) -> Option<(Timestamp, &[Bytes])> {
     match cmd {
         Cmd::Get(request) => Some((request.ts(), request.keys())),

@@ -1,11 +1,12 @@
-//! The node's memory budget for answers, from the first row that is read until the last byte is sent.
+//! The node's memory budget for responses, from the first row that is read until the last byte is sent.
 //!
-//! The size of an answer is unknown until it is read. So a read first takes memory as it goes ([`Allowance`]). If the budget
-//! runs out, the read drops its rows, waits in line for room for the largest possible answer, and starts again. A waiting read
-//! holds nothing, so reads cannot deadlock. Larger answers may use less of the budget, which keeps room for point reads.
+//! The size of a response is unknown until it is read. So a read first takes memory as it goes ([`Allowance`]). If the
+//! budget runs out, the read drops its rows, queues for enough memory for the largest possible response, and starts
+//! again. A waiting read holds no memory, so reads cannot deadlock. Larger responses may use less of the budget, which
+//! keeps room for point reads.
 //!
-//! A finished answer is charged to its [`Recipient`] until the connection has written it. While memory is short, a recipient
-//! that takes nothing for [`STALL_LIMIT`] is disconnected.
+//! A finished response is charged to its [`Recipient`] until the connection has written it. While memory is short, a
+//! recipient that reads nothing for [`STALL_LIMIT`] is disconnected.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -22,20 +23,20 @@ use crate::failure::{Failure, answer_too_large, busy};
 use crate::{KvLimits, KvMetrics};
 use cribwork_rpc::dialect::Dialect;
 
-/// Answers up to this size may use the whole budget, and are not counted while they are read.
+/// Responses up to this size may use the whole budget, and are not counted while they are read.
 const SMALL_BYTES: usize = 16 << 10;
-/// Answers over this size queue behind reads that wait already.
+/// Responses over this size queue behind reads that are already waiting.
 const LARGE_BYTES: usize = 1 << 20;
 /// Longest wait for memory. client-go gives a read 30 s.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// How long a client may leave its answers unread while other reads need the memory.
+/// How long a client may leave its responses unread while other reads need the memory.
 const STALL_LIMIT: Duration = Duration::from_secs(5);
 /// How often recipients are checked for that.
 const CHECK_PERIOD: Duration = Duration::from_millis(250);
-/// Bytes of a message that are left for what is not rows.
+/// Bytes of a message that are reserved for fields other than rows.
 pub(crate) const HEADROOM_BYTES: usize = 64 << 10;
 
-/// Memory for the answers of one node.
+/// Memory for the responses of one node.
 pub(crate) struct AnswerBudget {
     limits: KvLimits,
     runtime: Arc<dyn Runtime>,
@@ -43,7 +44,7 @@ pub(crate) struct AnswerBudget {
     metrics: KvMetrics,
     /// Reads that wait for memory.
     waiting: AtomicUsize,
-    /// Held by the first of them. The lock is fair.
+    /// Held by the first waiting read. The lock is fair.
     line: tokio::sync::Mutex<()>,
     freed: Notify,
     /// Held by the long read that takes the next step.
@@ -60,7 +61,7 @@ struct Recipients {
 
 struct Watch {
     recipient: Weak<Recipient>,
-    /// Its count of releases when it was first seen with unread answers at that count, and the time then.
+    /// The recipient's count of releases, and when it was first seen holding unread responses at that count.
     stalled: Option<(u64, Duration)>,
 }
 
@@ -98,7 +99,7 @@ impl AnswerBudget {
         }
     }
 
-    /// How much of the budget may be in use once an answer has grown to `size`.
+    /// How much of the budget may be in use once a response has grown to `size`.
     fn ceiling(&self, size: usize) -> usize {
         let all = self.limits.answer_memory_max;
         match size {
@@ -108,14 +109,14 @@ impl AnswerBudget {
         }
     }
 
-    /// True if an answer may grow by `more` bytes, to `size`, without waiting.
+    /// True if a response may grow by `more` bytes, to `size`, without waiting.
     pub(crate) fn admits(&self, size: usize, more: usize) -> bool {
         let overtakes = size > LARGE_BYTES && self.waiting.load(Ordering::Relaxed) > 0;
         !overtakes && self.used() + more <= self.ceiling(size)
     }
 
-    /// Refuses any command while answers hold far more than the budget. Only the answers of writes can get there, such as
-    /// the values that pessimistic locks return: they are charged without asking.
+    /// Refuses any command while responses hold far more than the budget. Only the responses of writes can cause that,
+    /// such as the values that pessimistic locks return, because they are charged unconditionally.
     pub(crate) fn check_overdraft(&self) -> Result<(), Failure> {
         let all = self.limits.answer_memory_max;
         if self.used() <= all.saturating_add(all / 4) {
@@ -126,16 +127,16 @@ impl AnswerBudget {
     }
 
     fn exhausted(&self) -> Failure {
-        let why = "answers hold all the memory that limits.answer-memory-max allows";
+        let why = "responses hold all the memory that limits.answer-memory-max allows";
         busy(why, self.limits.busy_backoff_ms)
     }
 
-    /// An allowance that takes memory as the answer grows.
+    /// An allowance that takes memory as the response grows.
     pub(crate) fn allowance(&self, dialect: Dialect) -> Allowance<'_> {
         Allowance { budget: self, dialect, weight: 0, rows: 0, held: 0, exhausted: false }
     }
 
-    /// Waits in line for an allowance that holds memory for the largest answer.
+    /// Queues for an allowance that holds memory for the largest possible response.
     ///
     /// # Errors
     /// `server_is_busy` after [`WAIT_MAX`].
@@ -194,7 +195,7 @@ impl AnswerBudget {
             let bytes = recipient.held.load(Ordering::Relaxed);
             tracing::warn!(
                 bytes,
-                "closing the connection of a client that does not read its answers"
+                "closing the connection of a client that does not read its responses"
             );
             self.metrics.stalled_clients.inc();
             (recipient.disconnect)();
@@ -218,7 +219,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// The memory of one answer while it is read.
+/// The memory of one response while it is read.
 pub(crate) struct Allowance<'b> {
     budget: &'b AnswerBudget,
     dialect: Dialect,
@@ -229,15 +230,15 @@ pub(crate) struct Allowance<'b> {
 }
 
 impl Allowance<'_> {
-    /// Accounts for a part of the answer.
+    /// Accounts for a part of the response.
     ///
     /// # Errors
-    /// A refusal if the answer is over its limit; `server_is_busy` if the budget has no room.
+    /// A refusal if the response is over its limit; `server_is_busy` if the budget is exhausted.
     pub(crate) fn take(&mut self, weight: usize, rows: usize) -> Result<(), Failure> {
         self.weight += weight;
         self.rows += rows;
         let size = memory(self.weight, self.rows);
-        // `cribwork-client` decodes no more than this, and asks again for less.
+        // `cribwork-client` decodes no larger message, and retries with a smaller request.
         if self.dialect == Dialect::Cribwork && self.weight > MESSAGE_BYTES_MAX - HEADROOM_BYTES {
             return Err(answer_too_large(MESSAGE_BYTES_MAX, None));
         }
@@ -292,13 +293,13 @@ pub(crate) struct Recipient {
     budget: Arc<AnswerBudget>,
     /// Bytes that are charged to it.
     held: AtomicUsize,
-    /// How often a charge has ended: its progress.
+    /// Number of charges that were released, as a measure of progress.
     releases: AtomicU64,
     disconnect: Disconnect,
 }
 
 impl Recipient {
-    /// Charges memory that is in use already, so this neither waits nor fails.
+    /// Charges memory that is already in use, so this neither waits nor fails.
     pub(crate) fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
         let mut charge = Charge { recipient: self.clone(), bytes: 0 };
         charge.grow(bytes);
@@ -333,7 +334,7 @@ impl Charge {
         }
     }
 
-    /// Moves `bytes` to a charge of their own. What this one lacks of them is charged in addition.
+    /// Moves `bytes` to a separate charge. If this charge holds less, the difference is charged in addition.
     pub(crate) fn split(&mut self, bytes: usize) -> Charge {
         self.grow(bytes.saturating_sub(self.bytes));
         self.bytes -= bytes;
@@ -363,7 +364,7 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    /// 64 MiB in all, and 32 MiB for one answer.
+    /// 64 MiB in total, and 32 MiB for one response.
     fn budget() -> Arc<AnswerBudget> {
         let limits = KvLimits {
             answer_bytes_max: 32 * MIB,

@@ -1,4 +1,4 @@
-//! Requests: what all of them have in common.
+//! The trait that all requests implement: response type, metric label, context and size.
 
 use std::sync::Arc;
 
@@ -16,74 +16,74 @@ use crate::failure::Failure;
 use crate::metrics::Kind;
 use cribwork_rpc::dialect::Dialect;
 
-/// Makes the unary call for a request.
+/// Sends a request to another store as a unary RPC.
 pub(crate) type Relay<R, A> = fn(TikvClient<Channel>, R) -> BoxFuture<Result<Response<A>, Status>>;
 
 /// A request to one range.
 pub trait Call: Sized + Send + Sync + 'static {
-    /// What answers it.
+    /// The response type.
     type Answer: Answer;
-    /// Its name.
+    /// The RPC, for metrics and error encoding.
     const KIND: Kind;
-    /// Sends a write to another store.
+    /// For a write, the function that relays it to another store.
     const RELAY: Option<Relay<Self, Self::Answer>> = None;
-    /// For whom it is.
+    /// The store, range and replica that the request addresses.
     fn context(&self) -> Option<&Context>;
 
-    /// The same, to address it to another replica. `None` for calls that TiKV's clients do not make.
+    /// The mutable context, to address the request to another replica. `None` for RPCs that TiKV's clients do not use.
     fn context_mut(&mut self) -> Option<&mut Context> {
         None
     }
 
-    /// Bytes of keys and values that it brings, roughly. Zero for what names a key or two: how many commands there
-    /// are bounds those.
+    /// Approximate bytes of the request's keys and values. Zero for a request with only a key or two: the limit on the
+    /// number of commands bounds their memory.
     fn weight(&self) -> usize {
         0
     }
 }
 
-/// A request and how it is served.
+/// A request that the scheduler can run.
 pub(crate) trait Command: Call {
-    /// Serves it.
+    /// Executes the command.
     fn run(
         self,
         core: &Arc<Core>,
         dialect: Dialect,
     ) -> impl Future<Output = Result<Self::Answer, Failure>> + Send;
 
-    /// True if it is run to its end even if its caller goes away. All that may hold latches are, because
-    /// latches must not open before the fate of what was proposed under them is known.
+    /// True if the command runs to completion even if its caller goes away. This holds for every command that may hold
+    /// latches, because latches must not be released before the outcome of the proposal is known.
     fn must_finish(&self) -> bool {
         false
     }
 }
 
-/// A read of few keys: answered without a task if the lease holds.
+/// A read of a few keys. It is served inline, without a task, while the leader lease is valid.
 pub(crate) trait PointRead: Call {
-    /// The snapshot that it reads; zero for raw reads.
+    /// The read timestamp; zero for raw reads.
     fn ts(&self) -> Timestamp {
         Timestamp::ZERO
     }
 
-    /// The plain keys that it reads at that snapshot.
+    /// The plain keys that are read at that timestamp.
     fn keys(&self) -> &[Bytes] {
         &[]
     }
 
-    /// Whether it is small enough to be answered between two others.
+    /// True if the read is small enough to be served inline.
     fn is_small(&self) -> bool {
         true
     }
 
-    /// What it reads, for who splits busy ranges.
+    /// A sample of the keys, for load-based splitting.
     fn touched(&self) -> Option<LoadSample>;
 
-    /// The plain keys that such a read has found locked.
+    /// The plain keys that the read found locked.
     fn locked(_: &Result<Self::Answer, Failure>) -> Vec<Bytes> {
         Vec::new()
     }
 
-    /// Reads one step: the keys from index `from` on, until they are all read or come to some hundred kilobytes.
+    /// Reads one step: the keys from index `from` on, until all are read or they amount to a few hundred kilobytes.
     fn read(
         &self,
         core: &Core,
@@ -92,7 +92,7 @@ pub(crate) trait PointRead: Call {
     ) -> Result<Step<Self::Answer>, Failure>;
 }
 
-/// A part of an answer.
+/// The part of a response that one step has read.
 pub(crate) struct Step<A> {
     pub(crate) answer: A,
     /// The index of the next key, unless all are read.
@@ -100,13 +100,13 @@ pub(crate) struct Step<A> {
 }
 
 impl<A> Step<A> {
-    /// The whole answer.
+    /// A step that holds the whole response.
     pub(crate) fn all(answer: A) -> Self {
         Self { answer, next: None }
     }
 }
 
-/// Bytes of a list and of what its elements hold: small ones take more for themselves than for that.
+/// Bytes of a list, including what its elements own. For small elements, the list itself is the larger part.
 pub(crate) fn list<T>(elements: &[T], held: impl Fn(&T) -> usize) -> usize {
     size_of_val(elements) + elements.iter().map(held).sum::<usize>()
 }

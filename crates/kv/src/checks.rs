@@ -1,4 +1,4 @@
-//! What a request may ask for: sizes, and features that this server has.
+//! Request validation: size limits, and features that this server does not support.
 
 use bytes::Bytes;
 use cribwork_mvcc::raw::raw_cf;
@@ -12,7 +12,7 @@ fn refused<T>(text: String) -> Result<T, Failure> {
     Err(Failure::Refused(text))
 }
 
-/// A feature that this server does not have.
+/// Refuses a feature that this server does not support.
 pub(crate) fn unsupported<T>(feature: &str) -> Result<T, Failure> {
     refused(format!("{feature} is not supported by this server"))
 }
@@ -22,7 +22,7 @@ pub(crate) fn without(feature: &str, asked_for: bool) -> Result<(), Failure> {
     if asked_for { unsupported(feature) } else { Ok(()) }
 }
 
-/// What every request must agree with, beside its range.
+/// Checks the API version and the cluster id of a request.
 pub(crate) fn context(context: &Context, cluster: ClusterId) -> Result<(), Failure> {
     without("api_version other than V1", context.api_version != kvrpcpb::ApiVersion::V1 as i32)?;
     if context.cluster_id != 0 && context.cluster_id != cluster.get() {
@@ -32,15 +32,15 @@ pub(crate) fn context(context: &Context, cluster: ClusterId) -> Result<(), Failu
     Ok(())
 }
 
-/// The family behind a `cf` name of the raw API.
+/// The column family for a `cf` name of the raw API.
 pub(crate) fn cf(name: &str) -> Result<Cf, Failure> {
     match raw_cf(name) {
         Some(cf) => Ok(cf),
-        None => refused(format!("unknown cf {name:?}: there are default, lock and write")),
+        None => refused(format!("unknown cf {name:?}: expected default, lock or write")),
     }
 }
 
-/// A key's length.
+/// Checks the length of a key.
 pub(crate) fn key(key: &[u8]) -> Result<(), Failure> {
     match key.len() {
         0..=KEY_BYTES_MAX => Ok(()),
@@ -48,7 +48,7 @@ pub(crate) fn key(key: &[u8]) -> Result<(), Failure> {
     }
 }
 
-/// A value's length.
+/// Checks the length of a value.
 pub(crate) fn value(value: &[u8]) -> Result<(), Failure> {
     match value.len() {
         0..=VALUE_BYTES_MAX => Ok(()),
@@ -58,7 +58,7 @@ pub(crate) fn value(value: &[u8]) -> Result<(), Failure> {
     }
 }
 
-/// How many keys, pairs or ranges one request names.
+/// Checks the number of keys, pairs or intervals in one request.
 pub(crate) fn count(count: usize) -> Result<(), Failure> {
     match count {
         0..=BATCH_KEYS_MAX => Ok(()),
@@ -66,13 +66,13 @@ pub(crate) fn count(count: usize) -> Result<(), Failure> {
     }
 }
 
-/// The number and the lengths of a request's keys.
+/// Checks the number and the lengths of a request's keys.
 pub(crate) fn keys(keys: &[Bytes]) -> Result<(), Failure> {
     count(keys.len())?;
     keys.iter().try_for_each(|one| key(one))
 }
 
-/// The limit of a raw scan.
+/// Checks the limit of a raw scan.
 pub(crate) fn scan_limit(limit: u32) -> Result<usize, Failure> {
     match limit {
         0..=SCAN_LIMIT_MAX => Ok(limit as usize),

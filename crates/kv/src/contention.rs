@@ -1,7 +1,8 @@
-//! In which ranges transactions are in each other's way, for metrics.
+//! Counts conflicts between transactions by range, for metrics.
 //!
-//! There may be ten thousand ranges, and each of them a time series would be too many. So only those are told of that
-//! had most of the last clashes, about a thousand of them: a range that was busy yesterday makes room for one that is now.
+//! A store may have ten thousand ranges, too many for a time series each. So only the ranges with the most conflicts
+//! among roughly the last thousand are exported. Older conflicts decay, so a range that was contended yesterday gives
+//! way to one that is contended now.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -14,25 +15,25 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetri
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 
-/// Ranges that are told of.
+/// Number of ranges that are exported.
 const SHOWN: usize = 10;
-/// Ranges that are counted; the one that matters least makes room.
+/// Number of ranges that are tracked. The one with the lowest weight is evicted.
 const RANGES_MAX: usize = 1024;
-/// By how much each clash weighs more than the one before.
+/// Each conflict weighs this much more than the previous one.
 const GROWTH: f64 = 1.001;
-/// Weights are made small again before they lose precision.
+/// Weights are rescaled at this value, before they lose precision.
 const WEIGHT_MAX: f64 = 1e100;
 
-/// How two transactions were in each other's way.
+/// How two transactions conflicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Clash {
-    /// One wanted to write, or to lock, what the other had committed since.
+    /// A prewrite or lock request found a newer commit.
     Write,
-    /// One waited for a lock of the other.
+    /// A request waited for another transaction's lock.
     Wait,
-    /// The wait would never have ended.
+    /// A lock wait closed a cycle.
     Deadlock,
-    /// One had read what the other has changed.
+    /// A read refresh found a newer commit.
     Refresh,
 }
 
@@ -40,25 +41,25 @@ impl Clash {
     const NAMES: [&str; 4] = ["write_conflict", "lock_wait", "deadlock", "refresh_conflict"];
 }
 
-/// Whether a key refuses a transaction because another one has committed it meanwhile.
+/// True if `error` is a write conflict with another transaction.
 pub(crate) fn is_conflict(error: &KeyError) -> bool {
-    // Who was rolled back has met itself.
+    // A transaction that finds its own rollback record conflicts with no other.
     matches!(error, KeyError::Conflict(Conflict { reason, .. }) if *reason != ConflictReason::SelfRolledBack)
 }
 
-/// The same of a command that failed as a whole.
+/// As [`is_conflict`], for the error of a whole command.
 pub(crate) fn has_conflict(error: &MvccError) -> bool {
     matches!(error, MvccError::Key(error) if is_conflict(error))
 }
 
-/// Clashes by range.
+/// Conflict counts by range.
 #[derive(Debug)]
 pub(crate) struct Contention(Mutex<Table>);
 
 #[derive(Debug)]
 struct Table {
     ranges: HashMap<RangeId, Tally>,
-    /// Of the next clash.
+    /// The weight of the next conflict.
     weight: f64,
 }
 
@@ -93,7 +94,7 @@ impl Contention {
         }
     }
 
-    /// Those that are told of, in the order of their ids.
+    /// The exported ranges, ordered by id.
     fn shown(&self) -> Vec<(RangeId, Tally)> {
         let mut all: Vec<_> = self.0.lock().ranges.iter().map(|(id, it)| (*id, *it)).collect();
         all.sort_by(|a, b| b.1.weight.total_cmp(&a.1.weight).then(a.0.cmp(&b.0)));
@@ -111,7 +112,7 @@ struct Labels {
 
 impl Collector for Contention {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let help = "Times that transactions were in each other's way, where that happens most";
+        let help = "Conflicts between transactions, in the most contended ranges";
         let name = "cribwork_kv_contention";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
         for (range, tally) in self.shown() {
@@ -126,7 +127,7 @@ impl Collector for Contention {
 
 #[cfg(test)]
 impl Contention {
-    /// Of one range, in the order of [`Clash`].
+    /// The counts of one range, in the order of [`ConflictKind`].
     pub(crate) fn counts(&self, range: RangeId) -> [u64; 4] {
         self.0.lock().ranges.get(&range).copied().unwrap_or_default().counts
     }
@@ -147,7 +148,7 @@ mod tests {
     fn few_of_many_ranges_are_told_of() {
         let contention = Contention::default();
         for clash in 0..50_000 {
-            // Half of them in ten ranges, the others everywhere.
+            // Half of the conflicts are in ten ranges, the others in a new range each.
             let range = if clash % 2 == 0 { 1 + clash / 2 % 10 } else { 100 + clash };
             contention.note(RangeId(range), Clash::Write);
         }
@@ -165,7 +166,7 @@ mod tests {
         }
         assert_eq!(shown(&contention), (2..=11).collect::<Vec<_>>());
         contention.note(RangeId(1), Clash::Deadlock);
-        assert_eq!(contention.counts(RangeId(1)), [0, 1_000_000, 1, 0], "counts do not fade");
+        assert_eq!(contention.counts(RangeId(1)), [0, 1_000_000, 1, 0], "counts do not decay");
     }
 
     #[test]

@@ -1,9 +1,9 @@
-//! For whom a request is: the checks of `kvrpcpb.Context`, in the order of TiKV.
+//! Checks of `kvrpcpb.Context`, in TiKV's order.
 //!
-//! Store, range and replica are compared at once; leadership, term, epoch and keys only once a
-//! snapshot is taken, against the descriptor that belongs to it. A request without a range (or for
-//! range 0, which is the placement group and no part of the key space) finds no range; one without an
-//! epoch has none that matches, and one without a peer is for no store.
+//! Store, range and replica are checked first. Leadership, term, epoch and keys are checked once a snapshot is taken,
+//! against that snapshot's descriptor. A request without a range gets `region_not_found`, and so does one for range 0,
+//! which is the placement group and not part of the key space. A request without an epoch gets `epoch_not_match`, and
+//! one without a peer gets `store_not_match`.
 
 use std::sync::Arc;
 
@@ -16,18 +16,18 @@ use cribwork_types::{KeyRange, RangeDescriptor, RangeEpoch, RangeId, StoreId, ke
 
 use crate::failure::{self, Failure};
 
-/// Most right neighbours named to a client whose epoch is old.
+/// Maximum number of right neighbours listed in an `epoch_not_match` error.
 const NEIGHBOURS_MAX: u64 = 16;
 
-/// A replica, and under which circumstances the request is for it.
+/// The replica that a request addresses, and the conditions under which it may serve the request.
 pub(crate) struct Target {
     pub(crate) replica: Arc<Replica>,
     epoch: RangeEpoch,
-    /// Zero: any.
+    /// The term that the request expects; zero accepts any.
     term: u64,
-    /// The replica may read although another one leads.
+    /// Follower reads are allowed.
     pub(crate) may_follow: bool,
-    /// It may do so without asking that one, where it knows that nothing is missing.
+    /// Stale reads are allowed: a follower may skip ReadIndex at or below its closed timestamp.
     pub(crate) may_be_stale: bool,
 }
 
@@ -61,14 +61,14 @@ impl Target {
         }
         let epoch = context.region_epoch.map(RangeEpoch::from).unwrap_or_default();
         let may_be_stale = context.stale_read || at_work(Quirk::ReadAnywhere);
-        // Who asks one that differs is sent to its leader, as if it had asked for that.
+        // An inconsistent replica serves no follower reads: it redirects the client to the leader.
         let may_follow = (context.replica_read || may_be_stale) && !replica.differs();
         let may_be_stale = may_be_stale && may_follow;
         Ok(Self { replica, epoch, term: context.term, may_follow, may_be_stale })
     }
 
-    /// Checks term and epoch against those of a snapshot. Data hangs on bounds only, so only the
-    /// version counts.
+    /// Checks the request's term and epoch against those of a snapshot. Only the epoch's version is compared, because
+    /// data depends on the range's bounds and not on its members.
     pub(crate) fn check(
         &self,
         multi: &MultiRaft,
@@ -81,7 +81,7 @@ impl Target {
         self.check_version(multi, descriptor.epoch)
     }
 
-    /// Checks that `epoch` stands for the bounds that the request was made for.
+    /// Checks that `epoch` has the version, and therefore the bounds, that the request expects.
     pub(crate) fn check_version(
         &self,
         multi: &MultiRaft,
@@ -93,8 +93,8 @@ impl Target {
         }
     }
 
-    /// The range as it is now, and its right neighbours here: one for each split that the request
-    /// missed, as far as they are known.
+    /// An `epoch_not_match` error that lists the current range and its local right neighbours: at most one for each
+    /// split that the request missed.
     pub(crate) fn epoch_not_match(&self, multi: &MultiRaft) -> Failure {
         let mut current = vec![self.replica.descriptor()];
         let missed = current[0].epoch.version.saturating_sub(self.epoch.version);
@@ -111,7 +111,7 @@ impl Target {
     }
 }
 
-/// For requests of this store to itself that hold only while the range is as it was read.
+/// The context for an internal request that is valid only while the range has the term and epoch of `handle`.
 pub fn as_read(handle: &ReadHandle, store: StoreId) -> Option<Context> {
     let range = &handle.descriptor;
     Some(Context {
@@ -123,7 +123,7 @@ pub fn as_read(handle: &ReadHandle, store: StoreId) -> Option<Context> {
     })
 }
 
-/// Checks that a plain key of the raw API lies in the range: its bytes are compared as they are.
+/// Checks that a raw key lies in the range. Raw keys are compared unencoded.
 pub(crate) fn raw_key(range: &RangeDescriptor, raw: &[u8]) -> Result<(), Failure> {
     match range.span.contains(raw) || has(Bug::SkipRequestCheck) {
         true => Ok(()),
@@ -131,7 +131,7 @@ pub(crate) fn raw_key(range: &RangeDescriptor, raw: &[u8]) -> Result<(), Failure
     }
 }
 
-/// Checks that a plain key of a transaction lies in the range: its encoding is compared.
+/// Checks that a plain transactional key lies in the range. Its encoded form is compared.
 pub(crate) fn txn_key(range: &RangeDescriptor, plain: &[u8]) -> Result<(), Failure> {
     match range.span.contains(&key::encode(plain)) || has(Bug::SkipRequestCheck) {
         true => Ok(()),
@@ -159,7 +159,7 @@ pub fn txn_span(range: &RangeDescriptor, keys: &KeyRange) -> KeySpan {
     KeySpan::of(keys).clip(&range.span)
 }
 
-/// The interval that a scan asks for: a reverse one names its upper bound first.
+/// The interval that a scan covers. A reverse scan names its upper bound first.
 pub(crate) fn scanned(start: bytes::Bytes, end: bytes::Bytes, reverse: bool) -> KeyRange {
     match reverse {
         false => KeyRange { start, end },

@@ -338,7 +338,9 @@ impl Core {
     /// As [`Core::check_ts`], for a timestamp that is written down: it has to be a point in time.
     pub(crate) fn check_written_ts(&self, ts: Timestamp) -> Result<(), Failure> {
         match ts {
-            Timestamp::MAX => Err(Failure::Refused("the newest timestamp of all is none".into())),
+            Timestamp::MAX => {
+                Err(Failure::Refused("the maximum timestamp is not allowed here".into()))
+            }
             ts => self.check_ts(ts),
         }
     }

@@ -1,11 +1,11 @@
-//! `UnsafeDestroyRange`: everything that transactions have written to an interval of keys goes at once, in the
-//! whole cluster.
+//! `UnsafeDestroyRange`: deletes all transactional data in an interval of keys, in the whole cluster.
 //!
-//! Clients send it to every store, and each of them sees to all ranges: one whose leader moves from a store
-//! that has not been asked yet to one that has answered already would be left out.
+//! Clients send it to every store, and each store covers all ranges, not only those that it leads. Otherwise a range
+//! would be missed if its leadership moved from a store that has not received the request yet to one that has already
+//! responded.
 //!
-//! It goes on when its client has given up. Whoever asks again has every range looked at again, for somebody may have
-//! written since; but where nothing is left that is quick.
+//! The command continues after its client has given up. A retry checks every range again, because there may be new
+//! writes, but that is fast for ranges that are already empty.
 
 use std::sync::Arc;
 

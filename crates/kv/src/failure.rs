@@ -1,4 +1,4 @@
-//! Why a request was not served, before it is known what its answer looks like.
+//! Why a request failed, independent of how its response type encodes that.
 
 use cribwork_multiraft::RaftError;
 use cribwork_mvcc::MvccError;
@@ -11,31 +11,31 @@ use cribwork_types::{
 use crate::key_error::key_error;
 use cribwork_rpc::ServerError;
 
-/// What an error text begins with if the write may or may not take effect.
+/// The prefix of an error text if the write may or may not take effect.
 pub const UNDETERMINED: &str = "undetermined: ";
 
-/// How long a client should wait after an internal queue was full, milliseconds.
+/// Milliseconds that a client should back off after an internal queue was full.
 const QUEUE_BACKOFF_MS: u64 = 20;
 
-/// Why a request was not served.
+/// Why a request failed.
 #[derive(Clone, Debug)]
 pub enum Failure {
-    /// Wrong place or time; the request certainly had no effect.
+    /// A region error: the request had no effect, and may be retried.
     Region(Box<errorpb::Error>),
-    /// A key refuses it.
+    /// A key error, such as a lock or a write conflict.
     Key(Box<kvrpcpb::KeyError>),
-    /// It asks for what is not there or not allowed; the text says what.
+    /// The request is invalid or unsupported; the text says why.
     Refused(String),
     /// The store failed.
     Internal(String),
-    /// It may or may not take effect.
+    /// The write may or may not take effect.
     Undetermined(String),
-    /// It was relayed to the leader, and no answer came back. It may or may not take effect.
+    /// The write was relayed to the leader, and no response came back. It may or may not take effect.
     RelayFailed(String),
 }
 
 impl Failure {
-    /// The words for answers that have room for words only.
+    /// The failure as text, for responses whose error field is a string.
     pub fn into_text(self) -> String {
         match self {
             Failure::Region(error) => error.message,
@@ -50,7 +50,7 @@ impl Failure {
         }
     }
 
-    /// The failure for answers that have room for a key error.
+    /// The failure as a key error, for responses that have such a field.
     pub(crate) fn into_key_error(self) -> kvrpcpb::KeyError {
         match self {
             Failure::Key(error) => *error,
@@ -61,8 +61,7 @@ impl Failure {
         }
     }
 
-    /// What became of a proposal. Other than for a read, a replica that goes away in the middle
-    /// leaves the outcome open.
+    /// Converts the error of a proposal. Unlike for a read, a shutdown of the replica leaves the outcome undetermined.
     pub(crate) fn of_proposal(error: RaftError) -> Self {
         match error {
             RaftError::Shutdown => Failure::Undetermined(error.to_string()),
@@ -71,14 +70,15 @@ impl Failure {
     }
 }
 
-/// The answer would be larger than `limit` bytes. It is not cut short: clients take a short one for all there is.
+/// The response would exceed `limit` bytes. It is refused and not truncated, because clients treat a short response as
+/// complete.
 pub(crate) fn answer_too_large(limit: usize, setting: Option<&str>) -> Failure {
     let or_raise = setting.map(|name| format!(", or raise {name}")).unwrap_or_default();
     Failure::Refused(format!("{ANSWER_TOO_LARGE}{limit} bytes: ask for fewer keys{or_raise}"))
 }
 
-/// A failure that a retry will not cure, as a region error. `raft_entry_too_large` is the one region error that all of
-/// TiKV's clients hand to their caller at once, with its message.
+/// Encodes a failure that is not retryable as a region error. `raft_entry_too_large` is the only region error that all
+/// of TiKV's clients return to their caller at once, with its message.
 pub(crate) fn permanent(failure: Failure) -> Failure {
     let message = match failure {
         Failure::Refused(text) => format!("{REFUSED}{text}"),
@@ -93,7 +93,7 @@ fn region(message: String, fill: impl FnOnce(&mut errorpb::Error)) -> Failure {
     Failure::Region(Box::new(error))
 }
 
-/// A bound was reached.
+/// A limit was reached: `server_is_busy`.
 pub fn busy(reason: impl Into<String>, backoff_ms: u64) -> Failure {
     let reason = reason.into();
     region(reason.clone(), |error| {
@@ -102,7 +102,7 @@ pub fn busy(reason: impl Into<String>, backoff_ms: u64) -> Failure {
     })
 }
 
-/// No replica of the range is here, or the request names no range at all.
+/// This store has no replica of the range, or the request names no range.
 pub(crate) fn region_not_found(range: RangeId, message: String) -> Failure {
     region(message, |error| {
         let region_id = range.get();
@@ -126,11 +126,11 @@ pub(crate) fn mismatch_peer_id(requested: u64, actual: u64) -> Failure {
     })
 }
 
-/// Another replica leads, or none that is known.
+/// Another replica is the leader, or no leader is known.
 pub(crate) fn not_leader(range: RangeId, leader: Option<ReplicaDescriptor>) -> Failure {
     let message = match leader {
         Some(leader) => format!("range {range} is led by store {}", leader.store),
-        None => format!("range {range} has no leader that is known here"),
+        None => format!("range {range} has no known leader"),
     };
     region(message, |error| {
         error.not_leader =
@@ -138,7 +138,7 @@ pub(crate) fn not_leader(range: RangeId, leader: Option<ReplicaDescriptor>) -> F
     })
 }
 
-/// A follower cannot read yet.
+/// A follower read failed: ReadIndex got no result, or the replica has not applied that index.
 pub(crate) fn read_index_not_ready(range: RangeId, reason: String) -> Failure {
     region(reason.clone(), |error| {
         let region_id = range.get();
@@ -146,9 +146,9 @@ pub(crate) fn read_index_not_ready(range: RangeId, reason: String) -> Failure {
     })
 }
 
-/// A follower cannot serve a stale read by itself.
+/// A stale read is above the follower's closed timestamp.
 pub(crate) fn data_is_not_ready(range: RangeId, replica: ReplicaId, safe_ts: Timestamp) -> Failure {
-    region(format!("range {range} is settled here up to timestamp {safe_ts}"), |error| {
+    region(format!("the closed timestamp of range {range} on this store is {safe_ts}"), |error| {
         error.data_is_not_ready = Some(errorpb::DataIsNotReady {
             region_id: range.get(),
             peer_id: replica.get(),
@@ -157,7 +157,7 @@ pub(crate) fn data_is_not_ready(range: RangeId, replica: ReplicaId, safe_ts: Tim
     })
 }
 
-/// Too few disks of the range have room for new data.
+/// Too few of the range's stores have disk space for new data.
 fn disk_full(reason: String, stores: &[StoreId]) -> Failure {
     region(reason.clone(), |error| {
         let store_id = stores.iter().map(|store| store.get()).collect();
@@ -172,7 +172,7 @@ pub(crate) fn stale_command(requested: u64, actual: u64) -> Failure {
     })
 }
 
-/// The range has changed its shape; `current` is what took its place, itself first.
+/// The range was split or merged. `current` lists the ranges that now cover it, itself first.
 pub(crate) fn epoch_not_match<'d>(
     range: RangeId,
     current: impl Iterator<Item = &'d RangeDescriptor>,
@@ -183,7 +183,7 @@ pub(crate) fn epoch_not_match<'d>(
     })
 }
 
-/// A key lies outside the range although the epochs agree.
+/// A key lies outside the range although the epochs match.
 pub(crate) fn key_not_in_region(key: &[u8], range: &RangeDescriptor) -> Failure {
     let message = format!("key {} is not in range {} {}", key.escape_ascii(), range.id, range.span);
     region(message, |error| {
@@ -220,7 +220,7 @@ impl From<RaftError> for Failure {
             RaftError::Behind { range, .. } => read_index_not_ready(range, message),
             RaftError::DiskFull { stores, .. } => disk_full(message, &stores),
             RaftError::Undetermined { .. } => Failure::Undetermined(message),
-            // The instance is rebuilt, here or elsewhere: whoever asks again finds a leader.
+            // The Raft instance is being rebuilt. A retry finds a leader, on this store or another.
             RaftError::Fatal { range, .. } => not_leader(range, None),
             RaftError::Shutdown => region(message, |error| {
                 error.not_leader = Some(errorpb::NotLeader::default());

@@ -1,18 +1,18 @@
-//! Reads at replicas that do not lead.
+//! Follower reads, through batched ReadIndex requests to the leader.
 //!
 //! ```text
-//!  reader --+                               leader: keep commits above the newest snapshot,
-//!  reader --+--> one question at a time -->         wait for those below it, prove leadership
-//!  reader --+    for each range                       |
-//!                 apply the log up to there <-- index-+
+//!  reader --+                                leader: raise max_ts, wait for in-memory locks,
+//!  reader --+--> one ReadIndex in flight -->         confirm leadership
+//!  reader --+    for each range                        |
+//!                 apply the log up to it <--- index ---+
 //!                  '--> engine snapshot --> mvcc
 //! ```
 //!
-//! Readers that come while a question is under way ask the next one together. So a follower asks about each range no
-//! more often than its leader answers, however much is read.
+//! Reads that arrive while a ReadIndex is in flight share the next one. So a follower sends at most one request for
+//! each range and round trip, however many reads it serves.
 //!
-//! The question names no epoch. A leader whose range was split or merged names an entry behind that, so the
-//! follower's view shows it, and the request's epoch is compared with that.
+//! The ReadIndex request carries no epoch. If the range was split or merged, the leader returns an index at or after
+//! that entry. The follower's snapshot then has the new epoch, and the read's epoch is checked against it.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -37,18 +37,18 @@ use crate::parts::RangeOps;
 use crate::settled::Settled;
 use crate::walk::after;
 
-/// How long a follower tries to serve a read: less than clients wait for an answer.
+/// How long a follower tries to serve a read. Less than the timeout of clients.
 const READ_LIMIT: Duration = Duration::from_secs(1);
-/// How long one question may take. A leader that needs longer has no majority, or is none.
+/// The timeout of one ReadIndex request. A leader that needs longer has lost its quorum or its leadership.
 const ANSWER_LIMIT: Duration = Duration::from_millis(500);
-/// Pause before the next question after one that failed.
+/// Pause after a failed ReadIndex request.
 const RETRY: Duration = Duration::from_millis(20);
-/// Intervals that one question names; of more, one is named that holds them all.
+/// Maximum intervals in one ReadIndex request. More are replaced by one interval that covers them all.
 const SPANS_MAX: usize = 256;
 
 impl Core {
-    /// A linearizable view of what `reading` names, for a read at `ts` (nothing, and zero, for what has no
-    /// versions): by the replica's own lead or, if the request allows that, behind its leader.
+    /// A linearizable snapshot for a read of `read_set` at `ts` (empty and zero for unversioned data). The leader
+    /// serves it directly; a follower serves it after ReadIndex, if the request allows follower reads.
     pub(crate) async fn view(
         &self,
         target: &Target,
@@ -82,16 +82,16 @@ impl Core {
                     self.metrics.follower_reads.inc();
                     return Ok(handle);
                 }
-                // Its client goes to the leader.
+                // The client retries a stale read at the leader.
                 Err(_) if target.may_be_stale => return Err(self.not_settled(target)),
                 Err(failure) if self.runtime.now() >= deadline => return Err(failure),
-                // Leadership moves, or the range is taking another shape.
+                // A leadership transfer, split or merge is in progress.
                 Err(_) => self.runtime.sleep(RETRY).await,
             }
         }
     }
 
-    /// Answers a follower: up to which entry it has to have applied the range that this replica leads.
+    /// Serves a follower's ReadIndex request. Returns the index that the follower must apply before it reads.
     pub(crate) async fn read_index(&self, request: ReadIndexRequest) -> Result<u64, Failure> {
         let target = self.target(request.context.as_ref())?;
         target.replica.hurry_followers();
@@ -103,29 +103,29 @@ impl Core {
         let spans: Vec<KeySpan> = request.ranges.into_iter().map(span).collect();
         self.make_way(target.replica.range_id(), Reading::Spans(&spans), ts).await?;
         target.replica.read().await?;
-        // All that had been answered for when the proof began is applied here.
+        // Every write that was acknowledged before the leadership check began is applied here.
         Ok(target.replica.applied_index())
     }
 }
 
-/// What readers of one range want to know.
+/// The reads of one range that share a ReadIndex request.
 pub(crate) struct Question {
     pub(crate) leader: ReplicaDescriptor,
-    /// The newest snapshot that is read.
+    /// The highest read timestamp.
     pub(crate) ts: Timestamp,
     /// Plain keys.
     pub(crate) spans: Vec<KeyRange>,
     pub(crate) readers: Vec<oneshot::Sender<Result<u64, Failure>>>,
 }
 
-/// The questions of this store's followers to their leaders.
+/// Sends the ReadIndex requests of this store's followers, and keeps their closed timestamps.
 pub(crate) struct Questions {
     pub(crate) ranges: Arc<dyn RangeOps>,
     pub(crate) runtime: Arc<dyn Runtime>,
     asked: Counter,
-    /// Ranges with a question under way, and what is asked next.
+    /// The ranges with a request in flight, and the next batch of each.
     under_way: Mutex<HashMap<RangeId, Option<Question>>>,
-    /// Of ranges that stale reads were for: what nobody has to ask for any more.
+    /// The closed timestamps of the ranges that have received stale reads.
     pub(crate) settled: Mutex<HashMap<RangeId, Settled>>,
 }
 
@@ -139,7 +139,7 @@ impl Questions {
         Arc::new(Self { ranges, runtime, asked, under_way, settled })
     }
 
-    /// Up to which entry a replica of `range` has to have applied its log to serve a read that begins now.
+    /// Returns the index that a replica of `range` must apply to serve a read that begins now.
     async fn ask(
         self: &Arc<Self>,
         range: RangeId,
@@ -169,7 +169,7 @@ impl Questions {
         answer.await.unwrap_or_else(|_| Err(stopped()))
     }
 
-    /// Puts one question after the other until nobody has any.
+    /// Sends one batch after the other until no read is left.
     async fn work(self: Arc<Self>, range: RangeId, first: Question) {
         let mut next = Some(first);
         while let Some(mut question) = next {
@@ -187,7 +187,7 @@ impl Questions {
         }
     }
 
-    /// Puts one question.
+    /// Sends one ReadIndex request.
     pub(crate) async fn put(&self, range: RangeId, question: Question) -> Result<u64, Failure> {
         self.asked.inc();
         let Question { leader, ts, spans, .. } = question;
@@ -206,16 +206,16 @@ impl Questions {
                 Some(error) => error.message,
             },
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("store {} does not answer", leader.store),
+            Err(_) => format!("store {} did not respond in time", leader.store),
         };
         Err(failure::read_index_not_ready(range, why))
     }
 }
 
 impl Question {
-    /// Asks for what `earlier` wants to know, too.
+    /// Adds the reads of `earlier` to this batch.
     fn join(&mut self, earlier: Question) {
-        // The newest of all moves no commit, and none hides from it: what the others need counts.
+        // A read at `Timestamp::MAX` neither raises `max_ts` nor waits for locks, so the other timestamp applies.
         self.ts = match (self.ts, earlier.ts) {
             (Timestamp::MAX, ts) | (ts, Timestamp::MAX) => ts,
             (one, other) => one.max(other),
@@ -225,7 +225,7 @@ impl Question {
     }
 }
 
-/// `spans`, or the smallest interval that holds all of them if they are too many.
+/// `spans`, or the smallest interval that covers them if there are too many.
 fn bounded(spans: Vec<KeyRange>) -> Vec<KeyRange> {
     if spans.len() <= SPANS_MAX {
         return spans;
@@ -238,7 +238,7 @@ fn bounded(spans: Vec<KeyRange>) -> Vec<KeyRange> {
     vec![KeyRange { start, end }]
 }
 
-/// What is read, as intervals of plain keys.
+/// The read set as intervals of plain keys.
 fn spans(reading: Reading<'_>) -> Vec<KeyRange> {
     let plain = |bound: &Bytes| key::decode(bound).map(Bytes::from).unwrap_or_default();
     let interval = |span: &KeySpan| {

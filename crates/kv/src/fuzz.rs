@@ -1,5 +1,5 @@
-//! Hostile requests: every command of the batch stream, and those of `cribwork.txn.Txn`, with fields changed at
-//! random, served by a node over real Raft groups.
+//! Fuzz targets: every command of the batch stream and of `cribwork.txn.Txn`, with randomly mutated fields, served by a
+//! node over real Raft groups.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -15,9 +15,9 @@ use tokio::time::timeout;
 use crate::batch::Starter;
 use crate::testing::{LOW, Node};
 
-/// How long one command may take: a command that waits for ever is a finding as well.
+/// How long one command may take. A command that hangs is a finding too.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
-/// Commands after which a node is replaced, so that what they wrote does not pile up.
+/// Commands after which the node is replaced, so that their data does not accumulate.
 const COMMANDS_PER_NODE: usize = 2_000;
 
 macro_rules! with_context {
@@ -29,7 +29,7 @@ macro_rules! with_context {
     };
 }
 
-/// Lets a command pass the first checks, which random bytes never do.
+/// Gives a command a valid context, which random bytes never produce.
 fn aim(cmd: &mut Cmd, node: &Node) {
     with_context!(cmd, node.context(LOW),
         Get BatchGet Scan Prewrite Commit Cleanup BatchRollback CheckTxnStatus TxnHeartBeat ScanLock
@@ -88,18 +88,18 @@ fn seeds() -> Vec<Vec<u8>> {
     cmds.into_iter().map(|cmd| Request { cmd: Some(cmd) }.encode_to_vec()).collect()
 }
 
-/// Runs one command to its answer: the kind of answer, and how it was wrong if it was.
+/// Runs one command, and returns the shape of its response.
 async fn answer(node: &Node, cmd: Cmd) -> String {
     let core = node.service.core.clone();
     let mut answered = None;
     let run = Starter::detached(&core, &cmd).start(cmd, |now| answered = Some(now));
     if let Some(run) = run {
-        answered = Some(timeout(ANSWER_LIMIT, run).await.expect("an answer in time"));
+        answered = Some(timeout(ANSWER_LIMIT, run).await.expect("a response in time"));
     }
-    words(&answered.expect("an answer, now or later").reply)
+    words(&answered.expect("a response, inline or later").reply)
 }
 
-/// Of an answer: numbers and keys would make every one a new shape.
+/// Only the words of a response. With numbers and keys, every response would be a new shape.
 fn words(reply: &impl std::fmt::Debug) -> String {
     let reply = format!("{reply:?}");
     let words = reply.chars().filter(|letter| letter.is_ascii_alphabetic() || *letter == ' ');
@@ -119,7 +119,7 @@ fn served_requests() {
         }
         let (node, served) = node.as_mut().expect("just made");
         *served += 1;
-        // Sometimes as it came: the context is input, too.
+        // Some commands keep their context, because that is input too.
         if bytes.len() % 8 != 0 {
             aim(&mut cmd, node);
         }
@@ -164,7 +164,7 @@ fn traces_requests() {
             request.context = node.context(LOW);
         }
         let answer = tokio.block_on(async { timeout(ANSWER_LIMIT, node.call(request)).await });
-        Shape::of(&words(&answer.expect("an answer in time")))
+        Shape::of(&words(&answer.expect("a response in time")))
     });
 }
 
@@ -180,7 +180,7 @@ fn refresh_requests() {
         RefreshRequest { context: node.context(LOW), start_ts: 30 << 18, to, spans }.encode_to_vec()
     };
     let seeds = [
-        // Changed; locked; outside.
+        // A changed key, a locked key, and a key outside the range.
         seed(vec![span("a", "a\0", 5 << 18)], 1 << 40),
         seed(vec![span("a", "b", 1 << 40), span("b", "d", 1 << 40)], 1 << 41),
         seed(vec![span("x", "", 5 << 18)], 40 << 18),
@@ -192,6 +192,6 @@ fn refresh_requests() {
             request.context = node.context(LOW);
         }
         let answer = tokio.block_on(async { timeout(ANSWER_LIMIT, node.call(request)).await });
-        Shape::of(&words(&answer.expect("an answer in time")))
+        Shape::of(&words(&answer.expect("a response in time")))
     });
 }

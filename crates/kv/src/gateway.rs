@@ -1,9 +1,9 @@
-//! `tikvpb.Tikv` as the gRPC port mounts it: the generated server, and what that cannot do.
+//! `tikvpb.Tikv` as a node's gRPC port mounts it: the generated server, plus what that server cannot do.
 //!
-//! * A request with the header `tikv-forwarded-host` is passed on to that store. Clients set it when they cannot reach a
-//!   store themselves.
-//! * `BatchCommands` is read by [`BatchMessages`] and answered by [`AnswerBody`].
-//! * A unary answer that is not tiny is sent by [`AnswerBody`] too, so that it counts against the answer budget.
+//! * A request with the header `tikv-forwarded-host` is forwarded to that store. Clients set the header when they
+//!   cannot reach a store themselves.
+//! * `BatchCommands` messages are decoded and encoded here, so that a stream keeps no buffer of its largest message.
+//! * A unary response of more than a few kilobytes is encoded here too, so that it counts against the response budget.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -30,27 +30,28 @@ use cribwork_rpc::dialect::Dialect;
 use cribwork_rpc::guests::Guest;
 use cribwork_rpc::{AddressBook, PeerClients};
 
-/// The path of the batch stream.
+/// The HTTP path of the `BatchCommands` stream.
 pub const BATCH_PATH: &str = "/tikvpb.Tikv/BatchCommands";
 /// Names the store that a request is meant for, by its advertised address.
 const FORWARDED_HOST: &str = "tikv-forwarded-host";
 
-/// A request extension that says that the request came through the gateway, and on which connection.
+/// A request extension that marks a request as received by the gateway, and names its connection.
 #[derive(Clone)]
 pub(crate) struct Via(Option<Arc<Guest>>);
 
 impl Via {
-    /// Closes that connection.
+    /// Returns a function that closes the connection.
     pub(crate) fn disconnect(self) -> Disconnect {
         Box::new(move || {
             if let Some(connection) = &self.0 {
-                connection.close("it does not read its answers");
+                connection.close("the client does not read its responses");
             }
         })
     }
 }
 
-/// A response extension that holds the real answer. The gateway sends it in place of the generated server's empty one.
+/// A response extension that holds the real response. The gateway sends it in place of the generated server's empty
+/// one.
 #[derive(Clone)]
 pub(crate) struct Prepared(Arc<Mutex<Option<Outgoing>>>);
 
@@ -60,14 +61,15 @@ impl Prepared {
     }
 }
 
-/// Passes requests on to other stores of the cluster, and to no other address.
+/// Forwards requests to other stores of the cluster, and to no other address.
 pub struct Forwarder {
     addresses: Arc<AddressBook>,
-    /// Not shared with the node's own calls: a client that reads slowly uses up a connection's flow-control window.
+    /// Not shared with the node's own RPCs: a client that reads slowly uses up a connection's flow-control window.
     peers: PeerClients,
 }
 
 impl Forwarder {
+    /// A forwarder that reaches the stores in `addresses` through `connector`.
     pub fn new(
         addresses: Arc<AddressBook>,
         connector: Arc<dyn Connector>,
@@ -84,7 +86,8 @@ impl Forwarder {
         let mut stores = self.addresses.all().into_iter();
         let Some(address) = stores.find(|store| *host == store.address).map(|store| store.address)
         else {
-            let why = format!("{FORWARDED_HOST} names {host:?}, which is no store of this cluster");
+            let why =
+                format!("{FORWARDED_HOST} names {host:?}, which is not a store of this cluster");
             return Err(Status::invalid_argument(why));
         };
         let unreachable = |error: &dyn std::error::Error| {
@@ -96,7 +99,7 @@ impl Forwarder {
     }
 }
 
-/// The service. Cheap to clone.
+/// The tower service that serves `tikvpb.Tikv` on a node's gRPC port. Cheap to clone.
 #[derive(Clone)]
 pub struct Gateway {
     kv: KvService,
@@ -105,6 +108,7 @@ pub struct Gateway {
 }
 
 impl Gateway {
+    /// Serves requests with `kv`, and passes those for other stores to `forwarder`.
     pub fn new(kv: KvService, forwarder: Forwarder) -> Self {
         let unary = TikvServer::new(kv.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)

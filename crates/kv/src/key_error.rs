@@ -1,9 +1,9 @@
-//! Key errors and locks on the wire.
+//! Converts key errors and locks to their wire format.
 
 use cribwork_mvcc::{Assertion, KeyError, LockInfo};
 use cribwork_proto::kvrpcpb;
 
-/// A key error as `kvrpcpb.KeyError`.
+/// Converts a key error to `kvrpcpb.KeyError`.
 pub(crate) fn key_error(error: KeyError) -> kvrpcpb::KeyError {
     let mut wire = kvrpcpb::KeyError::default();
     match error {
@@ -34,7 +34,7 @@ pub(crate) fn key_error(error: KeyError) -> kvrpcpb::KeyError {
             wire.txn_not_found = Some(kvrpcpb::TxnNotFound { start_ts, primary_key });
         }
         KeyError::TxnLockNotFound { start_ts, key } => {
-            // The text is what clients older than the field read.
+            // Clients that predate `txn_lock_not_found` read this text.
             wire.retryable = format!("TxnLockNotFound: {start_ts} on {}", key.escape_ascii());
             wire.txn_lock_not_found = Some(kvrpcpb::TxnLockNotFound { key });
         }
@@ -65,7 +65,8 @@ pub(crate) fn key_error(error: KeyError) -> kvrpcpb::KeyError {
     wire
 }
 
-/// A lock as `kvrpcpb.LockInfo`, every field filled: clients decide by all of them.
+/// Converts a lock to `kvrpcpb.LockInfo`. Every field is set, because lock resolution in clients depends on all of
+/// them.
 pub(crate) fn lock_info(lock: LockInfo) -> kvrpcpb::LockInfo {
     kvrpcpb::LockInfo {
         primary_lock: lock.primary,

@@ -1,4 +1,7 @@
-//! Keys in 64 bits, as TiKV names them to TiDB: FarmHash's Fingerprint64, which is the same everywhere and for ever.
+//! The 64-bit key hash in deadlock errors: FarmHash's Fingerprint64, which TiDB compares with its own hash of the key.
+//!
+//! The `farmhash` crate (1.1.5) is not used, because it differs from the reference algorithm for lengths that are
+//! multiples of 64, from 128 up: it hashes the last block twice.
 
 use std::num::Wrapping as W;
 
@@ -6,7 +9,7 @@ const K0: W<u64> = W(0xC3A5_C85C_97CB_3127);
 const K1: W<u64> = W(0xB492_B66F_BE98_F273);
 const K2: W<u64> = W(0x9AE1_6A3B_2F90_404F);
 
-/// Bytes that a long key is taken in at a time.
+/// A long key is hashed in blocks of this many bytes.
 const BLOCK: usize = 64;
 
 /// The hash of a plain key.
@@ -80,7 +83,7 @@ fn medium(key: &[u8]) -> W<u64> {
     mix(rotate(d + e, 43) + rotate(f, 30) + g, d + rotate(e + a, 18) + f, factor)
 }
 
-/// What is known of a long key after some of its blocks.
+/// The hash state of a long key between blocks.
 struct State {
     x: W<u64>,
     y: W<u64>,
@@ -121,7 +124,7 @@ fn long(key: &[u8]) -> W<u64> {
     state.w.0 += W((key.len() as u64 - 1) % BLOCK as u64);
     state.v.0 += state.w.0;
     state.w.0 += state.v.0;
-    // The last block is a whole one: what is missing comes from the one before.
+    // The last block is always full: it overlaps the one before if necessary.
     state.take(&key[key.len() - BLOCK..], factor, W(9));
     let State { x, y, z, v, w } = state;
     mix(mix(v.0, w.0, factor) + fold(y) * K0 + z, mix(v.1, w.1, factor) + x, factor)

@@ -1,13 +1,13 @@
-//! In-memory locks on keys, held while a command is evaluated, replicated and applied.
+//! Latches: in-memory locks on keys, held while a command is evaluated, replicated and applied.
 //!
-//! A latch is a *slot*: the hash of a key. Two keys that share a slot wait for each other without
-//! need, which is harmless. A command takes its slots one by one in ascending order, so no cycle of
-//! waiting can close; each slot is handed on in the order of arrival.
+//! A latch is a *slot*: the hash of a key. Two keys that share a slot wait for each other needlessly, which is
+//! harmless. A command acquires its slots one by one in ascending order, so latches cannot deadlock. Each slot is
+//! granted in FIFO order.
 //!
 //! Invariants:
-//! - at most one owner a slot;
-//! - a place in a queue is given up when the future that waits in it is dropped, and a slot that was
-//!   handed to such a future at the same moment is handed on.
+//! - A slot has at most one owner.
+//! - Dropping a waiting future removes it from the queue. If the slot was granted to it at the same moment, the slot
+//!   passes to the next waiter.
 
 use std::collections::hash_map::{DefaultHasher, Entry};
 use std::collections::{HashMap, VecDeque};
@@ -30,7 +30,7 @@ pub(crate) fn slot(cf: Cf, key: &[u8]) -> u64 {
     hasher.finish()
 }
 
-/// Too many commands wait already.
+/// The limit on waiting commands is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TooManyWaiters;
 
@@ -38,7 +38,7 @@ pub(crate) struct TooManyWaiters;
 struct Queue {
     owner: u64,
     waiting: VecDeque<(u64, oneshot::Sender<()>)>,
-    /// They want to know when the owner lets go, and are woken by being dropped.
+    /// Reads that wait for the current owner to release the slot. Dropping a sender wakes its read.
     watching: VecDeque<oneshot::Sender<()>>,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct Latches {
     next_owner: AtomicU64,
 }
 
-/// Slots that a command holds; dropping it hands them on.
+/// The slots that a command holds. Dropping it releases them.
 pub(crate) struct Held {
     latches: Arc<Latches>,
     owner: u64,
@@ -59,7 +59,7 @@ pub(crate) struct Held {
 }
 
 impl Latches {
-    /// No latch is held; at most `waiters_max` commands may wait.
+    /// An empty table in which at most `waiters_max` commands may wait.
     pub(crate) fn new(waiters_max: usize) -> Arc<Self> {
         Arc::new(Self {
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
@@ -69,8 +69,8 @@ impl Latches {
         })
     }
 
-    /// Takes all `slots`, waiting as long as it takes. Before each wait it calls `hurry`, by which time the owner can
-    /// see that it is waited for.
+    /// Acquires all `slots`, without a timeout. Calls `flush` before each wait, when the owner can already see that it
+    /// has a waiter.
     pub(crate) async fn acquire(
         self: &Arc<Self>,
         mut slots: Vec<u64>,
@@ -83,7 +83,7 @@ impl Latches {
         let mut held = Held { latches, owner, slots: taken, waited: false };
         for slot in slots {
             let turn = self.enter(slot, owner)?;
-            // Noted before the wait: whoever drops this future gives its place up with the rest.
+            // Recorded before the wait, so that dropping this future also leaves the queue.
             held.slots.push(slot);
             if let Some(turn) = turn {
                 let _waiting = Waiting(&self.waiters);
@@ -101,11 +101,11 @@ impl Latches {
         self.shard(slot).lock().contains_key(&slot)
     }
 
-    /// Closed when the command that holds `slot` now lets go. None if the slot is free.
+    /// Returns a channel that closes when the current owner releases `slot`, or `None` if the slot is free.
     pub(crate) fn watch(&self, slot: u64) -> Option<oneshot::Receiver<()>> {
         let mut shard = self.shard(slot).lock();
         let watching = &mut shard.get_mut(&slot)?.watching;
-        // All wait for equally long, so those who have given up are the first ones.
+        // All watchers have the same timeout, so those that timed out are at the front.
         while watching.front().is_some_and(oneshot::Sender::is_closed) {
             watching.pop_front();
         }
@@ -114,7 +114,7 @@ impl Latches {
         Some(gone)
     }
 
-    /// True if somebody waits until the owner of `slot` lets go.
+    /// True if `slot` has a waiter or a watcher.
     fn is_wanted(&self, slot: u64) -> bool {
         let shard = self.shard(slot).lock();
         shard.get(&slot).is_some_and(|it| !it.waiting.is_empty() || !it.watching.is_empty())
@@ -124,7 +124,7 @@ impl Latches {
         &self.shards[slot as usize % SHARDS]
     }
 
-    /// Takes a free slot, or a place in its queue.
+    /// Takes a free slot, or joins its queue.
     fn enter(
         &self,
         slot: u64,
@@ -147,7 +147,7 @@ impl Latches {
         }
     }
 
-    /// Hands a slot on if `owner` holds it, else gives its place in the queue up.
+    /// Passes a slot to the next waiter if `owner` holds it. Otherwise removes `owner` from the queue.
     fn leave(&self, slot: u64, owner: u64) {
         let mut shard = self.shard(slot).lock();
         let Entry::Occupied(mut taken) = shard.entry(slot) else { return };
@@ -160,7 +160,7 @@ impl Latches {
         match queue.waiting.pop_front() {
             Some((next, turn)) => {
                 queue.owner = next;
-                // If the next one is being dropped right now, it leaves as the owner and hands on.
+                // If the next waiter is being dropped right now, it leaves as the owner and passes the slot on.
                 let _ = turn.send(());
             }
             None => drop(taken.remove()),
@@ -169,12 +169,12 @@ impl Latches {
 }
 
 impl Held {
-    /// True if not all slots were free.
+    /// True if the command had to wait for a slot.
     pub(crate) fn waited(&self) -> bool {
         self.waited
     }
 
-    /// True if somebody waits for one of the slots.
+    /// True if any of the slots has a waiter or a watcher.
     pub(crate) fn is_wanted(&self) -> bool {
         self.slots.iter().any(|slot| self.latches.is_wanted(*slot))
     }
@@ -188,7 +188,7 @@ impl Drop for Held {
     }
 }
 
-/// Counts a wait down, however it ends. [`Latches::enter`] counted it up.
+/// Decrements the count of waiters however the wait ends. [`Latches::enter`] incremented it.
 struct Waiting<'a>(&'a AtomicUsize);
 
 impl Drop for Waiting<'_> {

@@ -1,24 +1,26 @@
-//! Requests for pessimistic locks that wait until others let theirs go.
+//! Lock wait queues: pessimistic lock requests that wait for other transactions' locks.
 //!
 //! ```text
-//!  locked --> enter (under the key's latch) --> wait --.      .--> the oldest looks again --> next oldest ...
-//!  commit, rollback, ...: a lock will be gone -> when its fate is known
+//!  key locked --> enqueue (under its latch) --> waiting --> ready --> the oldest retries --> the next oldest ...
+//!                                                        ^         ^
+//!            a commit or rollback of the lock is proposed         its outcome is known
 //! ```
 //!
-//! A request enters while it holds the latch of the key that it found locked. Whoever removes that lock needs
-//! the latch too, so it finds the request here, and *calls* it: it has to look again. Those who are called get
-//! their turn in the order of their transactions' start, one after the other: each passes the turn on once it has
-//! looked at the key, at which time it holds the latch, so that the next one looks behind it.
+//! A request enqueues while it holds the latch of the key that it found locked. The command that removes the lock needs
+//! the same latch, so it finds the request here and marks it *ready*. Ready requests are woken one at a time, in the
+//! order of their transactions' start timestamps. Each passes the [`WakeUp`] on once it has checked the key. It holds
+//! the latch at that moment, so the next request sees its effect.
 //!
-//! Latches go by the order of arrival, so somebody else may look before those who were called, and find the key
-//! free. It leaves the key to them if one is older, and is called itself. If it is not to wait, the lock that the older
-//! one is about to take is its answer.
+//! Latches are granted in FIFO order, so a new request may reach the key before the ready ones and find it free. If a
+//! ready request is older, the new one yields and becomes ready itself. If it may not wait, its response reports the
+//! lock that the older request is about to take.
 //!
-//! What a waiting request needs from its range ends with the leadership of this replica, or with the range's
-//! bounds: then it looks again at once, and is told.
+//! When the range's leader or bounds change, all its waiters are woken at once. Their retries then return the region
+//! error.
 //!
-//! Invariant: while anybody is called for a key, it is somebody's turn, or a [`Release`] of the key is still to be
-//! dropped. Either of them ends by itself, for a look waits for no transaction, and gives the next one its turn.
+//! Invariant: while a key has a ready request, either a request holds the key's wake-up, or a [`Release`] of the key
+//! has yet to be dropped. Both end in bounded time, because a retry waits for no transaction, and both wake the next
+//! request.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
@@ -34,15 +36,15 @@ use cribwork_types::{
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// Most requests that wait at a time. Those beyond it are told of the lock at once.
+/// Maximum number of waiting requests. Further requests get the lock error at once.
 const WAITERS_MAX: usize = 4096;
 
-/// The start of a transaction; numbers tell repeats apart.
+/// A transaction's start timestamp, and a sequence number that distinguishes repeated requests.
 type Place = (Timestamp, usize);
 
-/// What a request waits for.
+/// A queued request.
 struct Claim {
-    /// What it locks its key with if it finds that free.
+    /// The lock that the request takes if it finds the key free.
     lock: LockInfo,
     turn: oneshot::Sender<Turn>,
 }
@@ -53,27 +55,27 @@ type Queue = BTreeMap<Place, Claim>;
 /// By range and encoded key.
 type Lines = HashMap<RangeId, HashMap<Bytes, Line>>;
 
-/// Those who want one key.
+/// The requests that wait for one key.
 #[derive(Default)]
 struct Line {
-    /// They found it locked, and nobody has begun to remove that lock.
+    /// Requests that found the key locked. No removal of that lock has been proposed.
     waiting: Queue,
-    /// They have to look again.
+    /// Requests that retry as soon as they are woken.
     called: Queue,
-    /// Who of them looks now, and the lock that it wants.
+    /// The request that is retrying now, and the lock that it wants.
     turn: Option<(Place, LockInfo)>,
 }
 
-/// All waiting requests of a store.
+/// The lock wait queues of a store. As an [`Observer`], it wakes a range's waiters when the range changes.
 #[derive(Default)]
 pub struct LockWaits {
     lines: Mutex<Lines>,
-    /// Requests that wait, or have not left yet, and turns.
+    /// Number of live waiters and wake-ups. Zero enables the fast paths.
     count: AtomicUsize,
     next: AtomicUsize,
 }
 
-/// Where a request stands.
+/// Identifies a request in a queue.
 struct Spot {
     waits: Arc<LockWaits>,
     range: RangeId,
@@ -81,18 +83,18 @@ struct Spot {
     place: Place,
 }
 
-/// A request that waits. Dropping it ends the wait.
+/// A waiting request. Dropping it leaves the queue.
 pub(crate) struct Waiter {
     spot: Spot,
     turn: oneshot::Receiver<Turn>,
 }
 
-/// The right to look at a key that was let go. Dropping it passes it on to the next oldest. Without a spot it is
-/// nobody's turn: all look at once.
+/// The right to retry a key whose lock was released. Dropping it wakes the next oldest request. It is empty if all
+/// waiters of a range were woken at once.
 #[derive(Default)]
 pub(crate) struct Turn(Option<Spot>);
 
-/// What follows a write that removes locks: those who wait for them are given their turn when it is dropped.
+/// Held by a write that removes locks. Dropping it wakes the first waiter of each key.
 pub(crate) struct Release {
     waits: Arc<LockWaits>,
     range: RangeId,
@@ -100,7 +102,7 @@ pub(crate) struct Release {
 }
 
 impl Line {
-    /// The lock that a transaction older than `start_ts` wants which is to look at the key, or does so now.
+    /// The lock wanted by the retrying request or the next ready one, if its transaction is older than `start_ts`.
     fn of_older(&self, start_ts: Timestamp) -> Option<&LockInfo> {
         let looks = self.turn.iter().map(|(_, lock)| lock);
         let next = self.called.values().next().map(|claim| &claim.lock);
@@ -112,7 +114,7 @@ impl Line {
     }
 }
 
-/// Forgets a key that nobody wants.
+/// Removes the queue of a key that has no requests left.
 fn tidy(lines: &mut Lines, range: RangeId, key: &Bytes) {
     let Entry::Occupied(mut keys) = lines.entry(range) else { return };
     if keys.get().get(key).is_some_and(Line::is_over) {
@@ -124,8 +126,8 @@ fn tidy(lines: &mut Lines, range: RangeId, key: &Bytes) {
 }
 
 impl LockWaits {
-    /// Takes a place in the line for a key that was found locked under its latch, for who wants to lock it with `lock`.
-    /// None if too many wait already.
+    /// Enqueues a request for `lock`, whose key was found locked. The caller holds the key's latch. Returns `None` if
+    /// too many requests wait.
     pub(crate) fn enter(self: &Arc<Self>, range: RangeId, lock: LockInfo) -> Option<Waiter> {
         if !self.admit() {
             return None;
@@ -137,9 +139,9 @@ impl LockWaits {
         Some(waiter)
     }
 
-    /// For who has found keys free under their latches and wants to lock them with `locks`: if a transaction that is
-    /// older has waited for one of them and is still to look, the lock that this one wants, and a place behind it. No
-    /// place if too many wait already.
+    /// Checks whether a request for `locks` must yield, although it found the keys free under their latches. It must if
+    /// an older transaction has waited for one of the keys and has not retried yet. Returns the lock that the older one
+    /// wants, and a waiter behind it unless too many requests wait.
     pub(crate) fn give_way(
         self: &Arc<Self>,
         range: RangeId,
@@ -164,7 +166,7 @@ impl LockWaits {
         None
     }
 
-    /// Counts one more in, if there is room.
+    /// Counts one more waiter, if the limit allows it.
     fn admit(&self) -> bool {
         let has_room = self.count.fetch_add(1, Ordering::SeqCst) < WAITERS_MAX;
         if !has_room {
@@ -173,7 +175,7 @@ impl LockWaits {
         has_room
     }
 
-    /// One that was admitted.
+    /// Creates an admitted waiter and its queue entry.
     fn waiter(self: &Arc<Self>, range: RangeId, key: Bytes, lock: LockInfo) -> (Waiter, Claim) {
         let place = (lock.lock_version, self.next.fetch_add(1, Ordering::Relaxed));
         let (sender, turn) = oneshot::channel();
@@ -181,8 +183,8 @@ impl LockWaits {
         (Waiter { spot, turn }, Claim { lock, turn: sender })
     }
 
-    /// Calls who waits for locks that `batch`, a write to `range`, removes. Called under the latches of the write;
-    /// the result is to be dropped when its fate is known. None if nobody waits.
+    /// Marks the waiters ready whose locks `batch`, a write to `range`, removes. Call this under the write's latches,
+    /// and drop the result when the proposal's outcome is known. Returns `None` if no request waits.
     pub(crate) fn released(
         self: &Arc<Self>,
         range: RangeId,
@@ -211,11 +213,11 @@ impl LockWaits {
         (!keys.is_empty()).then(|| Release { waits: self.clone(), range, keys })
     }
 
-    /// Gives the oldest of those who are called its turn, if it is nobody's but the one that has `ended`.
+    /// Wakes the oldest ready request, unless a request other than `ended` holds the key's wake-up.
     fn pass_on(self: &Arc<Self>, range: RangeId, key: Bytes, ended: Option<Place>) {
         let mut lines = self.lines.lock();
         let line = lines.get_mut(&range).and_then(|keys| keys.get_mut(&key));
-        // The line may be a new one: all who stood in the old one were sent away.
+        // The queue may be a new one, if `wake_all` has emptied the old one.
         let is_over = |line: &&mut Line| line.turn.as_ref().map(|(place, _)| *place) == ended;
         let Some(line) = line.filter(is_over) else { return };
         line.turn = None;
@@ -226,18 +228,18 @@ impl LockWaits {
         drop(lines);
         self.count.fetch_add(1, Ordering::SeqCst);
         let turn = Turn(Some(Spot { waits: self.clone(), range, key, place }));
-        // Whoever has left gives it back, and it goes on to the next one.
+        // If the waiter is gone, the wake-up is dropped here, which wakes the next one.
         drop(next.turn.send(turn));
     }
 
-    /// The range has another leader or other bounds: all who wait in it have to look again.
+    /// Wakes all waiters of a range whose leader or bounds have changed.
     fn disturb(&self, range: RangeId) {
         if self.count.load(Ordering::SeqCst) == 0 {
             return;
         }
         let lines = self.lines.lock().remove(&range).into_iter().flatten();
         for (_, claim) in lines.flat_map(|(_, line)| line.waiting.into_iter().chain(line.called)) {
-            // Whoever has left needs no turn.
+            // An error means that the waiter is gone.
             drop(claim.turn.send(Turn::default()));
         }
     }
@@ -254,12 +256,12 @@ impl Observer for LockWaits {
 }
 
 impl Waiter {
-    /// Where it waits.
+    /// The range of the key.
     pub(crate) fn range(&self) -> RangeId {
         self.spot.range
     }
 
-    /// Waits for its turn.
+    /// Waits until the request is woken.
     pub(crate) async fn turn(mut self) -> Turn {
         // The sender is dropped only after it was used.
         (&mut self.turn).await.unwrap_or_default()

@@ -1,19 +1,19 @@
-//! Commits that a prewrite decides itself, and the snapshots that they must not change.
+//! `max_ts` and in-memory locks, which keep async commit and 1PC from changing a snapshot that was already read.
 //!
-//! A transaction with async commit, or with one phase, is committed at a timestamp that this store computes. It
-//! has to lie above every snapshot in which the keys were read before, and who reads later must not miss it.
+//! With async commit or 1PC, this store computes the commit timestamp. It must be above every timestamp at which the
+//! keys were read before, and a later read must not miss the commit.
 //!
 //! ```text
-//!  reader:    raise the newest snapshot read ---> any of my keys being decided at or below it? --> engine snapshot
-//!                                                  '--> wait until it is applied, look again
-//!  prewrite:  note the keys ---> newest snapshot read + 1 ---> propose ---> applied: drop the note
+//!  reader:    raise max_ts --> in-memory lock on my keys at or below my timestamp? --> engine snapshot
+//!                               '--> wait until the prewrite is applied, check again
+//!  prewrite:  take in-memory locks --> commit_ts = max_ts + 1 --> propose --> applied: release the locks
 //! ```
 //!
-//! Whichever of the two first steps comes first, the other one sees it.
+//! Whichever of the two first steps happens first, the other side observes it.
 //!
-//! Earlier leaders of a range, and of one that it has absorbed, served reads that this store knows nothing of. They
-//! were at timestamps handed out before this leadership began. So the first such prewrite in a term, and under new
-//! bounds, waits for a new timestamp, which is above all of them.
+//! Earlier leaders of a range, and of any range merged into it, served reads that this store has not seen. Their
+//! timestamps were allocated before this leadership began. So the first such prewrite in each term and epoch version
+//! *syncs* `max_ts`: it fetches a new timestamp, which is above all of them.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -29,83 +29,84 @@ use dashmap::DashMap;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// Longest wait of a reader for a commit under way. One that takes longer has lost its majority.
+/// How long a reader waits for a commit in flight. A commit that takes longer has lost its quorum.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// A leadership under fixed bounds: term, and version of the range.
+/// A Raft term and a range's epoch version: one leadership over fixed bounds.
 pub(crate) type Reign = (u64, u64);
 
-/// The newest snapshot read from a store, and the commits that are decided above it.
+/// The highest read timestamp of a store, and the in-memory locks of its commits in flight.
 #[derive(Default)]
 pub(crate) struct MaxTs {
     newest: AtomicU64,
-    /// The last reign of each range for which `newest` covers what others have read before.
+    /// For each range, the last term and version in which `newest` was synced.
     covered: DashMap<RangeId, Reign>,
-    /// Decisions under way.
+    /// Number of live [`MemoryLock`] values.
     count: AtomicUsize,
-    /// By encoded key.
+    /// The locked keys, encoded.
     deciding: Mutex<BTreeMap<Vec<u8>, Deciding>>,
 }
 
-/// A key whose commit is under way.
+/// A key whose commit is in flight.
 struct Deciding {
     commit_ts: Timestamp,
-    /// They are woken by being dropped.
+    /// Blocked reads. Dropping a sender wakes its read.
     readers: Vec<oneshot::Sender<()>>,
 }
 
-/// A commit under way. To be dropped when its fate is known.
+/// The in-memory lock on the keys of a commit in flight. Drop it when the proposal's outcome is known.
 pub(crate) struct Decision {
     max_ts: Arc<MaxTs>,
     keys: Vec<Vec<u8>>,
-    /// Where the transaction commits at the earliest.
+    /// The earliest timestamp at which the transaction may commit.
     pub(crate) commit_ts: Timestamp,
-    /// For which reign that holds.
+    /// The term and version in which `commit_ts` is valid; `None` if the range is not synced.
     pub(crate) reign: Option<Reign>,
 }
 
-/// What a snapshot read looks at.
+/// The keys that a snapshot read covers.
 #[derive(Clone, Copy)]
 pub(crate) enum Reading<'a> {
     /// Plain keys.
     Keys(&'a [Bytes]),
-    /// All keys of intervals.
+    /// Intervals of keys.
     Spans(&'a [KeySpan]),
 }
 
 impl MaxTs {
-    /// Notes a read at `ts`, before its snapshot is taken. The newest of all moves nothing.
+    /// Records a read at `ts`. Call this before the snapshot is taken. `Timestamp::MAX` does not raise `max_ts`.
     pub(crate) fn raise(&self, ts: Timestamp) {
         if ts != Timestamp::MAX {
             self.newest.fetch_max(ts.get(), Ordering::SeqCst);
         }
     }
 
-    /// Whether reads by earlier leaders are covered.
+    /// True if `max_ts` is above the reads of the range's earlier leaders.
     pub(crate) fn covers(&self, range: RangeId, reign: Reign) -> bool {
         self.covered.get(&range).is_some_and(|covered| *covered == reign)
     }
 
-    /// `fresh` was handed out after `reign` began.
+    /// Syncs the range with `fresh`, a timestamp that was allocated after `term_version` began.
     pub(crate) fn cover(&self, range: RangeId, reign: Reign, fresh: Timestamp) {
         self.raise(fresh);
         self.covered.insert(range, reign);
     }
 
-    /// Forgets the coverage of ranges for which `keep` is false. This is always safe: `newest` stays, and
-    /// a range without coverage decides no commit until it has fetched a new timestamp.
+    /// Forgets the sync state of ranges for which `keep` is false. This is always safe: `newest` stays, and a range
+    /// that is not synced computes no commit timestamp until it has fetched a new timestamp.
     pub(crate) fn retain(&self, keep: impl Fn(RangeId) -> bool) {
         self.covered.retain(|range, _| keep(*range));
     }
 
-    /// Begins to commit `keys` (plain, latched) above every snapshot read, and not below `at_least`.
+    /// Takes in-memory locks on `keys` (plain, latched), with a commit timestamp above `max_ts` and not below
+    /// `at_least`.
     pub(crate) fn decide(
         self: &Arc<Self>,
         range: RangeId,
         keys: &[Bytes],
         at_least: Timestamp,
     ) -> Decision {
-        // First: what is covered then is in the newest snapshot.
+        // Read before `newest`, so that `newest` includes the timestamp of that sync.
         let reign = self.covered.get(&range).map(|reign| *reign);
         let keys: Vec<Vec<u8>> = keys.iter().map(|key| key::encode(key)).collect();
         self.count.fetch_add(1, Ordering::SeqCst);
@@ -120,8 +121,8 @@ impl MaxTs {
         Decision { max_ts: self.clone(), keys, commit_ts, reign }
     }
 
-    /// True if a read at `ts` would miss a commit under way. The newest of all misses nothing: what is not
-    /// applied yet has not happened.
+    /// True if a read at `ts` would miss a commit in flight. A read at `Timestamp::MAX` is never blocked: for it, a
+    /// commit happens when it is applied.
     pub(crate) fn is_blocked(&self, reading: Reading<'_>, ts: Timestamp) -> bool {
         self.blocker(reading, ts).is_some()
     }
@@ -144,7 +145,7 @@ impl MaxTs {
         Some(woken)
     }
 
-    /// Waits until a read at `ts`, which was noted, misses nothing. False if that takes too long.
+    /// Waits until no in-memory lock blocks a read at `ts`, to which `max_ts` was raised. Returns false on timeout.
     pub(crate) async fn wait(
         &self,
         runtime: &dyn Runtime,
@@ -153,7 +154,7 @@ impl MaxTs {
     ) -> bool {
         let waits = async {
             while let Some(woken) = self.blocker(reading, ts) {
-                // The sender is dropped when the commit has ended.
+                // The sender is dropped when the lock is released.
                 let _ = woken.await;
             }
         };
@@ -164,7 +165,7 @@ impl MaxTs {
     }
 }
 
-/// A key in `span` that is being committed at or below `ts`.
+/// The first key in `span` with an in-memory lock at or below `ts`.
 fn first_in(
     deciding: &BTreeMap<Vec<u8>, Deciding>,
     span: &KeySpan,
@@ -225,7 +226,7 @@ mod tests {
             max_ts.is_blocked(Reading::Keys(&keys(names)), Timestamp(ts))
         };
         assert!(blocks(&["a", "d"], 20) && !blocks(&["a", "d"], 19) && !blocks(&["a", "c"], 99));
-        assert!(!blocks(&["b"], u64::MAX), "the newest of all is what there is");
+        assert!(!blocks(&["b"], u64::MAX), "a read at the maximum timestamp is never blocked");
         let span = |start: &'static str, end: &'static str| KeySpan::of(&KeyRange::new(start, end));
         for (span, expected) in [
             (span("a", "b"), false),

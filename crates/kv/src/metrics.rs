@@ -1,4 +1,4 @@
-//! What the service counts.
+//! The Prometheus metrics of the service.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +17,14 @@ use crate::failure::Failure;
 
 macro_rules! kinds {
     ($($kind:ident = $name:literal,)*) => {
-        /// A call of the service.
+        /// An RPC of the service.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Kind {
             $($kind,)*
         }
 
         impl Kind {
-            /// Names in metrics, in the order of the kinds.
+            /// The metric labels, in the order of the variants.
             const NAMES: &[&str] = &[$($name,)*];
         }
     };
@@ -75,10 +75,10 @@ struct KindMetrics {
     seconds: Histogram,
 }
 
-/// Shared handles to the service's metrics; clones count into the same numbers.
+/// Shared handles to the service's metrics. Clones update the same values.
 #[derive(Clone, Debug)]
 pub struct KvMetrics {
-    /// By [`Kind`]: looked up once, not for every request.
+    /// Indexed by [`Kind`], so that a request needs no label lookup.
     kinds: Vec<KindMetrics>,
     region_errors: Family<KindLabel, Counter>,
     failures: Family<KindLabel, Counter>,
@@ -102,11 +102,11 @@ pub struct KvMetrics {
 }
 
 impl KvMetrics {
-    /// Makes the metrics and adds them to `registry`.
+    /// Creates the metrics and registers them in `registry`.
     pub fn register(registry: &mut Registry) -> Self {
         let requests = Family::<KindLabel, Counter>::default();
         let seconds = Family::<KindLabel, Histogram>::new_with_constructor(|| {
-            // 10 us (a read answered on the spot) to 5 s (an outcome given up).
+            // From 10 us (an inline read) to 5 s (a proposal that timed out).
             Histogram::new(exponential_buckets(10e-6, 2.0, 20))
         });
         let kinds = Kind::NAMES
@@ -138,16 +138,16 @@ impl KvMetrics {
             stalled_clients: Counter::default(),
             relayed_writes: Counter::default(),
         };
-        registry.register("cribwork_kv_requests", "Requests, by call", requests);
-        registry.register("cribwork_kv_seconds", "Time to the answer, by call", seconds);
+        registry.register("cribwork_kv_requests", "Requests, by RPC", requests);
+        registry.register("cribwork_kv_seconds", "Request latency, by RPC", seconds);
         registry.register(
             "cribwork_kv_region_errors",
-            "Requests that reached the wrong place or time, by region error",
+            "Requests that failed with a region error, by error",
             metrics.region_errors.clone(),
         );
         registry.register(
             "cribwork_kv_failures",
-            "Requests answered by another error, by kind of error",
+            "Requests that failed with any other error, by kind of error",
             metrics.failures.clone(),
         );
         metrics.register_totals(registry);
@@ -157,45 +157,45 @@ impl KvMetrics {
 
     /// Registers the metrics that have no label.
     fn register_totals(&self, registry: &mut Registry) {
-        let help = "Memory held by answers that are being built or sent";
+        let help = "Memory held by responses that are being built or sent";
         registry.register("cribwork_kv_answer_bytes", help, self.answer_bytes.clone());
         let mut counter = |name: &str, help: &str, counter: &Counter| {
             registry.register(format!("cribwork_kv_{name}"), help, counter.clone());
         };
-        counter("busy", "Requests refused because a bound was reached", &self.busy);
+        counter("busy", "Requests refused because a limit was reached", &self.busy);
         counter("undetermined", "Writes whose outcome is unknown", &self.undetermined);
-        counter("proposals", "Writes handed to a Raft group", &self.proposals);
+        counter("proposals", "Writes proposed to a Raft group", &self.proposals);
         counter("commits", "Commits and prewrites that wrote commit records", &self.commits);
         counter("latch_waits", "Commands that waited for a latch", &self.latch_waits);
-        counter("lock_waits", "Times that a pessimistic lock was waited for", &self.lock_waits);
-        counter("deadlocks", "Waits refused because they would never end", &self.deadlocks);
+        counter("lock_waits", "Waits for a pessimistic lock", &self.lock_waits);
+        counter("deadlocks", "Lock waits aborted to break a deadlock", &self.deadlocks);
         counter(
             "write_conflicts",
-            "Writes and locks refused because somebody had committed the key",
+            "Prewrites and lock requests refused because of a newer commit of the key",
             &self.write_conflicts,
         );
         counter(
             "refresh_conflicts",
-            "Transactions told that what they have read has changed",
+            "Read refreshes of serializable transactions that found a newer commit",
             &self.refresh_conflicts,
         );
-        counter("inline_reads", "Reads answered without a task", &self.inline_reads);
-        counter("follower_reads", "Views taken behind another leader", &self.follower_reads);
-        counter("index_questions", "Questions to leaders for them", &self.index_questions);
+        counter("inline_reads", "Point reads served inline, without a task", &self.inline_reads);
+        counter("follower_reads", "Reads served by a follower", &self.follower_reads);
+        counter("index_questions", "ReadIndex requests sent to leaders", &self.index_questions);
         counter(
             "relayed_writes",
-            "Writes that a follower sent on to the leader",
+            "Writes that a follower relayed to the leader",
             &self.relayed_writes,
         );
-        counter("answer_waits", "Reads that waited for answer memory", &self.answer_waits);
+        counter("answer_waits", "Reads that waited for response memory", &self.answer_waits);
         counter(
             "stalled_clients",
-            "Connections closed because they did not read their answers",
+            "Connections closed because the client did not read its responses",
             &self.stalled_clients,
         );
     }
 
-    /// Transactions are in each other's way in a range.
+    /// Counts a conflict between transactions in `range`.
     pub(crate) fn clash(&self, range: RangeId, clash: Clash) {
         match clash {
             Clash::Write => &self.write_conflicts,
@@ -207,7 +207,7 @@ impl KvMetrics {
         self.contention.note(range, clash);
     }
 
-    /// A request of `kind` was answered after `took`.
+    /// Records a request of `kind` that completed in `took`.
     pub(crate) fn observe(&self, kind: Kind, took: Duration, failure: Option<&Failure>) {
         let of_kind = &self.kinds[kind as usize];
         of_kind.requests.inc();

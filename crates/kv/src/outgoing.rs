@@ -1,8 +1,8 @@
-//! Answers on their way to the connection.
+//! Encodes responses frame by frame.
 //!
 //! tonic encodes a message in one piece. For a scan of hundreds of megabytes that would double its memory and block the
-//! thread. Here the rows are encoded a frame at a time, when the connection asks for more. Each frame stays charged to the
-//! answer budget until the connection has written it.
+//! thread. Here the rows are encoded a frame at a time, when the connection asks for more. Each frame stays charged to
+//! the response budget until the connection has written it.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -23,7 +23,7 @@ use crate::budget::Charge;
 
 /// Bytes of rows after which a frame is full.
 const FRAME_BYTES: usize = 256 << 10;
-/// The field number of the rows, in every answer that has them.
+/// The field number of the rows, in every response that has them.
 const ROWS_FIELD: u32 = 2;
 /// The field number of `BatchCommandsResponse.responses`.
 const RESPONSES_FIELD: u32 = 1;
@@ -41,13 +41,13 @@ pub(crate) struct Outgoing {
     charge: Charge,
 }
 
-/// The start of a message that consists of `head` and of `more` bytes behind it.
+/// The start of a message that consists of `head`, followed by `more` bytes.
 fn begin(head: &impl Message, more: usize) -> Vec<u8> {
     let length = head.encoded_len();
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
     bytes.push(0);
     bytes.extend_from_slice(&((length + more) as u32).to_be_bytes());
-    head.encode(&mut bytes).expect("a vector grows");
+    head.encode(&mut bytes).expect("encoding into a vector cannot fail");
     bytes
 }
 
@@ -59,14 +59,14 @@ fn field_start(number: u32, length: usize) -> Vec<u8> {
     bytes
 }
 
-/// Takes the rows out of `answer`. Returns them and their encoded length.
+/// Takes the rows out of `response`. Returns them and their encoded length.
 fn take_rows(answer: &mut impl Answer) -> (Vec<KvPair>, usize) {
     let rows = answer.rows().map(std::mem::take).unwrap_or_default();
     let length = encoding::message::encoded_len_repeated(ROWS_FIELD, &rows);
     (rows, length)
 }
 
-/// The encoding of a batch response up to the rows of `answer`, which is its field `number`; then the rows and their
+/// Encodes a batch response up to the rows of `response`, which is its field `number`. Also returns the rows and their
 /// encoded length.
 fn response_start(number: u32, answer: &mut impl Answer) -> (Vec<u8>, Vec<KvPair>, usize) {
     let (rows, rows_length) = take_rows(answer);
@@ -83,7 +83,7 @@ impl Outgoing {
         Self { head: begin(&answer, rows_length), rows: rows.into_iter(), charge }
     }
 
-    /// A message of a batch stream. A large answer always has a message to itself.
+    /// A message of a batch stream. A large response is always the only one in its message.
     fn batch((mut message, charge): Charged) -> Self {
         let only = match &mut message.responses[..] {
             [only] if charge.bytes() > FRAME_BYTES => only.cmd.as_mut(),
@@ -242,7 +242,7 @@ mod tests {
     async fn every_answer_with_rows_is_sent_in_bounded_frames() {
         let recipient = budget().recipient(Box::new(|| ()));
         let error =
-            Some(Box::new(KeyError { abort: "beside the rows".into(), ..Default::default() }));
+            Some(Box::new(KeyError { abort: "next to the rows".into(), ..Default::default() }));
         for reply in [
             Reply::Scan(ScanResponse { pairs: rows(), error, ..Default::default() }),
             Reply::BatchGet(BatchGetResponse { pairs: rows(), ..Default::default() }),

@@ -1,4 +1,4 @@
-//! What the service is made of, and its limits.
+//! The dependencies and limits of the service.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,53 +16,54 @@ use tonic::transport::Channel;
 use crate::{KvMetrics, LockWaits};
 use cribwork_rpc::{HybridClock, ServerError};
 
-/// What a range needs from the rest of the node, and through it from placement.
+/// What the service needs from the rest of the node and, through it, from the placement driver.
 #[async_trait]
 pub trait RangeOps: Send + Sync {
-    /// Splits a range that this store leads at `bound` (encoded): takes ids from placement, then
-    /// proposes the split. Gives left and right.
+    /// Splits a range that this store leads at `bound` (encoded): allocates ids from the placement driver, then
+    /// proposes the split. Returns the left and the right range.
     ///
     /// # Errors
-    /// [`ServerError`] from placement or from the replica.
+    /// [`ServerError`] from the placement driver or from the replica.
     async fn split_here(
         &self,
         range: RangeId,
         bound: Bytes,
     ) -> Result<(RangeDescriptor, RangeDescriptor), ServerError>;
 
-    /// Deletes everything that transactions have written to `keys` (plain), in all ranges.
+    /// Deletes all transactional data in `keys` (plain), in all ranges.
     ///
     /// # Errors
-    /// [`ServerError`] if a range has no leader for long.
+    /// [`ServerError`] if a range stays without a leader.
     async fn destroy(&self, keys: KeyRange) -> Result<(), ServerError>;
 
-    /// Takes `count` timestamps; gives the last.
+    /// Allocates `count` timestamps and returns the last.
     ///
     /// # Errors
-    /// [`ServerError`] if placement does not answer.
+    /// [`ServerError`] if the placement driver does not respond.
     async fn tso(&self, count: u32) -> Result<Timestamp, ServerError>;
 
-    /// A transaction waits for another one, for at most `limit`: until this is dropped. Gives the waits that lead
-    /// back to it as soon as it has to give way to them, and none if nobody can tell.
+    /// Registers a lock wait with the deadlock detector, for at most `limit` or until the future is dropped. Returns
+    /// the other waits of the cycle as soon as this wait is chosen as a deadlock victim, or an empty list if the
+    /// detector cannot track it.
     ///
     /// # Errors
-    /// [`ServerError`] if placement does not answer.
+    /// [`ServerError`] if the placement driver does not respond.
     async fn begin_wait(&self, wait: Wait, limit: Duration) -> Result<Vec<Wait>, ServerError>;
 
-    /// Asks `store`, which leads the range that the request names, how far others have to have applied it.
+    /// Sends a ReadIndex request to `store`, which leads the range that the request names.
     ///
     /// # Errors
-    /// [`ServerError`] if the store does not answer.
+    /// [`ServerError`] if the store does not respond.
     async fn read_index(
         &self,
         store: StoreId,
         request: ReadIndexRequest,
     ) -> Result<ReadIndexResponse, ServerError>;
 
-    /// Finds out how the async commit ended whose primary is locked as in `primary`, and finishes its locks.
+    /// Recovers the async commit whose primary lock is `primary`: determines its outcome and resolves its locks.
     ///
     /// # Errors
-    /// [`ServerError`] if a range does not answer for long.
+    /// [`ServerError`] if a range stays unavailable.
     async fn finish(&self, primary: LockInfo) -> Result<(), ServerError>;
 
     /// A client of another store's key-value service. Without one, followers relay no writes.
@@ -74,24 +75,25 @@ pub trait RangeOps: Send + Sync {
     }
 }
 
-/// Bounds of the service. Over each of them a request is answered `server_is_busy`.
+/// Limits of the service. Unless a field says otherwise, a request over a limit gets `server_is_busy`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KvLimits {
-    /// Commands of all clients that may be under way.
+    /// Commands in flight, over all clients.
     pub commands_in_flight_max: usize,
-    /// Bytes of keys and values that these may hold together. Below that, one more of any size may begin.
+    /// Bytes of keys and values of all commands in flight. Below this limit, one more command of any size is admitted.
     pub bytes_in_flight_max: usize,
-    /// Commands of one batch stream that may be under way.
+    /// Commands in flight on one batch stream.
     pub stream_commands_max: usize,
     /// Commands that may wait for latches.
     pub latch_waiters_max: usize,
-    /// What a refused client is told to wait, milliseconds.
+    /// Milliseconds that a refused client is asked to back off.
     pub busy_backoff_ms: u64,
-    /// Bytes of memory that one answer may take. A read that needs more is refused.
+    /// Bytes of memory that one response may take. A read that needs more is refused.
     pub answer_bytes_max: usize,
-    /// Bytes of memory that all answers may take until they are sent. At least twice `answer_bytes_max`.
+    /// Bytes of memory that all unsent responses may take. At least twice `answer_bytes_max`.
     pub answer_memory_max: usize,
-    /// Bytes of one `BatchCommands` message, and of all large ones that are arriving. A larger one ends its stream.
+    /// Bytes of one `BatchCommands` message, and of all large messages that are being received. A larger message ends
+    /// its stream.
     pub batch_bytes_max: usize,
 }
 
@@ -112,24 +114,24 @@ impl Default for KvLimits {
     }
 }
 
-/// What the service is made of.
+/// The dependencies of the service.
 pub struct KvParts {
     /// This node's store.
     pub store: StoreId,
-    /// Its cluster.
+    /// The cluster that the store belongs to.
     pub cluster: ClusterId,
     /// The local replicas.
     pub multi: MultiRaft,
     /// Clock and tasks.
     pub runtime: Arc<dyn Runtime>,
-    /// By which raw values expire.
+    /// The clock by which raw values expire.
     pub clock: Arc<HybridClock>,
-    /// Splits, timestamps, deadlocks.
+    /// Splits, timestamps and deadlock detection.
     pub ranges: Arc<dyn RangeOps>,
-    /// Also told of changes to ranges, by whoever observes them.
+    /// The lock wait queues. The caller must also register them as an observer of range and leader changes.
     pub lock_waits: Arc<LockWaits>,
-    /// Bounds.
+    /// The limits.
     pub limits: KvLimits,
-    /// Registered by the caller.
+    /// The metrics, registered by the caller.
     pub metrics: KvMetrics,
 }

@@ -1,9 +1,10 @@
-//! Pessimistic locks: taking them, waiting for those of others, letting them go.
+//! Pessimistic locks: acquiring them, waiting for them, and releasing them.
 //!
-//! The locks are replicated like everything else, so that they outlive their leader. Who forces a lock does not wait for
-//! that: its prewrite says which lock it means, so one that got lost costs its transaction another run. Others may lock
-//! a key once to read it and again to write it, as TiKV's Rust client does, and the second lock would hide the loss of
-//! the first.
+//! The locks are replicated like any other write, so they survive a leader change. A request in force-lock mode is
+//! pipelined: it gets its response before the lock is replicated. Its prewrite identifies the lock by `for_update_ts`,
+//! so a lost lock only makes the transaction retry. Other requests wait for replication. Their clients may lock a key
+//! once to read it and again to write it, as TiKV's Rust client does, and the second lock would hide the loss of the
+//! first.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -35,10 +36,10 @@ use crate::txn_write::{all_inside, txn_keys};
 use crate::walk::value_room;
 use cribwork_rpc::dialect::Dialect;
 
-/// Longest wait for a lock. Clients give a call two seconds by default, and ask again.
+/// Maximum wait for a lock. By default, clients time out after two seconds and retry.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// How long a request may wait; its field is in milliseconds, 0 the server's choice, below 0 not at all.
+/// How long a request may wait. `wait_timeout` is in milliseconds; 0 means the server's default, and below 0 no wait.
 fn wait_limit(wait_timeout: i64) -> Duration {
     match u64::try_from(wait_timeout) {
         Err(_) => Duration::ZERO,
@@ -87,7 +88,8 @@ fn lock_params(request: PessimisticLockRequest) -> Result<PessimisticLockParams,
     })
 }
 
-/// Clients read either `results` or the other lists, which are as long as the keys or empty.
+/// Builds the response. Clients read either `results` or the other lists, which are empty or have one entry for each
+/// key.
 fn lock_answer(params: &PessimisticLockParams, keys: Vec<LockedKey>) -> PessimisticLockResponse {
     let mut answer = PessimisticLockResponse::default();
     if params.with_conflict {
@@ -113,8 +115,8 @@ fn lock_answer(params: &PessimisticLockParams, keys: Vec<LockedKey>) -> Pessimis
     answer
 }
 
-/// The answer to a forced lock that has failed. client-go needs a result beside the error, or it neither waits for nor
-/// resolves the lock that it has met.
+/// The response to a failed request in force-lock mode. client-go needs a result in addition to the error, or it
+/// neither waits for nor resolves the lock that it found.
 fn forced_failure(
     params: &PessimisticLockParams,
     error: kvrpcpb::KeyError,
@@ -125,8 +127,9 @@ fn forced_failure(
     PessimisticLockResponse { errors: vec![error], results, ..Default::default() }
 }
 
-/// Forces locks past newer commits by TiKV's rules. A newer commit that changes whether the key exists is a write conflict
-/// after all, so that the statement runs again. Any other one comes with its value, which client-go caches.
+/// Locks keys despite newer commits, by TiKV's rules for force-lock mode. A newer commit that changes whether the key
+/// exists is still a write conflict, so that the statement is retried. Any other newer commit is returned with its
+/// value, which client-go caches.
 fn force_as_tikv(
     view: &dyn ReadView,
     params: &PessimisticLockParams,
@@ -154,18 +157,18 @@ fn force_as_tikv(
     }
 }
 
-/// What a look at the keys came to.
+/// The result of one attempt to lock the keys.
 enum Looked {
     Taken(Vec<LockedKey>),
-    /// Another transaction has this lock; there may be no room to wait for it.
+    /// Another transaction holds this lock. There is no waiter if too many requests wait.
     Locked(Box<LockInfo>, Option<Waiter>),
-    /// All are free, but an older transaction has waited for one of them, and is about to take this lock. There may be
-    /// no room behind it.
+    /// All keys are free, but an older transaction has waited for one of them and is about to take this lock. There is
+    /// no waiter if too many requests wait.
     Left(Box<LockInfo>, Option<Waiter>),
 }
 
-/// Takes the locks if they are free and no older transaction is about to look at one of them. Passes `turn` on once it
-/// has looked.
+/// Takes the locks if they are free and no older waiter is about to retry one of them. Passes `wake_up` on once it has
+/// checked the keys.
 async fn look(
     core: &Arc<Core>,
     context: Option<&Context>,
@@ -181,7 +184,7 @@ async fn look(
             true => force_as_tikv(&at.view, params),
             false => pessimistic_lock(&at.view, params),
         };
-        // Who has all the locks already, or takes none, is in nobody's way.
+        // A request that writes no new lock overtakes no waiter.
         if outcome.as_ref().is_ok_and(|outcome| !outcome.batch.is_empty()) {
             let locks = params.keys.iter().map(|(key, _)| params.wanted(key));
             if let Some((lock, waiter)) = core.lock_waits.give_way(at.range.id, locks) {
@@ -192,7 +195,7 @@ async fn look(
         match outcome {
             Ok(outcome) => Ok((outcome.batch, Looked::Taken(outcome.keys))),
             Err(MvccError::Key(error)) => match *error {
-                // Still under the latch, so that nobody can let the lock go unnoticed.
+                // Enqueued under the latch, so that the release of the lock cannot be missed.
                 KeyError::Locked(lock) => {
                     let waiter = core.lock_waits.enter(at.range.id, params.wanted(&lock.key));
                     Ok((WriteBatch::new(), Looked::Locked(lock, waiter)))
@@ -213,15 +216,16 @@ async fn look(
     }
 }
 
-/// Lets older transactions look first, until `until` at the latest. A look waits for nobody, so no circle can close.
-/// None if it is not to wait any longer.
+/// Lets older waiters retry first, until `until` at the latest. A retry waits for no transaction, so this cannot
+/// deadlock. Returns `None` if the request may not wait any longer.
 async fn stand_back(core: &Core, waiter: Option<Waiter>, until: Duration) -> Option<Turn> {
     let limit = until.saturating_sub(core.runtime.now());
     let waiter = waiter.filter(|_| !limit.is_zero())?;
     core.runtime.timeout(limit, waiter.turn()).await.ok()
 }
 
-/// Waits for its turn, until `until` at the latest. None if it is not to wait any longer.
+/// Waits for `lock` to be released, until `until` at the latest, and fails if the deadlock detector picks this wait.
+/// Returns `None` if the request may not wait any longer.
 async fn wait(
     core: &Core,
     start_ts: Timestamp,
@@ -237,7 +241,7 @@ async fn wait(
     let told = async {
         match core.ranges.begin_wait(wait.clone(), limit).await {
             Ok(cycle) if !cycle.is_empty() => cycle,
-            // Nobody can tell: the time limit ends the wait.
+            // Without the deadlock detector, the timeout ends the wait.
             _ => pending().await,
         }
     };
@@ -255,7 +259,7 @@ async fn wait(
     waited.unwrap_or(Ok(None))
 }
 
-/// The wait that would never end, and the others of its cycle behind it.
+/// The deadlock error for `wait`. Its wait chain lists `wait`, then the rest of the cycle.
 fn deadlock(wait: Wait, cycle: Vec<Wait>) -> Failure {
     let entry = |wait: &Wait| WaitForEntry {
         txn: wait.waiter.get(),
@@ -264,8 +268,8 @@ fn deadlock(wait: Wait, cycle: Vec<Wait>) -> Failure {
         key: wait.key.clone(),
         ..Default::default()
     };
-    // What the refused transaction holds itself. If the same statement has locked it, TiDB lets it go and repeats
-    // the statement; else the transaction fails.
+    // The key that the victim holds. If the same statement locked it, TiDB releases it and retries the statement.
+    // Otherwise the transaction fails.
     let held = cycle.last().map(|last| last.key.clone()).unwrap_or_default();
     let deadlock = Deadlock {
         lock_ts: wait.holder.get(),
@@ -323,7 +327,7 @@ impl Command for PessimisticLockRequest {
         for ts in [params.start_ts, params.for_update_ts, params.min_commit_ts] {
             core.check_written_ts(ts)?;
         }
-        // What it learns of the keys holds as of then, whether it keeps the lock or not.
+        // The request reads the keys at `for_update_ts`, whether or not it keeps the lock.
         core.note_read(params.for_update_ts).await?;
         match acquire(core, context.as_ref(), &params, dialect, until).await {
             Ok(keys) => Ok(lock_answer(&params, keys)),

@@ -1,7 +1,7 @@
-//! One batch stream: many commands, answered in any order.
+//! The task that serves one `BatchCommands` stream. Responses may be sent in any order.
 //!
-//! One task works a stream. It starts the commands of each message, and gathers the answers that are ready into messages to
-//! the client. After the client has left it goes on until every command has ended, because some hold latches.
+//! The task dispatches the commands of each message, and batches the finished responses into messages to the client.
+//! After the client has disconnected it runs every command to completion, because some hold latches.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -21,14 +21,14 @@ use crate::core::Core;
 use crate::outgoing::Charged;
 use cribwork_rpc::dialect::Dialect;
 
-/// Messages to the client that may wait for the connection.
+/// Response messages that may be queued for the connection.
 pub(crate) const MESSAGES_QUEUED_MAX: usize = 4;
-/// Bytes of answers after which a message is full. A larger answer has a message to itself.
+/// Bytes of responses after which a message is full. A larger response gets a message of its own.
 const MESSAGE_BYTES: usize = 1 << 20;
-/// Answers that one message holds at most.
+/// Maximum responses in one message.
 const MESSAGE_ANSWERS: usize = 1024;
 
-/// Answers that wait to be sent.
+/// Responses that wait to be sent.
 struct Ready {
     message: BatchCommandsResponse,
     /// The memory of `message`.
@@ -71,7 +71,7 @@ impl Ready {
         self.full.is_empty() && self.message.responses.is_empty()
     }
 
-    /// True if the client should take some before it sends more.
+    /// True if the stream should stop reading requests until the client has read some responses.
     fn is_full(&self) -> bool {
         self.full.len() > MESSAGES_QUEUED_MAX
     }
@@ -80,17 +80,17 @@ impl Ready {
 type Running = FuturesUnordered<Pin<Box<dyn Future<Output = (u64, Weighed)> + Send>>>;
 type Output = mpsc::Sender<Result<Charged, Status>>;
 
-/// What a stream waits for.
+/// What wakes the stream task.
 enum Event {
-    /// A command ended; its answer is ready.
+    /// A command has completed.
     Answer,
-    /// There is room for a message to the client, or no client.
+    /// The output channel has capacity (true), or the client has disconnected (false).
     Room(bool),
-    /// The client sent something, or ended.
+    /// The client sent a message, or ended the stream.
     Input(Option<Result<BatchCommandsRequest, Status>>),
 }
 
-/// One stream.
+/// The state of one stream.
 pub(crate) struct Pump<S> {
     core: Arc<Core>,
     dialect: Dialect,
@@ -98,9 +98,9 @@ pub(crate) struct Pump<S> {
     output: Output,
     running: Running,
     ready: Ready,
-    /// The client may send more, and is there to be answered.
+    /// The client is connected and may send more requests.
     open: bool,
-    /// Why the input ended, if it failed. The client is told after the last answer.
+    /// Why the input failed, if it did. It is sent to the client after the last response.
     failure: Option<Status>,
 }
 
@@ -129,7 +129,7 @@ where
         }
     }
 
-    /// Works the stream to its end.
+    /// Serves the stream until it ends.
     pub(crate) async fn run(mut self) {
         loop {
             self.gather().await;
@@ -144,7 +144,7 @@ where
                     Event::Answer
                 }
                 permit = self.output.reserve(), if !self.ready.is_empty() => {
-                    // What was reserved is taken by the next round of the loop.
+                    // The permit is dropped: the next iteration reserves it again and sends.
                     Event::Room(permit.is_ok())
                 }
                 message = self.input.next(), if self.open && !self.ready.is_full() => {
@@ -160,12 +160,12 @@ where
             }
         }
         if let Some(status) = self.failure {
-            // An error means that the client has left.
+            // An error means that the client has disconnected.
             let _ = self.output.send(Err(status)).await;
         }
     }
 
-    /// Reads no further, and ends the stream with `status` once the commands in flight are answered.
+    /// Stops reading, and ends the stream with `status` once the commands in flight have completed.
     fn fail(&mut self, status: Status) {
         self.open = false;
         self.failure = Some(status);
@@ -183,7 +183,7 @@ where
         for (id, request) in message.request_ids.into_iter().zip(message.requests) {
             let ready = &mut self.ready;
             let Some(cmd) = request.cmd else {
-                // A command that this server does not know: clients take "nothing" for an error.
+                // An unknown command. Clients treat a response without a command as an error.
                 ready.push(id, Weighed::light(None));
                 continue;
             };
@@ -193,15 +193,15 @@ where
         }
     }
 
-    /// Takes in all answers that are there, and those that one pause brings: commands of one round
-    /// are applied together, and so are answered together.
+    /// Collects all finished responses, and those that finish after one yield. Commands of one proposal batch are
+    /// applied together, so their responses can share a message.
     async fn gather(&mut self) {
         let mut paused = false;
         while !self.running.is_empty() {
             if let Some(Some((id, answer))) = self.running.next().now_or_never() {
                 self.ready.push(id, answer);
                 if !self.ready.full.is_empty() {
-                    // A message's worth of reads has kept the thread long enough.
+                    // A full message of reads has occupied the thread long enough.
                     return tokio::task::yield_now().await;
                 }
             } else if self.ready.is_empty() || std::mem::replace(&mut paused, true) {
@@ -230,7 +230,7 @@ where
         }
     }
 
-    /// The client has left.
+    /// Discards the queued responses, because the client has disconnected.
     fn leave(&mut self) {
         self.open = false;
         self.ready.clear();

@@ -1,4 +1,4 @@
-//! Reads of the raw API: plain keys, no versions. Values whose time is up are absent.
+//! Reads of the raw API: plain keys without versions. Expired values are treated as absent.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::read::Read;
 use crate::walk::{STEP_BYTES, Walk};
 use cribwork_rpc::dialect::Dialect;
 
-/// Keys up to which a batch of gets is answered between other commands.
+/// Maximum keys of a batch get that is served inline, and of one step of a larger one.
 pub(crate) const SMALL_BATCH_KEYS: usize = 128;
 
 impl PointRead for RawGetRequest {
@@ -109,7 +109,7 @@ impl PointRead for RawGetKeyTtlRequest {
 /// not use, is then its TTL in seconds plus one. Without this an export takes a request for each key.
 const WITH_TTL: &str = "cribwork-with-ttl";
 
-/// How one request scans.
+/// The options of one scan request.
 struct Scan {
     cf: Cf,
     key_only: bool,

@@ -1,8 +1,8 @@
 //! Writes of the raw API.
 //!
-//! A put or a delete looks at nothing: it takes no latch and no snapshot, and the last one in log
-//! order wins. Those marked `for_cas` wait for each other and for compare-and-swaps of the same keys;
-//! mixing marked and unmarked writes of a key gives up that order, as it does in TiKV.
+//! Puts and deletes are blind writes: they take no latch and no snapshot, and the last one in log order wins. Those
+//! marked `for_cas` take latches, which serializes them with each other and with compare-and-swaps of the same keys. As
+//! in TiKV, mixing marked and unmarked writes of a key forfeits that guarantee.
 
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ impl Command for RawPutRequest {
     }
 }
 
-/// The time to live of each pair: one for each, one for all, or the old single field.
+/// The TTL of each pair by index. A request has one for each pair, one for all, or only the deprecated `ttl` field.
 fn ttl_of(request: &RawBatchPutRequest) -> Result<impl Fn(usize) -> u64 + Send + use<>, Failure> {
     let ttls = match request.ttls.len() {
         0 => vec![request.ttl],

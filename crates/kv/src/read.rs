@@ -1,4 +1,4 @@
-//! Reads that return data, under the node's memory budget for answers.
+//! Runs reads that return data under the node's memory budget for responses.
 
 use std::sync::Arc;
 
@@ -13,9 +13,9 @@ use crate::failure::Failure;
 use crate::max_ts::Reading;
 use cribwork_rpc::dialect::Dialect;
 
-/// A request whose answer may be large.
+/// A request whose response may be large.
 pub(crate) trait Read: Call {
-    /// Reads the answer, and accounts for each part of it. May be called twice.
+    /// Reads the response, and accounts for each part of it. May be called twice.
     fn collect(
         &self,
         core: &Core,
@@ -23,7 +23,7 @@ pub(crate) trait Read: Call {
     ) -> impl Future<Output = Result<Self::Answer, Failure>> + Send;
 }
 
-/// Reads at once if the budget has room, and else after a wait for it.
+/// Reads at once if the budget allows it. Otherwise waits for memory and reads again.
 async fn within_budget<R: Read>(
     core: &Core,
     request: &R,

@@ -1,19 +1,19 @@
-//! Whether a transaction that commits now would still read what it has read: `cribwork.txn.Txn/Refresh`.
+//! Read refresh (`cribwork.txn.Txn/Refresh`): checks that a serializable transaction's reads are still valid at its
+//! commit timestamp `to`.
 //!
 //! ```text
-//!  note a read at `to` --> commits under way in the spans? --> engine snapshot --> still leading?
-//!                            '--> wait until they are applied    --> locks and records in the spans
+//!  raise max_ts to `to` --> in-memory locks in the spans? --> engine snapshot --> still the leader?
+//!                            '--> wait until they are released    --> locks and commit records in the spans
 //! ```
 //!
-//! What commits a change at or below `to` is found in one of these places, or is not possible any more:
-//! - a commit that a prewrite decides later is above the read that was noted, here or at a later leader
-//!   ([`crate::max_ts`]);
-//! - a client takes its commit timestamp once all its locks are there: either such a lock is in the snapshot, or the
-//!   timestamp is newer than `to`;
-//! - all else is in the records.
+//! Every commit at or below `to` is either found or no longer possible:
+//! - A later async commit or 1PC is above `max_ts`, here or at a later leader ([`crate::concurrency::max_ts`]).
+//! - A two-phase commit allocates its timestamp after all its locks are written. So either such a lock is in the
+//!   snapshot, or the timestamp is above `to`.
+//! - Every other commit is in the commit records.
 //!
-//! Nothing is kept of the answer, so there is nothing to hand over when a leader changes or a range is split or
-//! merged. See decision 0021.
+//! A refresh keeps no other state, so nothing has to be carried over a leader change, split or merge. See
+//! `docs/decisions/0021`.
 
 use std::sync::Arc;
 
@@ -40,9 +40,9 @@ use crate::outwait::locked_keys;
 use crate::txn_read::options;
 use cribwork_rpc::dialect::Dialect;
 
-/// Keys looked at before others have a turn on the thread.
+/// Keys that are checked before the task yields.
 const STEP_KEYS: usize = 256;
-/// Locks after which the answer is given: whoever asks again learns of the others.
+/// The response ends after this many locks. A retry reports the others.
 const LOCKS_MAX: usize = 256;
 
 impl Answer for RefreshResponse {
@@ -68,7 +68,7 @@ impl Call for RefreshRequest {
     }
 }
 
-/// What was read, if it can have been read before `to`.
+/// Converts a span of the request. Refuses one that was read after `to`.
 fn read_span(span: txn::ReadSpan, to: Timestamp) -> Result<ReadSpan, Failure> {
     let from = Timestamp(span.from);
     match from <= to {
@@ -102,7 +102,7 @@ impl Command for RefreshRequest {
     }
 }
 
-/// Compares what was read with what is there now.
+/// Looks for locks and newer commits in the spans that were read.
 async fn look(
     core: &Core,
     target: &Target,
@@ -114,7 +114,7 @@ async fn look(
     let at = core.open(target, &handle)?;
     for read in params.reads {
         txn_keys_between(at.range, &read.keys)?;
-        // Records above the safe point are all there, whatever was collected.
+        // GC never deletes records above the safe point.
         at.check_read(read.from)?;
     }
     let keys = || load::txn(params.reads.iter().map(|read| &read.keys.start));

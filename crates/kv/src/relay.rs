@@ -19,7 +19,7 @@ use crate::core::Core;
 use crate::failure::Failure;
 use cribwork_rpc::dialect::Dialect;
 
-/// `Context.request_source` of a relayed write. The leader answers it by TiKV's rules, and does not relay it again.
+/// `Context.request_source` of a relayed write. The leader responds to it by TiKV's rules, and does not relay it again.
 const RELAYED: &str = "cribwork-relay";
 /// How long the leader may take. A pessimistic lock waits there for up to a second.
 const RELAY_LIMIT: Duration = Duration::from_secs(2);

@@ -1,7 +1,7 @@
-//! Finishing the locks that transactions left behind.
+//! `ResolveLock`: commits or rolls back the locks that transactions left behind.
 //!
-//! Which keys are concerned is known only after a look at the range. So each round reads first, then
-//! latches the keys that it found, and evaluates again: whatever came in between is seen then.
+//! The keys may be known only after a scan of the range. So each round scans first, then latches the keys that it found
+//! and evaluates again, which picks up any change in between.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,12 +20,12 @@ use crate::failure::Failure;
 use crate::txn_write::{all_inside, txn_keys};
 use cribwork_rpc::dialect::Dialect;
 
-/// Locks finished by one proposal: with the longest keys they still fit into an entry.
+/// Locks that one proposal resolves. Even with the longest keys they fit into a log entry.
 const LOCKS_PER_PROPOSAL: usize = 256;
 
 type Txns = BTreeMap<Timestamp, Option<Timestamp>>;
 
-/// A commit timestamp on the wire: zero for rolled back.
+/// Converts a commit timestamp from the wire, where zero means rolled back.
 fn fate(commit_ts: u64) -> Option<Timestamp> {
     (commit_ts != 0).then_some(Timestamp(commit_ts))
 }
@@ -64,8 +64,8 @@ impl Command for ResolveLockRequest {
     }
 }
 
-/// Removes all pessimistic locks that `start_ts` took in the range as of `for_update_ts` or before. client-go asks for
-/// this, by a `PessimisticRollback` without keys, when it has met one lock of a dead transaction.
+/// Removes all pessimistic locks that `start_ts` took in the range at or before `for_update_ts`. client-go requests
+/// this, with a `PessimisticRollback` without keys, when it has found one lock of a dead transaction.
 pub(crate) async fn release_in_range(
     core: &Arc<Core>,
     context: Option<&Context>,
@@ -84,7 +84,7 @@ pub(crate) async fn release_in_range(
     Ok(())
 }
 
-/// Pages through the keys of a range that some transactions have locked.
+/// Pages through the keys of a range that the given transactions have locked.
 struct LockedKeys<'r> {
     core: &'r Core,
     context: Option<&'r Context>,
@@ -120,7 +120,7 @@ impl<'r> LockedKeys<'r> {
     }
 }
 
-/// Each finished lock is deleted, which names its key.
+/// The plain keys of the locks that `batch` resolves. Resolving a lock always deletes it.
 fn keys_of(batch: &WriteBatch) -> Result<Vec<Bytes>, Failure> {
     let locks = batch.mutations.iter().filter_map(|mutation| match mutation {
         Mutation::Delete { cf: Cf::Lock, key } => Some(key),
@@ -130,7 +130,7 @@ fn keys_of(batch: &WriteBatch) -> Result<Vec<Bytes>, Failure> {
     Ok(locks.map(plain).collect::<Result<_, _>>()?)
 }
 
-/// Finishes the locks of `txns` on `keys` (plain), at most as many as one proposal may hold.
+/// Resolves the locks of `txns` on `keys` (plain), which must fit into one proposal.
 async fn finish(
     core: &Arc<Core>,
     context: Option<&Context>,

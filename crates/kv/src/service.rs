@@ -1,4 +1,4 @@
-//! The gRPC service, and the same calls in process.
+//! The gRPC service traits, and the entry point for commands in process.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ use crate::pump::{MESSAGES_QUEUED_MAX, Pump};
 use crate::relay::is_relayed;
 use cribwork_rpc::dialect::Dialect;
 
-/// A unary answer up to this size is not charged to the answer budget: its HTTP/2 stream takes more.
+/// A unary response up to this size is not charged to the response budget: its HTTP/2 stream takes more memory.
 const UNCHARGED_BYTES: usize = 4 << 10;
 
 /// `tikvpb.Tikv` and `cribwork.txn.Txn` over the local replicas. Cheap to clone.
@@ -41,13 +41,13 @@ pub struct KvService {
 }
 
 impl KvService {
-    /// Builds the service; it starts no task before the first call.
+    /// Builds the service. It spawns no task before the first request.
     pub fn new(parts: KvParts) -> Self {
         Self { core: Core::new(parts) }
     }
 
-    /// Serves one command of the batch stream in process. A command that holds latches is run to its
-    /// end even if the returned future is dropped.
+    /// Serves one batch stream command in process. A command that holds latches runs to completion even if the returned
+    /// future is dropped.
     pub async fn execute(&self, cmd: Cmd) -> Reply {
         let mut answered = None;
         let run = Starter::detached(&self.core, &cmd).start(cmd, |answer| answered = Some(answer));
@@ -81,7 +81,7 @@ impl KvService {
         Ok(response)
     }
 
-    /// Serves a stream of batches whose messages come from anywhere.
+    /// Spawns the task that serves a batch stream, and returns its response messages.
     pub(crate) fn pump<S>(
         &self,
         input: S,

@@ -1,12 +1,12 @@
-//! Stale reads: snapshots that a follower serves without asking anybody.
+//! Closed timestamps, at or below which a follower serves stale reads without contacting the leader.
 //!
-//! What a leader answers to a follower holds for ever: each commit at or below that timestamp lies in the log up to
-//! that entry, or has its locks there. So a follower that has asked once, for a new timestamp and all keys, serves
-//! every older snapshot by itself, also once its leader is dead. It asks again as long as such reads come, a
-//! few times a second. A range that nobody reads so costs nothing.
+//! A ReadIndex result never expires: every commit at or below its timestamp has its records or its locks in the log up
+//! to its index. So a follower sends one ReadIndex for a new timestamp and all keys, and can then serve every older
+//! snapshot by itself, even after the leader has failed. It repeats this a few times a second while stale reads arrive.
+//! A range without stale reads costs nothing.
 //!
-//! In TiKV, leaders tell their followers a timestamp below which no transaction is open. Here open ones hold nothing
-//! back: a reader meets their locks, as it does at the leader.
+//! This is not TiKV's resolved timestamp, below which no transaction is open. Open transactions do not hold a closed
+//! timestamp back: a reader finds their locks, as it would at the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,27 +20,27 @@ use crate::core::Core;
 use crate::failure::{self, Failure};
 use crate::follower::{Question, Questions};
 
-/// How old an answer gets before a stale read has a new one fetched.
+/// The age at which a stale read triggers a refresh of the closed timestamp.
 const NEWS_AFTER: Duration = Duration::from_millis(250);
-/// How long after its last stale read a range counts where clients ask which snapshots to read.
+/// How long after its last stale read a range counts towards `GetStoreSafeTS`.
 const IN_USE_FOR: Duration = Duration::from_secs(5);
 
-/// All commits at or below `ts` are in the log up to `index`, or have their locks there.
+/// A closed timestamp: all commits at or below `ts` have their records or their locks in the log up to `index`.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Settled {
     ts: Timestamp,
     index: u64,
-    /// When this store last began to ask.
+    /// When the last refresh began.
     asked: Duration,
     asking: bool,
-    /// When the last stale read came.
+    /// When the last stale read arrived.
     read: Duration,
 }
 
 impl Core {
-    /// A view for a stale read at `ts`, if all that it needs is known to be here.
+    /// A snapshot for a stale read at `ts`, if `ts` is closed and this replica has applied the matching index.
     pub(crate) async fn recall(&self, target: &Target, ts: Timestamp) -> Option<ReadHandle> {
-        // What has no versions is never settled.
+        // Unversioned data has no closed timestamp.
         let has_versions = ts != Timestamp::ZERO;
         if !target.may_be_stale || !has_versions || target.replica.leads() {
             return None;
@@ -54,15 +54,16 @@ impl Core {
         Some(handle)
     }
 
-    /// Why a stale read is not served.
+    /// The error for a stale read that this replica cannot serve.
     pub(crate) fn not_settled(&self, target: &Target) -> Failure {
         let (range, replica) = (target.replica.range_id(), target.replica.replica_id());
         failure::data_is_not_ready(range, replica, self.questions.settled_ts(range))
     }
 
-    /// Up to where stale reads of ranges within `bounds` need nobody but this store. Ranges that it follows and that
-    /// nobody reads so do not count: the first read asks, however old its snapshot is. If no others are left, it is a
-    /// new timestamp; zero if there is none to be had.
+    /// The highest timestamp at which this store can serve stale reads within `bounds` by itself.
+    ///
+    /// Followed ranges without recent stale reads do not count: their first read needs a ReadIndex however old its
+    /// timestamp is. If no range counts, the result is a new timestamp, or zero if none can be allocated.
     pub(crate) async fn safe_ts(&self, bounds: &KeyRange) -> Timestamp {
         let follows = |range: RangeId| {
             let replica = self.multi.replica(range).filter(|it| !it.leads());
@@ -81,7 +82,7 @@ impl Questions {
         self.settled.lock().get(&range).map_or(Timestamp::ZERO, |settled| settled.ts)
     }
 
-    /// What is settled of each range that stale reads were for a moment ago.
+    /// The closed timestamp of each range with a recent stale read.
     fn in_use(&self) -> Vec<(RangeId, Timestamp)> {
         let (now, all) = (self.runtime.now(), self.settled.lock());
         let in_use = all.iter().filter(|(_, settled)| {
@@ -90,7 +91,7 @@ impl Questions {
         in_use.map(|(range, settled)| (*range, settled.ts)).collect()
     }
 
-    /// What is settled of a replica's range. If that was asked for long ago, it is asked for again, beside.
+    /// The closed timestamp of a replica's range. Starts a refresh in the background if it is old.
     fn settled(self: &Arc<Self>, replica: &Replica) -> Settled {
         let (range, now) = (replica.range_id(), self.runtime.now());
         let mut all = self.settled.lock();
@@ -120,7 +121,7 @@ impl Questions {
     }
 
     async fn newest(&self, range: RangeId, leader: ReplicaDescriptor) -> Option<(Timestamp, u64)> {
-        // First: it has been handed out when the leader answers, and all that commits later is above it.
+        // Allocated before the ReadIndex, so that every commit after the leader's response is above it.
         let ts = self.ranges.tso(1).await.ok()?;
         if has(Bug::SettledTooSoon) {
             return Some((ts, 0));

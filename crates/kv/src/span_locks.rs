@@ -1,5 +1,7 @@
-//! One lock for each range: shared by transactional writes, exclusive to the deletion of a span. The keys of
-//! such a deletion are not known beforehand, and a command evaluated before it must not take effect after it.
+//! One read-write lock for each range: transactional writes share it, and `DeleteRange` takes it exclusively.
+//!
+//! `DeleteRange` cannot take latches, because its keys are not known in advance. The lock ensures that a command
+//! evaluated before the deletion does not take effect after it.
 
 use std::sync::Arc;
 
@@ -7,7 +9,7 @@ use cribwork_types::RangeId;
 use dashmap::DashMap;
 use tokio::sync::RwLock;
 
-/// The locks of the ranges that were written here.
+/// The span locks of the ranges that this store has written to.
 #[derive(Default)]
 pub(crate) struct SpanLocks(DashMap<RangeId, Arc<RwLock<()>>>);
 

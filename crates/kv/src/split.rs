@@ -1,4 +1,4 @@
-//! `SplitRegion`: splits that a client asks for.
+//! `SplitRegion`: splits that a client requests.
 
 use std::sync::Arc;
 
@@ -13,11 +13,11 @@ use crate::core::Core;
 use crate::failure::{self, Failure};
 use cribwork_rpc::dialect::Dialect;
 
-/// Most keys of one request. client-go sends up to 2,049.
+/// Maximum keys of one request. client-go sends up to 2,049.
 const SPLIT_KEYS_MAX: usize = 4096;
 
-/// Bounds to split at, from the last to the first: then the part that is left to split is always the
-/// left one, which keeps range id and leader. Every bound is an encoding, whichever API asks for it.
+/// The bounds to split at, in descending order. The part that remains to be split is then always the left one, which
+/// keeps the range id and the leader. Bounds are encoded keys, for the raw API too.
 fn bounds(request: &SplitRegionRequest) -> Result<Vec<Bytes>, Failure> {
     let keys = match request.split_keys.is_empty() {
         true => std::slice::from_ref(&request.split_key),
@@ -47,7 +47,7 @@ impl Command for SplitRegionRequest {
         let token = target.replica.token().await?;
         let range = target.replica.descriptor();
         target.check(&core.multi, token.term(), &range)?;
-        // A raw key lies left of its own encoding, so a repeated split arrives at the range that ends there.
+        // A raw key sorts before its own encoding, so a repeated split arrives at the range that ends at that bound.
         bounds.retain(|bound| !self.is_raw_kv || *bound != range.span.end);
         for bound in &bounds {
             if !range.span.contains(bound) {
@@ -63,13 +63,13 @@ impl Command for SplitRegionRequest {
             let (rest, right) = match core.ranges.split_here(range.id, bound).await {
                 Ok(both) => both,
                 Err(error) if regions.is_empty() => return Err(error.into()),
-                // TiKV's clients take any answer for "all done". On this error they ask again for the rest.
+                // TiKV's clients treat any successful response as complete. This error makes them retry the rest.
                 Err(_) if dialect.is_tikv() => {
                     return Err(target.epoch_not_match(&core.multi));
                 }
-                // An error would say that nothing has happened. Whoever asked sees what is missing.
+                // An error would mean that no split was made. The caller sees in the response which ones are missing.
                 Err(error) => {
-                    tracing::info!(range = %range.id, %error, "only some of the splits are made");
+                    tracing::info!(range = %range.id, %error, "only some of the requested splits succeeded");
                     break;
                 }
             };

@@ -1,4 +1,4 @@
-//! Nodes for tests: real Raft groups over engines in memory, joined by a wire that can be cut.
+//! Nodes for tests: real Raft groups over in-memory engines, on a network that can be cut.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -38,31 +38,31 @@ pub(crate) const LOW: RangeId = RangeId(1);
 /// Holds the others.
 pub(crate) const HIGH: RangeId = RangeId(2);
 
-/// The cluster hands out what is above.
+/// The test cluster allocates timestamps above this one.
 pub(crate) const TIMESTAMPS: Timestamp = Timestamp::new(1000, 0);
 
-/// In the place of one store.
+/// A store id that stands for all stores.
 pub(crate) const EVERYBODY: u64 = u64::MAX;
 
-/// All stores of a test.
+/// The network between the stores of a test.
 #[derive(Default)]
 pub(crate) struct Wire {
     handlers: Mutex<HashMap<StoreId, Arc<dyn MessageHandler>>>,
     cut: AtomicBool,
-    /// For the questions of followers.
+    /// For the ReadIndex requests of followers.
     services: Mutex<HashMap<StoreId, KvService>>,
-    /// Takes no entries; 0 for none, [`EVERYBODY`] for all.
+    /// The store that receives no log entries; 0 for none, [`ALL_STORES`] for all.
     pub(crate) lagging: AtomicU64,
-    /// Neither heard nor reached by the groups of others; 0 for none.
+    /// The store that is partitioned from the others' Raft traffic; 0 for none.
     pub(crate) apart: AtomicU64,
     /// No range is split at this bound.
     pub(crate) unsplittable: Mutex<Bytes>,
-    /// Taken by all stores.
+    /// Number of timestamps that all stores have allocated.
     timestamps: AtomicU64,
 }
 
 impl Wire {
-    /// Cuts every connection, or joins them again.
+    /// Cuts every connection, or restores them.
     pub(crate) fn cut(&self, cut: bool) {
         self.cut.store(cut, Ordering::SeqCst);
         let handlers = self.handlers.lock();
@@ -148,7 +148,7 @@ impl RangeOps for Splits {
         Ok(leader.read_index(Request::new(request)).await?.into_inner())
     }
 
-    /// Nobody does it here: tests that need it have whole nodes.
+    /// Not supported here: tests of async commit recovery use whole nodes.
     async fn finish(&self, _: LockInfo) -> Result<(), ServerError> {
         Err(ServerError::Shutdown)
     }
@@ -178,13 +178,13 @@ impl Node {
         Self::single_with(KvLimits::default()).await
     }
 
-    /// As [`Node::single`], with other bounds.
+    /// As [`Node::single`], with other limits.
     pub(crate) async fn single_with(limits: KvLimits) -> Self {
         let options = MultiRaftOptions::new(StoreId(1));
         Self::start(options, 1, limits, &Arc::default()).await
     }
 
-    /// As [`Node::single`], but a write that nobody waits for is proposed with others only.
+    /// As [`Node::single`], but a deferred write is never proposed because of its timer.
     pub(crate) async fn single_in_no_haste() -> Self {
         let lazy_write = Duration::from_secs(24 * 3600);
         let options = MultiRaftOptions { lazy_write, ..MultiRaftOptions::new(StoreId(1)) };
@@ -260,7 +260,7 @@ impl Node {
         Self { store, multi, clock, service }
     }
 
-    /// A context that fits a local range as it is now.
+    /// A context that matches the current descriptor of a local range.
     pub(crate) fn context(&self, range: RangeId) -> Option<Context> {
         let range = self.multi.replica(range).unwrap().descriptor();
         Some(Context {
@@ -271,7 +271,7 @@ impl Node {
         })
     }
 
-    /// Hands the leadership of a range to store `to`, once the stores have heard of each other.
+    /// Transfers the leadership of a range to store `to`, retrying until the stores have exchanged heartbeats.
     pub(crate) async fn hand_over(&self, range: RangeId, to: u64) {
         let replica = self.multi.replica(range).unwrap();
         eventually("a store that can lead", async || {
@@ -280,7 +280,7 @@ impl Node {
         .await;
     }
 
-    /// The answer to `command`, as the batch stream would carry it.
+    /// The response to `command`, as the batch stream would carry it.
     pub(crate) async fn call<C: Command>(&self, command: C) -> C::Answer {
         let outcome = self.service.core.serve_detached(command, Dialect::Cribwork).await;
         outcome.unwrap_or_else(C::Answer::of)
@@ -293,7 +293,7 @@ impl Node {
     }
 }
 
-/// Looks until there is a value; fails the test after ten seconds.
+/// Polls `check` until it returns a value. Fails the test after ten seconds.
 pub(crate) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
     let looks = async {
         loop {
@@ -304,5 +304,5 @@ pub(crate) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Opt
         }
     };
     let found = tokio::time::timeout(Duration::from_secs(10), looks).await;
-    found.unwrap_or_else(|_| panic!("waited in vain for {what}"))
+    found.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }

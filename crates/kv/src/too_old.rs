@@ -1,8 +1,7 @@
-//! What began before a range's safe point: garbage collection may have taken what it would read.
+//! Checks timestamps against a range's GC safe point, below which versions may have been deleted.
 //!
-//! The safe point is looked at after the snapshot was taken, and all that a request reads comes from that
-//! snapshot. So nothing can be gone that the look did not tell of, however long the reading takes: it stands for a look
-//! before and one after.
+//! The safe point is read after the snapshot is taken, and a request reads only from that snapshot. So one check covers
+//! the whole read, however long it takes, and no second check is needed afterwards.
 
 use cribwork_mvcc::{CommitMode, KeyError, MvccError};
 use cribwork_types::Timestamp;
@@ -18,7 +17,7 @@ impl Opened<'_> {
         MvccError::from(KeyError::TooOld { start_ts, safe_point }).into()
     }
 
-    /// Refuses a read at `ts` if versions that it would see may be gone.
+    /// Refuses a read at `ts` if GC may have deleted versions that it would see.
     pub(crate) fn check_read(&self, ts: Timestamp) -> Result<(), Failure> {
         match ts >= self.safe_point || has(Bug::SafePointUnchecked) {
             true => Ok(()),
@@ -26,8 +25,7 @@ impl Opened<'_> {
         }
     }
 
-    /// Refuses locks of a transaction that started at `start_ts` if the records may be gone that say that it is
-    /// over.
+    /// Refuses new locks of the transaction `start_ts` if GC may have deleted its commit or rollback records.
     pub(crate) fn check_lock(&self, start_ts: Timestamp) -> Result<(), Failure> {
         match start_ts > self.safe_point || self.safe_point == Timestamp::ZERO {
             true => Ok(()),
@@ -35,8 +33,8 @@ impl Opened<'_> {
         }
     }
 
-    /// As [`Opened::check_lock`], for a prewrite. One that decides about the commit may have done so before, when
-    /// the answer was lost.
+    /// As [`RangeSnapshot::check_lock`], for a prewrite. With async commit or 1PC the outcome is undetermined: this may
+    /// be the retry of a prewrite that committed and whose response was lost.
     pub(crate) fn check_prewrite(
         &self,
         start_ts: Timestamp,
@@ -50,8 +48,8 @@ impl Opened<'_> {
         }
     }
 
-    /// What a commit that failed with `error` is to be told. Without a lock and without a record the transaction was
-    /// rolled back, unless the record may be gone.
+    /// The failure to report for a commit that failed with `error`. Without a lock and without a commit record the
+    /// transaction was rolled back, unless GC may have deleted the record.
     pub(crate) fn commit_failed(&self, start_ts: Timestamp, error: MvccError) -> Failure {
         let lost = matches!(&error, MvccError::Key(key) if matches!(**key, KeyError::TxnLockNotFound { .. }));
         match lost && self.check_lock(start_ts).is_err() {

@@ -1,7 +1,7 @@
-//! What a transaction has left behind in a range: `cribwork.txn.Txn/Traces`.
+//! `cribwork.txn.Txn/Traces`: lists the locks and MVCC records of one transaction in a range.
 //!
-//! TiKV's `MvccGetByStartTs` is no base for it: it names one key of the range, and does not say where to look for the
-//! next one.
+//! TiKV's `MvccGetByStartTs` cannot serve this purpose: it returns one key of the range, and no position from which to
+//! resume.
 
 use std::sync::Arc;
 
@@ -22,11 +22,11 @@ use crate::key_error::lock_info;
 use crate::metrics::Kind;
 use cribwork_rpc::dialect::Dialect;
 
-/// Rows looked at before others have a turn on the thread.
+/// Rows that are scanned before the task yields.
 const STEP_ROWS: usize = 1024;
-/// Steps after which the answer is given: some tens of milliseconds.
+/// The response ends after this many steps, which take some tens of milliseconds.
 const STEPS_MAX: usize = 32;
-/// Bytes of what is found after which a step ends, and the answer is given.
+/// A step ends, and so does the response, once it has found this many bytes.
 const FOUND_BYTES: usize = 256 << 10;
 
 impl Answer for TracesResponse {
@@ -63,7 +63,7 @@ impl Command for TracesRequest {
         let target = core.target(self.context())?;
         let handle = core.read(&target).await?;
         let at = core.open(&target, &handle)?;
-        // Stored keys are compared with bounds as they are.
+        // `start` is a stored key, so it is compared with the bounds without encoding.
         raw_key(at.range, &self.start)?;
         let start_ts = Timestamp(self.start_ts);
         let asked = KeyRange { start: self.start, end: self.end };

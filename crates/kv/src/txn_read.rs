@@ -25,16 +25,16 @@ use crate::read::Read;
 use crate::view::Isolated;
 use crate::walk::{STEP_BYTES, Walk};
 
-/// Most locks that one scan for locks returns.
+/// Maximum locks that one `ScanLock` returns.
 const LOCKS_MAX: usize = 16 * 1024;
 
-/// What the reader knows of other transactions.
+/// The read options: the transactions whose status the client already knows.
 pub(crate) fn options(context: Option<&Context>, need_commit_ts: bool) -> ReadOptions {
     let Some(context) = context else { return ReadOptions::default() };
     let times = |times: &[u64]| times.iter().copied().map(Timestamp).collect();
     ReadOptions {
         resolved_locks: times(&context.resolved_locks),
-        // A lock does not say where it is committed: its record has to be there first.
+        // A lock does not hold the commit timestamp, so the reader has to wait for the commit record.
         committed_locks: match need_commit_ts {
             true => Vec::new(),
             false => times(&context.committed_locks),
@@ -64,7 +64,7 @@ fn pair(item: ReadItem) -> KvPair {
     }
 }
 
-/// The values of `keys` at `ts` and where they were committed, up to [`STEP_BYTES`]; and how many keys were read.
+/// The values of `keys` at `ts` with their commit timestamps, up to [`STEP_BYTES`], and the number of keys read.
 fn versions(
     reader: &Reader<'_>,
     keys: &[Bytes],
@@ -190,7 +190,7 @@ async fn scan(
     let at = core.open(target, &handle)?;
     at.check_read(ts)?;
     let mut view = isolated(&at, request.context())?;
-    // One row of so many is wanted, the first one first.
+    // A sampled scan returns every n-th row, starting with the first.
     let sample = (request.sample_step as usize).max(1);
     let mut walk = Walk::new(keys, reverse, (request.limit as usize).saturating_mul(sample));
     let (mut pairs, mut count) = (Vec::new(), 0_usize);
@@ -252,7 +252,7 @@ impl Read for ScanLockRequest {
         };
         let max_ts = Timestamp(self.max_version);
         let keys = KeyRange { start: self.start_key.clone(), end: self.end_key.clone() };
-        // Whoever asks for all locks up to a time wants to know of commits up to then, too.
+        // A scan for all locks up to `max_ts` must also wait for in-flight commits up to that timestamp.
         let handle = core.read_at(&target, Reading::Spans(&[KeySpan::of(&keys)]), max_ts).await?;
         let at = core.open(&target, &handle)?;
         let span = txn_span(at.range, &keys);
@@ -268,8 +268,8 @@ impl Read for ScanLockRequest {
     }
 }
 
-/// Fewer locks than asked for would mean that there are no more.
+/// Refuses the request. The list is not truncated, because a short list means that there are no more locks.
 fn too_many_locks() -> Result<ScanLockResponse, Failure> {
-    let why = format!("more than {LOCKS_MAX} locks in one answer: ask for fewer");
+    let why = format!("more than {LOCKS_MAX} locks in one answer: request fewer");
     Err(Failure::Refused(why))
 }

@@ -1,4 +1,4 @@
-//! The writes of transactions; pessimistic locks are in `pessimistic`.
+//! Transactional writes: prewrite, commit, rollback, status check, TTL heartbeat and `DeleteRange`.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -53,7 +53,7 @@ fn check_prewrite(request: &PrewriteRequest) -> Result<(), Failure> {
         checks::value(&mutation.value)?;
         if !seen.insert(&mutation.key) {
             let key = mutation.key.escape_ascii();
-            return Err(Failure::Refused(format!("key {key} comes twice in one prewrite")));
+            return Err(Failure::Refused(format!("key {key} appears twice in one prewrite")));
         }
     }
     Ok(())
@@ -81,7 +81,7 @@ fn key_checks(request: &PrewriteRequest) -> Result<Vec<KeyCheck>, Failure> {
     let mut checks: Vec<_> = actions.map(check).collect::<Result<_, _>>()?;
     for constraint in &request.for_update_ts_constraints {
         let Some(KeyCheck::Locked(expected)) = checks.get_mut(constraint.index as usize) else {
-            let why = "a for_update_ts_constraint for a key that is not to be locked already";
+            let why = "a for_update_ts_constraint names a key that has no pessimistic lock check";
             return Err(Failure::Refused(why.to_owned()));
         };
         *expected = Some(Timestamp(constraint.expected_for_update_ts));
@@ -136,10 +136,10 @@ fn prewrite_params(request: PrewriteRequest) -> Result<PrewriteParams, Failure> 
     })
 }
 
-/// A prewrite's error as TiKV reports it to a pessimistic transaction.
+/// Adjusts a prewrite error to what TiKV reports to a pessimistic transaction.
 fn pessimistic_error(error: &mut kvrpcpb::KeyError) {
-    // The key is one that the transaction writes without having locked it. No deadlock detector sees a wait here, so a TTL of
-    // zero tells the client to end the other transaction at once.
+    // The transaction writes this key without having locked it. The deadlock detector would not see a wait here, so a
+    // TTL of zero makes the client abort the other transaction at once.
     if let Some(lock) = &mut error.locked {
         lock.lock_ttl = 0;
     }
@@ -179,7 +179,7 @@ impl Command for PrewriteRequest {
         core.check_written_ts(params.min_commit_ts)?;
         core.check_written_ts(params.for_update_ts)?;
         params.lock_ttl_ms = core.capped_ttl_ms(params.start_ts, params.lock_ttl_ms);
-        // A check is a read, and may leave no lock behind.
+        // An existence check is a read that may leave no lock, so it has to raise `max_ts`.
         core.note_read(params.start_ts).await?;
         let keys = params.mutations.iter().map(|mutation| &mutation.key);
         let locking = match params.mode {
@@ -241,7 +241,7 @@ impl Command for CommitRequest {
             wrote = !outcome.batch.is_empty();
             let commit_version = outcome.commit_ts.get();
             let answer = CommitResponse { commit_version, ..Default::default() };
-            // Clients tell their users of a commit once it is decided, and do the rest afterwards.
+            // Clients report success once the commit is decided, and commit the remaining keys in the background.
             let when = if outcome.decides { When::Now } else { When::Soon };
             Ok((outcome.batch, (answer, when)))
         });
@@ -292,11 +292,12 @@ impl Command for BatchRollbackRequest {
     }
 }
 
-/// What is said to have been done about a transaction.
+/// The `action` that a `CheckTxnStatus` response reports.
 ///
-/// A client whose request for locks has failed may go on with another primary, and leave locks that name the old one.
-/// So if a pessimistic lock raised the question, the answer holds for that lock alone. TiKV has numbers for this: its Go
-/// client takes all others for the fate of the whole transaction, and would roll back what that has committed.
+/// A client whose lock request has failed may continue with another primary, and leave locks that name the old one. So
+/// when the caller is resolving a pessimistic lock, the result holds for that lock alone. TiKV has separate actions for
+/// this case. client-go caches any other action as the status of the whole transaction, and would roll back locks of a
+/// transaction that has committed.
 fn action(outcome: &StatusOutcome, of_pessimistic: bool) -> i32 {
     match (&outcome.status, outcome.action) {
         (TxnStatus::RolledBack, StatusAction::TtlExpireRollback) if of_pessimistic => {
@@ -309,7 +310,7 @@ fn action(outcome: &StatusOutcome, of_pessimistic: bool) -> i32 {
     }
 }
 
-/// Committed, rolled back or alive: clients know no fourth shape.
+/// Builds the response. Clients understand exactly three states: committed, rolled back and alive.
 fn status_answer(
     outcome: StatusOutcome,
     of_pessimistic: bool,
@@ -344,7 +345,7 @@ impl Command for CheckTxnStatusRequest {
             primary: self.primary_key,
             lock_ts: Timestamp(self.lock_ts),
             caller_start_ts: Timestamp(self.caller_start_ts),
-            // client-java has no unsigned numbers, and sends its largest for "expire the lock now".
+            // client-java has no unsigned integers, and sends `i64::MAX` for "expire the lock now".
             current_ts: match self.current_ts == i64::MAX as u64 {
                 true => Timestamp::MAX,
                 false => Timestamp(self.current_ts),
@@ -355,11 +356,11 @@ impl Command for CheckTxnStatusRequest {
         };
         core.check_written_ts(params.lock_ts)?;
         core.check_ts(params.current_ts)?;
-        // A pushed lock commits above the caller's snapshot, which so counts as read.
+        // A pushed lock commits above the caller's snapshot, so that snapshot counts as a read.
         core.note_read(params.caller_start_ts).await?;
         let write = core.write(self.context.as_ref(), locking, |at| {
             txn_key(at.range, &params.primary)?;
-            // Only TiKV's clients say which kind of lock has raised the question.
+            // Only TiKV's clients say which kind of lock they are resolving.
             let outcome = match dialect.is_tikv() && !of_pessimistic {
                 true => check_final_primary(&at.view, &params)?,
                 false => check_txn_status(&at.view, &params)?,
@@ -404,7 +405,7 @@ impl Command for DeleteRangeRequest {
         checks::key(&self.end_key)?;
         let keys = KeyRange { start: self.start_key, end: self.end_key };
         let write = core.write(self.context.as_ref(), Locking::Span, |at| {
-            // As in TiKV, a notice deletes nothing.
+            // As in TiKV, `notify_only` deletes nothing.
             let batch = match self.notify_only {
                 true => WriteBatch::new(),
                 false => destroy_range(&at.view, &txn_span(at.range, &keys))?,

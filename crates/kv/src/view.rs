@@ -1,11 +1,11 @@
-//! The engine's snapshot as what transactions read from.
+//! Adapts an engine snapshot to the `ReadView` trait of `cribwork-mvcc`.
 
 use bytes::Bytes;
 use cribwork_engine::{Cursor, EngineError, EngineSnapshot};
 use cribwork_mvcc::{ReadView, ViewCursor, ViewError};
 use cribwork_types::{Cf, KeyRange};
 
-/// A snapshot of the store, lent to one evaluation.
+/// A borrowed engine snapshot that MVCC functions can read from.
 #[derive(Clone, Copy)]
 pub struct View<'s>(pub &'s dyn EngineSnapshot);
 
@@ -23,7 +23,7 @@ impl ReadView for View<'_> {
     }
 }
 
-/// A snapshot whose locks may be hidden: for read committed, or because there are none.
+/// A snapshot that may hide its locks: for read committed, or because the scanned interval is known to have none.
 pub(crate) struct Isolated<'s> {
     pub(crate) view: View<'s>,
     pub(crate) sees_locks: bool,

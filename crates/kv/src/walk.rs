@@ -1,4 +1,4 @@
-//! Long reads in steps, so that one of them does not hold up everything else on its thread.
+//! Pages through a long scan in steps, so that it does not block other tasks on its thread.
 
 use bytes::{Bytes, BytesMut};
 use cribwork_proto::kvrpcpb::KvPair;
@@ -8,14 +8,14 @@ use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use crate::answer::PAIR_BYTES;
 use crate::budget::HEADROOM_BYTES;
 
-/// Most rows of a step.
+/// Maximum rows of a step.
 const STEP_ROWS: usize = 1024;
 /// A step ends with the row that brings its keys and values to this many bytes.
 pub(crate) const STEP_BYTES: usize = 256 << 10;
 
-/// Where a scan has got to.
+/// The position of a scan.
 pub(crate) struct Walk {
-    /// What is left of the interval, plain keys.
+    /// The rest of the interval, as plain keys.
     rest: KeyRange,
     reverse: bool,
     /// Rows that may still be returned.
@@ -23,26 +23,26 @@ pub(crate) struct Walk {
 }
 
 impl Walk {
-    /// From one end of `keys` to the other, at most `limit` rows.
+    /// A scan of at most `limit` rows of `keys`.
     pub(crate) fn new(keys: KeyRange, reverse: bool, limit: usize) -> Self {
         Self { rest: keys, reverse, left: limit }
     }
 
-    /// The next step: from where, and how many rows; none at the end.
+    /// The interval and the row limit of the next step, or `None` at the end.
     pub(crate) fn step(&self) -> Option<(&KeyRange, usize)> {
         let done = self.left == 0 || self.rest.is_empty();
         (!done).then_some((&self.rest, STEP_ROWS.min(self.left)))
     }
 
-    /// A step read `rows`, each with its key, which were fewer than asked for only at the end or at
-    /// [`STEP_BYTES`].
+    /// Advances past `rows`, the result of a step. A step returns fewer rows than requested only at the end of the
+    /// interval or at [`STEP_BYTES`].
     pub(crate) fn advance(&mut self, rows: &[KvPair]) {
         let asked = STEP_ROWS.min(self.left);
         self.left -= rows.len().min(self.left);
         let bytes: usize = rows.iter().map(|row| row.key.len() + row.value.len()).sum();
         let last = rows.last().filter(|_| rows.len() >= asked || bytes >= STEP_BYTES);
         match last.map(|row| &row.key) {
-            // Below the empty key there is nothing, while an empty end would mean no end.
+            // No key is below the empty key, and an empty end key would mean "unbounded".
             None => self.left = 0,
             Some(key) if self.reverse && key.is_empty() => self.left = 0,
             Some(key) if self.reverse => self.rest.end = key.clone(),
@@ -51,7 +51,7 @@ impl Walk {
     }
 }
 
-/// The first key behind `key`.
+/// The smallest key that is greater than `key`.
 pub(crate) fn after(key: &[u8]) -> Bytes {
     let mut next = BytesMut::with_capacity(key.len() + 1);
     next.extend_from_slice(key);
@@ -59,7 +59,7 @@ pub(crate) fn after(key: &[u8]) -> Bytes {
     next.freeze()
 }
 
-/// How many bytes of values an answer about `keys` keys may hold.
+/// Bytes of values that a response for `keys` keys may hold.
 pub(crate) fn value_room(keys: usize) -> usize {
     (MESSAGE_BYTES_MAX - HEADROOM_BYTES).saturating_sub(keys * PAIR_BYTES)
 }

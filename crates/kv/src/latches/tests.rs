@@ -1,4 +1,4 @@
-//! Latches one poll at a time, and many at once.
+//! Latches, polled step by step and under concurrency.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -36,7 +36,7 @@ fn a_slot_has_one_owner_and_is_handed_on_in_order_of_arrival() {
     assert!(poll(&mut second).is_none() && poll(&mut third).is_none());
     assert!(poll(&mut acquire(&latches, &[2])).is_some(), "another slot is free");
     drop(first);
-    assert!(poll(&mut third).is_none(), "the second was there before");
+    assert!(poll(&mut third).is_none(), "the second arrived first");
     let second = poll(&mut second).unwrap();
     assert!(poll(&mut third).is_none());
     drop(second);
@@ -47,14 +47,14 @@ fn a_slot_has_one_owner_and_is_handed_on_in_order_of_arrival() {
 #[test]
 fn a_dropped_waiter_loses_no_turn() {
     let latches = Latches::new(8);
-    // Dropped while it waits: the one behind it comes next.
+    // Dropped while it waits: the waiter behind it comes next.
     let first = poll(&mut acquire(&latches, &[1])).unwrap();
     let (mut second, mut third) = (acquire(&latches, &[1]), acquire(&latches, &[1]));
     assert!(poll(&mut second).is_none() && poll(&mut third).is_none());
     drop(second);
     drop(first);
     let first = poll(&mut third).unwrap();
-    // Dropped after the slot was handed to it, before it noticed.
+    // Dropped after the slot was granted to it, but before it was polled.
     let (mut second, mut third) = (acquire(&latches, &[1]), acquire(&latches, &[1]));
     assert!(poll(&mut second).is_none() && poll(&mut third).is_none());
     drop(first);
@@ -107,7 +107,7 @@ fn who_watches_a_slot_hears_of_its_owner_only() {
     let mut gone = latches.watch(1).unwrap();
     assert_eq!(gone.try_recv(), Err(TryRecvError::Empty));
     drop(first);
-    assert_eq!(gone.try_recv(), Err(TryRecvError::Closed), "whoever comes next");
+    assert_eq!(gone.try_recv(), Err(TryRecvError::Closed), "although the slot has a new owner");
     let second = poll(&mut second).unwrap();
     assert!(latches.is_held(1) && !second.is_wanted());
     let _gone = latches.watch(1).unwrap();
@@ -137,7 +137,7 @@ async fn many_commands_over_few_slots_exclude_each_other_and_all_finish() {
     for number in 0..200_usize {
         let (latches, inside) = (latches.clone(), inside.clone());
         tasks.spawn(async move {
-            // Named in any order, and some of them given up half-way.
+            // Slots are requested in any order, and some requests are cancelled half-way.
             let slots = [number % 5, (number * 3 + 1) % 5, (number * 7 + 2) % 5];
             let taking = latches.acquire(slots.iter().map(|slot| *slot as u64).collect(), || ());
             let held = if number % 4 == 0 {

@@ -1,4 +1,4 @@
-//! Who waits for a lock, and whose turn it is.
+//! The order in which lock waiters are woken.
 
 use cribwork_mvcc::LockKind;
 
@@ -12,7 +12,7 @@ fn removal(key: &[u8]) -> WriteBatch {
     batch
 }
 
-/// What the transaction `start_ts` wants to lock `key` with.
+/// The lock that the transaction `start_ts` wants on `key`.
 fn lock(key: &'static str, start_ts: u64) -> LockInfo {
     LockInfo {
         primary: Bytes::from(key),
@@ -42,7 +42,7 @@ fn turns_go_from_the_oldest_to_the_youngest_one_at_a_time() {
     let mut waiters: Vec<Waiter> = [30, 10, 20].map(|ts| enter(&waits, "a", ts)).into();
     let mut other = enter(&waits, "b", 5);
     let release = waits.released(RANGE, &removal(b"a"));
-    assert!(waiters.iter_mut().all(|waiter| has_turn(waiter).is_none()), "not before it is done");
+    assert!(waiters.iter_mut().all(|waiter| has_turn(waiter).is_none()), "not before the release");
     drop(release);
     for next in [1, 2, 0] {
         let with_turn = |at: &usize| *at == next;
@@ -58,7 +58,7 @@ fn whoever_leaves_holds_nobody_up() {
     let waits = Arc::new(LockWaits::default());
     let [first, second, third] = [1, 2, 3].map(|ts| enter(&waits, "a", ts));
     let mut last = enter(&waits, "a", 4);
-    // One leaves the queue, one after it was taken out, one with its turn in hand.
+    // One leaves while it waits, one when it is ready, and one with the wake-up.
     drop(second);
     let release = waits.released(RANGE, &removal(b"a"));
     drop(first);
@@ -70,7 +70,7 @@ fn whoever_leaves_holds_nobody_up() {
     assert_eq!(waits.count.load(Ordering::SeqCst), 0);
 }
 
-/// What comes of a look at the free keys "b" and "a": whose "a" is, and a place behind that transaction.
+/// A request finds "b" and "a" free. Returns the older transaction that it yields "a" to, and its waiter.
 fn give_way(waits: &Arc<LockWaits>, start_ts: u64) -> Option<(u64, Waiter)> {
     let locks = [lock("b", start_ts), lock("a", start_ts)].into_iter();
     let (older, waiter) = waits.give_way(RANGE, locks)?;
@@ -81,7 +81,7 @@ fn give_way(waits: &Arc<LockWaits>, start_ts: u64) -> Option<(u64, Waiter)> {
 #[test]
 fn who_finds_a_key_free_leaves_it_to_older_ones_that_have_yet_to_look() {
     let waits = Arc::new(LockWaits::default());
-    assert!(give_way(&waits, 20).is_none(), "nobody has waited");
+    assert!(give_way(&waits, 20).is_none(), "there are no waiters");
     let mut oldest = enter(&waits, "a", 10);
     let release = waits.released(RANGE, &removal(b"a"));
     assert!(give_way(&waits, 5).is_none(), "it is older");
@@ -89,7 +89,7 @@ fn who_finds_a_key_free_leaves_it_to_older_ones_that_have_yet_to_look() {
     assert_eq!(older, 10);
     drop(release);
     let turn = has_turn(&mut oldest).unwrap();
-    // Nobody waits any more but those who came later: it is still to look.
+    // The oldest has left the queue, but holds the wake-up and has yet to retry.
     drop(oldest);
     let (older, mut last) = give_way(&waits, 30).unwrap();
     assert_eq!(older, 10);
@@ -109,7 +109,7 @@ fn a_lock_that_goes_before_all_have_looked_is_the_oldest_ones() {
     drop(waits.released(RANGE, &removal(b"a")));
     drop(has_turn(&mut first).unwrap());
     let turn = has_turn(&mut second).unwrap();
-    // The first one finds another lock, which is gone before the second one has looked.
+    // The first request finds another lock, which is removed before the second has retried.
     let mut again = enter(&waits, "a", 1);
     drop(waits.released(RANGE, &removal(b"a")));
     assert!(has_turn(&mut again).is_none(), "one at a time");

@@ -1,4 +1,4 @@
-//! Transactions that are committed by their prewrites.
+//! Async commit and 1PC.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ fn ts(physical_ms: u64) -> u64 {
     physical_ms << 18
 }
 
-/// As the Rust client asks: every request names all other keys.
+/// A prewrite as the Rust client sends it: every request lists all secondaries.
 fn prewrite(
     node: &Node,
     start: u64,
@@ -94,14 +94,14 @@ async fn an_async_commit_is_done_when_all_its_keys_are_locked() {
     };
     let alive = node.call(ask.clone()).await;
     let lock = alive.lock_info.expect("its primary does not decide");
-    assert_eq!(lock.secondaries, ["b", "z", "a"], "all that have to be locked");
+    assert_eq!(lock.secondaries, ["b", "z", "a"], "all keys that have to be locked");
     let secondaries = |range, keys: &[&'static str]| CheckSecondaryLocksRequest {
         context: node.context(range),
         keys: keys.iter().map(|key| (*key).into()).collect(),
         start_version: ts(10),
     };
     assert_eq!(node.call(secondaries(LOW, &["b", "a"])).await.locks.len(), 2);
-    // The last one is not there, and is not to come any more: whoever asks is sent to the primary.
+    // The last key has no lock and is now rolled back. The response sends the client to the primary.
     let missing = node.call(secondaries(HIGH, &["z"])).await;
     assert!(missing.commit_ts == 0 && !missing.locks[0].use_async_commit);
     assert!(node.call(with(&["z"])).await.errors[0].conflict.is_some());
@@ -125,11 +125,11 @@ async fn an_async_commit_of_one_request_leaves_nothing_to_finish() {
         max_commit_ts: Timestamp(commit_version).prev().get(),
         ..prewrite(&node, 1500, &["a"], &[])
     };
-    assert_eq!(node.call(late).await, PrewriteResponse::default(), "as usual, the client is told");
+    assert_eq!(node.call(late).await, PrewriteResponse::default(), "falls back to two phases");
     assert!(node.call(get(&node, "a", ts(2000))).await.error.unwrap().locked.is_some());
 }
 
-/// The Go client does not name keys that are only checked, and one of them may exist.
+/// client-go does not list keys that are only checked, and such a check may fail.
 #[tokio::test]
 async fn a_check_may_still_end_an_async_commit_whose_named_keys_are_here() {
     let node = Node::single().await;

@@ -114,7 +114,7 @@ async fn a_checked_key_gets_no_lock_and_does_not_move_the_commit() {
 async fn a_lock_on_a_checked_key_is_resolved_below_its_minimum() {
     let node = Node::single().await;
     read(&node, "y", 3000).await;
-    // Without a limit the key is locked, as every checked key of an async commit was in the first release.
+    // Without `max_commit_ts`, a checked key gets a lock.
     let check =
         PrewriteRequest { max_commit_ts: 0, ..async_prewrite(&node, Op::CheckNotExists, "z") };
     assert_eq!(node.call_as_tikv(check).await.min_commit_ts, ts(3000) + 1);

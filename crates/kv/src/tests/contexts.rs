@@ -1,4 +1,4 @@
-//! For whom a request is: each check of the context has its error.
+//! Checks of the request context, and the region error of each.
 
 use bytes::Bytes;
 use cribwork_proto::errorpb;
@@ -27,7 +27,7 @@ async fn each_check_has_its_error_in_tikvs_order() {
     let no_context = get(&node, None, "a").await.region_error.unwrap();
     assert!(no_context.region_not_found.is_some() && no_context.message.contains("no context"));
 
-    // Everything wrong at once: what is checked first wins; then it is put right, and so on.
+    // Everything is wrong at once, so the first check fails. Each step then corrects one field.
     let wrong = |context: &mut Context| {
         context.region_id = 99;
         context.peer = Some(Peer { id: 98, store_id: 97, ..Default::default() });
@@ -74,7 +74,7 @@ async fn what_is_missing_finds_nothing() {
     let error = get_error(&node, |context| context.region_epoch = None).await;
     // Both ranges: the request may have missed the split between them.
     assert_eq!(error.epoch_not_match.unwrap().current_regions.len(), 2);
-    // A change of members leaves the bounds as they are.
+    // A conf change does not change the bounds.
     let mut context = node.context(LOW).unwrap();
     context.region_epoch.as_mut().unwrap().conf_ver += 5;
     assert!(get(&node, Some(context), "a").await.not_found);
@@ -152,7 +152,7 @@ async fn a_split_tells_old_clients_what_took_the_ranges_place() {
     assert!(node.call(outside).await.region_error.unwrap().key_not_in_region.is_some());
 }
 
-/// What was made stands, so the answer is no error: that would say that nothing has happened.
+/// Completed splits stay, so the response is not an error, which would mean that nothing has happened.
 #[tokio::test]
 async fn a_split_that_gets_stuck_names_what_is_made() {
     let (nodes, wire) = Node::three(std::time::Duration::from_secs(3)).await;

@@ -1,5 +1,5 @@
-//! Commits of transactions that are committed already. On these nodes they are proposed only with others, or when
-//! somebody waits for them.
+//! Deferred commits, of transactions whose outcome is already decided. On these nodes they are proposed only together
+//! with another write, or when a request waits for them.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -40,7 +40,7 @@ fn commit(node: &Node, start: u64, key: &'static str) -> CommitRequest {
     }
 }
 
-/// Serves a commit until it waits for others to go with.
+/// Runs a commit until it is pending.
 async fn waiting(node: &Node, request: CommitRequest) -> BoxFuture<CommitResponse> {
     let core = node.service.core.clone();
     let mut commit: BoxFuture<CommitResponse> =
@@ -49,7 +49,7 @@ async fn waiting(node: &Node, request: CommitRequest) -> BoxFuture<CommitRespons
     commit
 }
 
-/// The same for a new lock on `key`, whose transaction has its primary in another range.
+/// Prewrites `key` for a transaction whose primary is in another range, and starts its commit.
 async fn waiting_secondary(
     node: &Node,
     start: u64,
@@ -63,14 +63,14 @@ async fn soon<T>(work: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(10), work).await.expect("nothing to wait for")
 }
 
-/// What `other` comes to, by which time the commit is done, too.
+/// Runs `other` concurrently with the commit, and returns its result once both have completed.
 async fn beside<T>(commit: BoxFuture<CommitResponse>, other: impl Future<Output = T>) -> T {
     let (committed, answer) = soon(futures::future::join(commit, other)).await;
     assert_eq!(committed.error, None);
     answer
 }
 
-/// Asks again if the commit took longer than a read waits for it, as it may on a busy machine.
+/// Retries if the commit took longer than a read waits for it, as it may on a busy machine.
 async fn patiently<T>(ask: impl AsyncFn() -> T, is_done: impl Fn(&T) -> bool) -> T {
     loop {
         let begun = Instant::now();
@@ -81,7 +81,7 @@ async fn patiently<T>(ask: impl AsyncFn() -> T, is_done: impl Fn(&T) -> bool) ->
     }
 }
 
-/// Reads `key` in one of the ways that there are.
+/// Reads `key` by a get, an inline get, a batch get or a scan.
 async fn read(node: &Node, way: usize, key: &'static str) -> Bytes {
     let (context, version) = (node.context(LOW), ts(30));
     let get =
@@ -153,7 +153,7 @@ async fn who_wants_to_write_the_key_has_it_committed_at_once() {
     assert_eq!(next.errors, []);
 }
 
-/// On a busy key others wait already when it is the commit's turn.
+/// On a hot key, other commands already wait when the commit gets the latch.
 #[tokio::test]
 async fn who_has_come_before_the_commit_was_queued_is_not_overlooked() {
     let node = Node::single_in_no_haste().await;
@@ -191,7 +191,7 @@ async fn who_waits_for_the_lock_has_it_removed_at_once() {
     assert_eq!(locked.await.errors, []);
 }
 
-/// Latches know nothing of who wants no write to be under way in the whole range.
+/// `DeleteRange` waits for the span lock, so the latches show no waiter.
 #[tokio::test]
 async fn who_deletes_an_interval_does_not_wait_for_commits_that_are_yet_to_be_queued() {
     let node = Node::single_in_no_haste().await;

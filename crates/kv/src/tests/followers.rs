@@ -1,4 +1,4 @@
-//! Reads at replicas that do not lead.
+//! Follower reads and stale reads.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -28,7 +28,7 @@ async fn put(node: &Node, value: &str) -> RawPutResponse {
     node.call(RawPutRequest { context, key: "a".into(), value, ..Default::default() }).await
 }
 
-/// What the replica on `node` says: a value, or why there is none.
+/// Reads "a" from the replica on `node`.
 async fn read(node: &Node) -> Result<String, errorpb::Error> {
     let request = RawGetRequest { context: anywhere(node), key: "a".into(), ..Default::default() };
     let answer = node.call(request).await;
@@ -43,7 +43,7 @@ fn get(node: &Node, version: u64) -> GetRequest {
     GetRequest { context: anywhere(node), key: "a".into(), version, ..Default::default() }
 }
 
-/// Commits `a` in one phase; where.
+/// Commits "a" with 1PC, and returns the commit timestamp.
 async fn commit(node: &Node, start: u64, value: &'static str) -> u64 {
     let put = Mutation { key: "a".into(), value: value.into(), ..Default::default() };
     let request = PrewriteRequest {
@@ -160,7 +160,7 @@ async fn readers_share_questions() {
         assert_eq!(found, Ok("x".to_owned()));
     }
     let questions = asked.get() - before;
-    assert!(questions < 10, "{questions} questions for a hundred reads");
+    assert!(questions < 10, "{questions} ReadIndex requests for a hundred reads");
 }
 
 #[tokio::test]
@@ -186,7 +186,7 @@ fn stale(node: &Node, version: u64) -> GetRequest {
     GetRequest { context, key: "a".into(), version, ..Default::default() }
 }
 
-/// Which snapshots of keys from `start_key` (encoded) on `node` says to read.
+/// The safe timestamp that `node` reports for the keys from `start_key` (encoded) on.
 async fn safe_ts(node: &Node, start_key: Bytes) -> u64 {
     let key_range = Some(KeyRange { start_key, ..Default::default() });
     let request = Request::new(StoreSafeTsRequest { key_range });
@@ -199,9 +199,9 @@ async fn a_settled_snapshot_needs_no_leader() {
     let follower = &nodes[1];
     let all = Bytes::new;
     let new = safe_ts(follower, all()).await;
-    assert!(new > TIMESTAMPS.get() && safe_ts(follower, all()).await > new, "nobody reads so");
+    assert!(new > TIMESTAMPS.get() && safe_ts(follower, all()).await > new, "no stale reads yet");
     let committed = commit(&nodes[0], 10, "x").await;
-    let settled = eventually("a timestamp above it that stays", async || {
+    let settled = eventually("a stable closed timestamp above the commit", async || {
         assert_eq!(follower.call(stale(follower, committed)).await.value, "x");
         let settled = safe_ts(follower, all()).await;
         let stays = safe_ts(follower, all()).await == settled;
@@ -209,7 +209,7 @@ async fn a_settled_snapshot_needs_no_leader() {
     })
     .await;
     let high = follower.multi.replica(HIGH).unwrap().descriptor().span.start.clone();
-    assert!(safe_ts(follower, high).await > settled, "nobody reads there");
+    assert!(safe_ts(follower, high).await > settled, "that range has no stale reads");
     wire.cut(true);
     assert_eq!(follower.call(stale(follower, committed)).await.value, "x");
     let newer = follower.call(stale(follower, committed + ts(1))).await.region_error.unwrap();
@@ -221,7 +221,7 @@ async fn who_asks_a_replica_that_differs_is_sent_to_its_leader() {
     let (nodes, _wire) = three().await;
     let committed = commit(&nodes[0], 10, "x").await;
     let follower = &nodes[1];
-    eventually("a snapshot that is served without asking", async || {
+    eventually("a stale read that needs no ReadIndex", async || {
         assert_eq!(follower.call(stale(follower, committed)).await.value, "x");
         (safe_ts(follower, Bytes::new()).await >= committed).then_some(())
     })

@@ -1,4 +1,4 @@
-//! Pessimistic transactions: locks, waiting for them, deadlocks.
+//! Pessimistic transactions: locks, lock waits and deadlocks.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ fn ts(physical_ms: u64) -> u64 {
     physical_ms << 18
 }
 
-/// As the Rust client asks: for a value, and to wait as long as the server likes.
+/// A request as the Rust client sends it: with values, and with the server's default wait.
 fn lock(node: &Node, start: u64, as_of: u64, keys: &[&'static str]) -> PessimisticLockRequest {
     let mutation = |key: &&'static str| Mutation {
         op: Op::PessimisticLock.into(),
@@ -123,7 +123,7 @@ async fn locks_whose_values_are_too_much_for_one_answer_are_not_taken() {
         assert!(refused.values.is_empty() && refused.results.is_empty());
         assert!(refused.errors[0].abort.contains(ANSWER_TOO_LARGE));
     }
-    // Nobody has them.
+    // The keys are still free.
     let now = PessimisticLockRequest { wait_timeout: -1, ..lock(&node, 21, 21, &keys[..2]) };
     let answer = node.call(now).await;
     assert!(answer.errors.is_empty() && answer.values.len() == 2);
@@ -196,7 +196,7 @@ async fn a_forced_lock_tells_of_the_commit_that_it_met_and_a_prewrite_says_which
     assert_eq!(node.call(prewrite(0, ts(12))).await.errors, []);
 }
 
-/// Locks a key for a moment; when that was.
+/// Locks and unlocks a key. Returns when the lock was granted.
 async fn take_and_let_go(node: &Node, start: u64) -> Instant {
     let answer = node.call(lock(node, start, 99, &["a"])).await;
     assert_eq!(answer.errors, []);
@@ -224,7 +224,7 @@ async fn who_comes_while_a_lock_is_let_go_does_not_overtake_those_who_wait() {
     take(&node, 10, "a").await;
     let newcomer = async {
         waits(&node, 1).await;
-        // Both begin before the first one is replicated, so that the second one is next at the latch.
+        // Both begin before the release is replicated, so that the new request gets the latch next.
         let release = node.call(let_go(&node, 10, "a"));
         tokio::join!(release, take_and_let_go(&node, 12)).1
     };
@@ -265,7 +265,7 @@ async fn who_does_not_wait_is_told_at_once_who_is_next() {
         secondaries: Vec::new(),
     };
     let waiter = line.enter(LOW, older);
-    // The lock that it has waited for is gone, and it has yet to look.
+    // The lock that the older request waited for is gone, and it has yet to retry.
     let mut removal = WriteBatch::new();
     removal.delete(Cf::Lock, key::encode(b"a"));
     let release = line.released(LOW, &removal);
@@ -277,7 +277,7 @@ async fn who_does_not_wait_is_told_at_once_who_is_next() {
     assert_eq!(node.call(now).await.errors, []);
 }
 
-/// Its client would lock the key again, and overwrite what was committed since it has read it.
+/// After a lost lock, the client would lock the key again and overwrite what was committed since its read.
 #[tokio::test]
 async fn a_lock_that_is_not_forced_is_never_granted_by_the_leader_alone() {
     let (nodes, wire) = Node::three(Duration::from_millis(250)).await;
@@ -301,7 +301,7 @@ async fn a_free_key_is_locked_before_others_know_and_a_lost_lock_is_found_out() 
     let wake_up_mode = PessimisticLockWakeUpMode::WakeUpModeForceLock.into();
     let forced = PessimisticLockRequest { wake_up_mode, ..lock(node, 10, 10, &["a"]) };
     assert_eq!(node.call(forced).await.errors, []);
-    // The lock is in the log of its leader alone. So it goes with it.
+    // Only the leader's log has the lock, so it is lost with the leader.
     wire.apart.store(1, Ordering::SeqCst);
     wire.lagging.store(0, Ordering::SeqCst);
     let leader = eventually("another leader", async || {
@@ -330,7 +330,7 @@ async fn a_free_key_is_locked_before_others_know_and_a_lost_lock_is_found_out() 
     assert!(answer.errors[0].abort.contains("lock"), "{:?}", answer.errors);
 }
 
-/// TiKV's Go client remembers any other number as the fate of the whole transaction.
+/// client-go caches any other action as the status of the whole transaction.
 #[tokio::test]
 async fn what_a_pessimistic_lock_learns_of_its_primary_holds_for_no_other_lock() {
     let node = Node::single().await;
@@ -347,10 +347,10 @@ async fn what_a_pessimistic_lock_learns_of_its_primary_holds_for_no_other_lock()
     };
     for (primary, of_pessimistic, action) in [
         ("a", true, Action::TtlExpirePessimisticRollback),
-        // It was never locked. Who asks again finds what the first question left.
+        // The key was never locked. The second request finds what the first one wrote.
         ("b", true, Action::LockNotExistDoNothing),
         ("b", true, Action::LockNotExistDoNothing),
-        // The primary of a prewritten lock is the right one.
+        // A prewrite lock always names the final primary.
         ("c", false, Action::LockNotExistRollback),
     ] {
         let ended = CheckTxnStatusResponse { action: action.into(), ..Default::default() };
@@ -374,10 +374,10 @@ async fn a_commit_tells_all_who_wait_to_look_again() {
     }
 }
 
-/// Transactions 10 and 11 hold one key each and want the other's. Gives what the younger one is told.
+/// Transactions 10 and 11 each hold one key and request the other's. Returns the younger one's response.
 async fn cross(younger_waits_first: bool) -> PessimisticLockResponse {
     let node = Node::single().await;
-    // One key in each of two ranges, so that no one range knows.
+    // The keys are in different ranges, so no single range sees the cycle.
     take(&node, 10, "a").await;
     take(&node, 11, "z").await;
     let started = Instant::now();
@@ -397,7 +397,7 @@ async fn cross(younger_waits_first: bool) -> PessimisticLockResponse {
     };
     let (waited, refused) = tokio::join!(older, younger);
     assert_eq!(waited.errors, []);
-    assert!(started.elapsed() < Duration::from_millis(900), "not by a time limit");
+    assert!(started.elapsed() < Duration::from_millis(900), "not by a timeout");
     refused
 }
 
@@ -407,7 +407,7 @@ async fn of_two_that_wait_for_each_other_the_younger_is_refused_at_once() {
         let refused = cross(younger_waits_first).await;
         let deadlock = refused.errors[0].deadlock.as_ref().expect("a deadlock");
         assert_eq!((deadlock.lock_ts, &deadlock.lock_key[..]), (ts(10), &b"a"[..]));
-        // What it holds itself.
+        // The key that the victim holds.
         assert_eq!(deadlock.deadlock_key, "z");
         assert_eq!(deadlock.deadlock_key_hash, key_hash(b"z"));
         let chain: Vec<_> =
@@ -441,7 +441,7 @@ async fn a_range_that_is_split_or_led_elsewhere_sends_away_who_waits() {
     };
     let (answer, ()) = tokio::join!(node.call(lock(node, 11, 12, &["z"])), transfer);
     assert!(answer.region_error.expect("another leader").not_leader.is_some());
-    assert!(started.elapsed() < Duration::from_millis(1900), "not by a time limit");
+    assert!(started.elapsed() < Duration::from_millis(1900), "not by a timeout");
     // The lock is replicated.
     let new = &nodes[1];
     let ask = PessimisticLockRequest { wait_timeout: -1, ..lock(new, 11, 12, &["z"]) };

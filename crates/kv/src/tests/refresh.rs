@@ -1,4 +1,4 @@
-//! What serializable transactions ask before they commit. Each part of the answer has a test that fails without it.
+//! Read refresh of serializable transactions. Each step of the check has a test that fails without it.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -53,7 +53,7 @@ fn key(key: &'static str, from: u64) -> ReadSpan {
     ReadSpan { start: key.into(), end: format!("{key}\0").into(), from }
 }
 
-/// Asks the range of the first span, as a transaction that started at 1.
+/// A request to the range of the first span, from a transaction that started at 1.
 fn request(node: &Node, to: u64, spans: Vec<ReadSpan>) -> RefreshRequest {
     let range = if spans[0].start < "m" { LOW } else { HIGH };
     RefreshRequest { context: node.context(range), start_ts: 1, to, spans }
@@ -63,7 +63,7 @@ async fn refresh(node: &Node, to: u64, spans: Vec<ReadSpan>) -> RefreshResponse 
     node.call(request(node, to, spans)).await
 }
 
-/// Where somebody has committed a change.
+/// The commit timestamp of the conflict, if there is one.
 fn conflict(answer: &RefreshResponse) -> Option<u64> {
     assert_eq!(answer.region_error, None);
     let conflict = answer.errors.first()?.conflict.as_ref().expect("a conflict");
@@ -93,9 +93,9 @@ async fn a_change_is_what_others_have_committed_since() {
     let mut many = request(&node, ts(30), many);
     assert_eq!(conflict(&node.call(many.clone()).await), Some(ts(20)));
     many.start_ts = ts(10);
-    assert_eq!(node.call(many).await, RefreshResponse::default(), "it wrote that itself");
+    assert_eq!(node.call(many).await, RefreshResponse::default(), "its own write");
     let counted = |range| node.service.core.metrics.contention.counts(range);
-    assert_eq!((counted(LOW), counted(HIGH)), ([0, 0, 0, 4], [0, 0, 0, 1]), "where it happened");
+    assert_eq!((counted(LOW), counted(HIGH)), ([0, 0, 0, 4], [0, 0, 0, 1]), "counted by range");
 }
 
 #[tokio::test]
@@ -120,7 +120,7 @@ async fn a_lock_is_in_the_way_until_it_cannot_commit_in_time() {
         ..Default::default()
     };
     assert_eq!(node.call(push).await.action, Action::MinCommitTsPushed as i32);
-    // The lock says so itself from now on, and whoever was told may say so.
+    // The lock's `min_commit_ts` is now high enough, and the client may also list it as resolved.
     assert_eq!(node.call(asked.clone()).await, RefreshResponse::default());
     asked.context.as_mut().unwrap().resolved_locks = vec![ts(30)];
     assert_eq!(node.call(asked).await, RefreshResponse::default());
@@ -143,7 +143,7 @@ async fn commits_that_prewrites_decide_later_are_above_it() {
     let part =
         PrewriteRequest { use_async_commit: true, secondaries, ..prewrite(&node, start, keys) };
     assert_eq!(node.call(part).await.min_commit_ts, to + 1);
-    assert_eq!(node.call(asked).await, RefreshResponse::default(), "the same for ever");
+    assert_eq!(node.call(asked).await, RefreshResponse::default(), "the result is stable");
     let later = refresh(&node, to + 1, vec![key("c", ts(5))]).await;
     assert!(later.errors[0].locked.as_ref().unwrap().use_async_commit);
 }
@@ -152,7 +152,7 @@ async fn commits_that_prewrites_decide_later_are_above_it() {
 async fn a_commit_that_is_being_decided_is_waited_for() {
     let node = Node::single().await;
     let decision = node.service.core.max_ts.decide(LOW, &["b".into()], Timestamp(ts(100)));
-    // Other keys and earlier times have nothing to wait for.
+    // Other keys and earlier timestamps do not wait.
     let elsewhere = vec![key("a", ts(5)), between("b\0", "m", ts(5))];
     assert_eq!(refresh(&node, ts(200), elsewhere).await, RefreshResponse::default());
     assert_eq!(refresh(&node, ts(99), vec![key("b", ts(5))]).await, RefreshResponse::default());
@@ -175,7 +175,7 @@ async fn it_holds_against_the_next_leader() {
     let asked = refresh(&nodes[0], to.get(), vec![key("a", ts(5))]).await;
     assert_eq!(asked, RefreshResponse::default());
     let follower = refresh(&nodes[1], to.get(), vec![key("a", ts(5))]).await;
-    assert!(follower.region_error.unwrap().not_leader.is_some(), "only a leader knows");
+    assert!(follower.region_error.unwrap().not_leader.is_some(), "only the leader refreshes");
     nodes[0].hand_over(LOW, 2).await;
     let committed = eventually("a leader that serves", async || {
         let one = PrewriteRequest { try_one_pc: true, ..prewrite(&nodes[1], ts(10), &["a"]) };
@@ -204,7 +204,7 @@ async fn many_keys_are_looked_at_to_the_last() {
     let single = |from| keys.iter().map(|name| key(name, from)).collect::<Vec<_>>();
     assert_eq!(node.call(prewrite(&node, ts(10), &keys)).await.errors, []);
     for spans in [single(ts(5)), vec![between("k", "l", ts(5))]] {
-        // More would follow: the answer is bounded.
+        // There are more locks, but the response is bounded.
         assert_eq!(refresh(&node, ts(30), spans).await.errors.len(), 256);
     }
     assert_eq!(commit(&node, ts(10), ts(20), &keys).await.error, None);
@@ -227,7 +227,7 @@ async fn a_question_that_does_not_fit_gets_no_answer() {
     assert_eq!(outside(vec![between("a", "", ts(5))]).await, "");
     let old = request(&node, ts(30), vec![key("a", ts(5))]);
     for (to, spans, word) in [
-        (u64::MAX, vec![key("a", ts(5))], "newest"),
+        (u64::MAX, vec![key("a", ts(5))], "maximum timestamp"),
         (u64::MAX - 1, vec![key("a", ts(5))], "ahead"),
         (ts(30), vec![key("a", ts(31))], "cannot be refreshed"),
         (ts(30), vec![key("a", ts(5)); 65_537], "65537"),

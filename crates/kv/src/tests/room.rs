@@ -1,4 +1,4 @@
-//! A full disk: what brings data is refused, everything else goes on.
+//! A full disk: writes of new data are refused, and all other requests succeed.
 
 use cribwork_multiraft::Room;
 use cribwork_proto::errorpb;
@@ -79,7 +79,7 @@ async fn new_data_is_refused_and_everything_else_goes_on() {
     let span = RawDeleteRangeRequest { context: context(), ..Default::default() };
     assert_eq!(node.call(span).await, RawDeleteRangeResponse::default());
     let urgent = DiskFullOpt::AllowedOnAlmostFull;
-    assert_eq!(node.call(put(&node, urgent)).await, RawPutResponse::default(), "by the reserve");
+    assert_eq!(node.call(put(&node, urgent)).await, RawPutResponse::default(), "uses the reserve");
 
     node.multi.set_room(Room::Spent);
     refused(node.call(put(&node, urgent)).await.region_error);

@@ -45,7 +45,7 @@ impl Client {
         self.requests.send(Ok(BatchCommandsRequest { requests, request_ids })).await.unwrap();
     }
 
-    /// One message: ids and answers.
+    /// The request ids and responses of the next message.
     async fn next(&mut self) -> Vec<(u64, Option<Reply>)> {
         let message = self.answers.next().await.unwrap().unwrap();
         assert_eq!(message.responses.len(), message.request_ids.len());
@@ -84,7 +84,7 @@ async fn answers_find_their_questions() {
     }
     client.send((0..100).map(|id| (id, get(&node, &format!("k{id}")))).collect()).await;
     let answers = client.next().await;
-    assert_eq!(answers.len(), 100, "reads of one message are answered by one message");
+    assert_eq!(answers.len(), 100, "the reads of one message share one response message");
     for (id, reply) in answers {
         let Some(Reply::RawGet(answer)) = reply else { panic!("{reply:?}") };
         assert_eq!(answer.value, format!("k{id}"));
@@ -126,7 +126,7 @@ async fn a_command_that_waits_holds_up_no_other_and_outlives_its_client() {
         .await;
     let ids: Vec<u64> = client.collect(2).await.iter().map(|(id, _)| *id).collect();
     assert_eq!(ids, [2, 3]);
-    // The client goes away; its write, once it gets its turn, is made all the same.
+    // The client disconnects. Its write is still applied once it gets the latch.
     drop(client);
     drop(held);
     let read =
@@ -162,7 +162,7 @@ async fn bounds_are_answered_by_busy() {
     assert!(node.call(request).await.region_error.unwrap().server_is_busy.is_some());
 }
 
-/// A put of one key that waits for swaps of it.
+/// A put that takes the latch of its key.
 fn large_put(node: &Node, value_bytes: usize) -> RawPutRequest {
     let (context, value) = (node.context(LOW), vec![7; value_bytes].into());
     RawPutRequest { context, key: "large".into(), value, for_cas: true, ..Default::default() }
@@ -203,7 +203,7 @@ async fn what_a_cancelled_command_held_is_free_again() {
     assert_eq!(core.bytes_in_flight(), 1000 + "large".len());
     drop(dropped);
     assert_eq!(core.bytes_in_flight(), 0);
-    // One that goes on without its caller holds what it has until its end.
+    // A command that outlives its caller holds its permit until it completes.
     let mut left = Box::pin(core.serve_detached(large_put(&node, 1000), Dialect::Cribwork));
     assert!(futures::poll!(left.as_mut()).is_pending());
     drop(left);
@@ -218,7 +218,7 @@ async fn commands_run_in_process() {
     let answer = node.service.execute(put(&node, "a", true).unwrap()).await;
     assert_eq!(answer, Reply::RawPut(RawPutResponse::default()));
     let Reply::RawGet(answer) = node.service.execute(get(&node, "a").unwrap()).await else {
-        panic!("another answer")
+        panic!("unexpected response")
     };
     assert_eq!(answer.value, "a");
 }
@@ -236,7 +236,7 @@ async fn client_go_gets_no_key_error_for_a_commit_whose_outcome_is_unknown() {
     };
     let is_locked = async || node.call(prewrite.clone()).await == PrewriteResponse::default();
     eventually("a lock", async || is_locked().await.then_some(())).await;
-    // The followers keep the leader's lease alive, but take no entries.
+    // The followers keep the leader's lease alive, but receive no entries.
     wire.lagging.store(EVERYBODY, std::sync::atomic::Ordering::SeqCst);
     let mut client = Client::speaking(node, Dialect::Tikv);
     let commit =
@@ -288,7 +288,7 @@ async fn large_scans_take_turns_within_the_answer_budget() {
         let rows = match client.next().await.remove(0).1 {
             Some(Reply::RawScan(answer)) => answer.kvs,
             Some(Reply::RawBatchGet(answer)) => answer.pairs,
-            _ => panic!("another answer"),
+            _ => panic!("unexpected response"),
         };
         assert!(
             rows.iter().map(|row| &row.key).eq(&keys)
@@ -297,7 +297,9 @@ async fn large_scans_take_turns_within_the_answer_budget() {
     }
     assert_eq!(core.answers.used(), 0);
 
-    let Reply::RawScan(ours) = node.service.execute(scan).await else { panic!("another answer") };
+    let Reply::RawScan(ours) = node.service.execute(scan).await else {
+        panic!("unexpected response")
+    };
     let refusal = &ours.kvs[0].error.as_ref().unwrap().abort;
     assert!(
         refusal.starts_with("refused: the answer would exceed "),

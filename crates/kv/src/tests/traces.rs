@@ -1,4 +1,4 @@
-//! What a range tells of a transaction.
+//! Listing the locks and MVCC records of a transaction.
 
 use cribwork_proto::cribwork::txn::TracesRequest;
 use cribwork_proto::kvrpcpb::*;

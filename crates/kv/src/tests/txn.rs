@@ -55,7 +55,7 @@ async fn what_is_committed_is_read_at_and_after_its_timestamp() {
     assert_eq!(node.call(get(&node, "a", ts(20))).await.value, "1");
     assert_eq!(node.call(get(&node, "a", ts(40))).await.value, long);
     assert_eq!(node.call(get(&node, "a", u64::MAX)).await.value, long);
-    // A repeat changes nothing and gives the same answer.
+    // A retry changes nothing and gets the same response.
     let again = node.call(commit(&node, ts(30), ts(40), &["a"])).await;
     assert_eq!(again.commit_version, ts(40));
     let keys = vec!["a".into(), "b".into()];
@@ -102,7 +102,7 @@ async fn locks_block_readers_and_conflicts_refuse_writers() {
 #[tokio::test]
 async fn locks_are_found_and_resolved() {
     let node = Node::single().await;
-    // More locks than one proposal finishes.
+    // More locks than one proposal resolves.
     let keys: Vec<&'static str> = (0..600).map(|number| &*format!("k{number:04}").leak()).collect();
     let all = keys.iter().map(|key| mutation(Op::Put, key, "v")).collect();
     assert!(node.call(prewrite(&node, ts(10), all)).await.errors.is_empty());
@@ -289,7 +289,7 @@ async fn reads_say_where_a_value_was_committed_if_they_are_asked() {
     let pairs = node.call(many.clone()).await.pairs;
     assert_eq!(pairs.iter().map(|it| it.commit_ts).collect::<Vec<_>>(), [ts(20), ts(21)]);
 
-    // A lock can be read as committed, but it does not say where.
+    // A lock can be read as committed, but it does not hold the commit timestamp.
     let put = vec![mutation(Op::Put, "a", "3")];
     assert!(node.call(prewrite(&node, ts(40), put)).await.errors.is_empty());
     let mut context = node.context(LOW).unwrap();
@@ -345,7 +345,7 @@ async fn an_answer_that_would_be_too_large_is_refused_and_not_cut_short() {
     let (scanned, got) = (node.call(scan(3, false)).await, node.call(get(&["a", "b", "c"])).await);
     for (pairs, error) in [(scanned.pairs, scanned.error), (got.pairs, got.error)] {
         assert!(pairs.is_empty());
-        // By these words clients know that they may ask for less.
+        // This prefix makes clients retry with a smaller request.
         assert!(error.unwrap().abort.starts_with(&format!("{REFUSED}{ANSWER_TOO_LARGE}")));
     }
     assert_eq!(node.call(scan(2, false)).await.pairs.len(), 2);

@@ -1,4 +1,4 @@
-//! Writes whose outcome is lost.
+//! Writes whose outcome is undetermined.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -9,9 +9,8 @@ use cribwork_types::RuntimeExt;
 use crate::UNDETERMINED;
 use crate::testing::{LOW, Node, eventually};
 
-/// A write whose outcome was given up may still sit in the log. Until that is decided, nobody may
-/// evaluate a command on its keys: here a swap would find the old value, succeed, and then
-/// overwrite what the earlier write, applied after all, had put there.
+/// A write that timed out may still be in the log. Until its outcome is known, no command may be evaluated on its keys.
+/// Here a compare-and-swap would find the old value, succeed, and then overwrite the earlier write.
 #[tokio::test]
 async fn latches_of_a_lost_write_stay_until_its_fate_is_known() {
     let (nodes, wire) = Node::three(Duration::from_millis(250)).await;
@@ -27,7 +26,7 @@ async fn latches_of_a_lost_write_stay_until_its_fate_is_known() {
         for_cas: true,
         ..Default::default()
     };
-    // The leader is established, and has the lease that lets it propose.
+    // Waits until the leader has committed its no-op and holds the lease.
     let warm = RawPutRequest { context: node.context(LOW), key: "a".into(), ..Default::default() };
     let is_written = async || node.call(warm.clone()).await == RawPutResponse::default();
     eventually("a first write", async || is_written().await.then_some(())).await;
@@ -48,7 +47,7 @@ async fn latches_of_a_lost_write_stay_until_its_fate_is_known() {
     assert!(futures::poll!(second.as_mut()).is_pending());
     wire.cut(false);
     let runtime = &node.service.core.runtime;
-    drop(runtime.timeout(Duration::from_secs(20), taken).await.expect("the fate is known at last"));
+    drop(runtime.timeout(Duration::from_secs(20), taken).await.expect("the outcome becomes known"));
     let second = second.await;
     if second.region_error.is_some() || !second.error.is_empty() {
         return; // Another store leads now: the swap did not take place.
