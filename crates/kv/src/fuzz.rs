@@ -12,7 +12,7 @@ use cribwork_types::key;
 use prost::Message;
 use tokio::time::timeout;
 
-use crate::batch::Starter;
+use crate::api::batch::Starter;
 use crate::testing::{LOW, Node};
 
 /// How long one command may take. A command that hangs is a finding too.

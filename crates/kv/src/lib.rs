@@ -35,58 +35,23 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests unwrap and run on real time"))]
 
-mod answer;
-mod async_commit;
-mod batch;
-mod budget;
-mod call;
-mod checks;
-mod contention;
-pub mod context;
-pub(crate) mod core;
-mod destroy;
-pub mod failure;
-mod follower;
+mod api;
+mod commands;
+mod concurrency;
 #[cfg(test)]
 mod fuzz;
-pub mod gateway;
-mod inbound;
-mod key_error;
-mod key_hash;
-mod latches;
-mod load;
-mod lock_waits;
-mod max_ts;
 mod metrics;
-mod outgoing;
-mod outwait;
 mod parts;
-mod pessimistic;
-mod pump;
-mod raw_read;
-mod raw_write;
-mod read;
-mod refresh;
-mod relay;
-mod resolve;
-mod service;
-mod settled;
-mod span_locks;
-mod split;
+mod request;
+mod scheduler;
 #[cfg(test)]
-pub(crate) mod testing;
+mod testing;
 #[cfg(test)]
 mod tests;
-mod too_old;
-mod traces;
-mod txn_read;
-pub mod txn_write;
-pub mod view;
-mod walk;
 
-pub use failure::UNDETERMINED;
-pub use load::form as key_form;
-pub use lock_waits::LockWaits;
+pub use api::gateway;
+pub use api::service::KvService;
+pub use concurrency::lock_waits::LockWaits;
 pub use metrics::KvMetrics;
 pub use parts::{KvLimits, KvParts, RangeOps};
-pub use service::KvService;
+pub use request::failure::UNDETERMINED;

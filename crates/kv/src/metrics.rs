@@ -12,8 +12,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-use crate::contention::{Clash, Contention};
-use crate::failure::Failure;
+use crate::concurrency::contention::{Clash, Contention};
+use crate::request::failure::Failure;
 
 macro_rules! kinds {
     ($($kind:ident = $name:literal,)*) => {
@@ -268,7 +268,7 @@ mod tests {
     fn busy_is_counted_as_such_and_as_a_region_error() {
         let mut registry = Registry::default();
         let metrics = KvMetrics::register(&mut registry);
-        let busy = crate::failure::busy("a queue is full", 5);
+        let busy = crate::request::failure::busy("a queue is full", 5);
         metrics.observe(Kind::RawPut, Duration::from_millis(1), Some(&busy));
         let mut text = String::new();
         encode(&mut text, &registry).unwrap();

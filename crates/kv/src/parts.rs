@@ -9,12 +9,12 @@ use cribwork_multiraft::MultiRaft;
 use cribwork_placement::Wait;
 use cribwork_proto::kvrpcpb::{LockInfo, ReadIndexRequest, ReadIndexResponse};
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
+use cribwork_rpc::{HybridClock, ServerError};
 use cribwork_types::limits::ENTRY_BYTES_MAX;
 use cribwork_types::{ClusterId, KeyRange, RangeDescriptor, RangeId, Runtime, StoreId, Timestamp};
 use tonic::transport::Channel;
 
 use crate::{KvMetrics, LockWaits};
-use cribwork_rpc::{HybridClock, ServerError};
 
 /// What the service needs from the rest of the node and, through it, from the placement driver.
 #[async_trait]

@@ -11,9 +11,13 @@ use cribwork_engine::{LogWriter, LogWriterMetrics, LogWriterOptions, MemoryEngin
 use cribwork_multiraft::{
     MultiRaft, MultiRaftMetrics, MultiRaftOptions, NewRange, NodeParts, Sender,
 };
+use cribwork_pd::place::waits::OpenWaits;
 use cribwork_placement::Wait;
 use cribwork_proto::kvrpcpb::{Context, LockInfo, ReadIndexRequest, ReadIndexResponse};
 use cribwork_proto::tikvpb::tikv_server::Tikv;
+use cribwork_rpc::dialect::Dialect;
+use cribwork_rpc::{HybridClock, ServerError};
+use cribwork_runtime::TokioRuntime;
 use cribwork_transport::{Class, Message, MessageHandler, SendError};
 use cribwork_types::{
     ClusterId, FeatureLevel, KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor,
@@ -24,13 +28,9 @@ use prometheus_client::registry::Registry;
 use tokio::runtime::Handle;
 use tonic::Request;
 
-use crate::answer::{Answer, failed};
-use crate::call::Command;
+use crate::request::call::Command;
+use crate::request::response::{Answer, failed};
 use crate::{KvLimits, KvMetrics, KvParts, KvService, LockWaits, RangeOps};
-use cribwork_pd::place::waits::OpenWaits;
-use cribwork_rpc::dialect::Dialect;
-use cribwork_rpc::{HybridClock, ServerError};
-use cribwork_runtime::TokioRuntime;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(77);
 /// Holds every key below "m".

@@ -3,13 +3,13 @@
 mod async_commit;
 mod client_go;
 mod contexts;
-mod decided;
+mod deferred_commits;
+mod disk_full;
 mod followers;
 mod pessimistic;
 mod raw;
 mod refresh;
-mod room;
 mod stream;
-mod traces;
 mod txn;
+mod txn_records;
 mod undetermined;

@@ -8,7 +8,7 @@ use cribwork_proto::kvrpcpb::*;
 use cribwork_types::limits::{ANSWER_TOO_LARGE, VALUE_BYTES_MAX};
 use cribwork_types::{Cf, RangeId, Timestamp, WriteBatch, key};
 
-use crate::key_hash::key_hash;
+use crate::concurrency::key_hash::key_hash;
 use crate::testing::{EVERYBODY, HIGH, LOW, Node, eventually};
 
 fn ts(physical_ms: u64) -> u64 {

@@ -8,6 +8,7 @@ use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use cribwork_proto::tikvpb::{
     BatchCommandsEmptyRequest, BatchCommandsRequest, BatchCommandsResponse, batch_commands_request,
 };
+use cribwork_rpc::dialect::Dialect;
 use cribwork_types::RuntimeExt;
 use cribwork_types::limits::VALUE_BYTES_MAX;
 use futures::StreamExt;
@@ -18,7 +19,6 @@ use tonic::Status;
 
 use crate::KvLimits;
 use crate::testing::{EVERYBODY, LOW, Node, eventually};
-use cribwork_rpc::dialect::Dialect;
 
 type Answers = BoxStream<'static, Result<BatchCommandsResponse, Status>>;
 

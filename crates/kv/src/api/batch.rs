@@ -1,0 +1,301 @@
+//! Dispatches the commands of one `BatchCommands` message.
+//!
+//! ```text
+//!  request message --> for each command: --> point read, lease valid --> served inline
+//!                                        \-> anything else -----------> runs concurrently with the others
+//! ```
+//!
+//! The inline reads of one message share one snapshot for each range. That is linearizable: all of them arrived before
+//! the snapshot was taken, and none is served before the lease was checked.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cribwork_multiraft::{ReadHandle, Replica};
+use cribwork_proto::kvrpcpb::{GetHealthFeedbackResponse, HealthFeedback};
+use cribwork_proto::tikvpb::BatchCommandsEmptyResponse;
+use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
+use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
+use cribwork_rpc::dialect::Dialect;
+use cribwork_types::quirk::{Quirk, at_work};
+use cribwork_types::{BoxFuture, RangeId, Timestamp};
+
+use crate::concurrency::max_ts::Reading;
+use crate::request::call::{Call, Command, PointRead};
+use crate::request::checks::unsupported;
+use crate::request::failure::Failure;
+use crate::request::response::{Answer, failed_in_batch, memory};
+use crate::scheduler::Core;
+
+/// Bytes that one message may read inline. Further reads run as ordinary commands, which yield to other tasks.
+const INLINE_BYTES_MAX: usize = 1 << 20;
+
+/// A response and the memory that it takes.
+pub(crate) struct Weighed {
+    /// `None` fails the command as an RPC.
+    pub(crate) reply: Option<Reply>,
+    pub(crate) bytes: usize,
+}
+
+impl Weighed {
+    /// A response that holds no data.
+    pub(crate) fn light(reply: Option<Reply>) -> Self {
+        Self { reply, bytes: 0 }
+    }
+}
+
+/// A command that is not served inline.
+pub(crate) type Run = BoxFuture<Weighed>;
+
+fn weighed<C: Call>(
+    outcome: Result<C::Answer, Failure>,
+    dialect: Dialect,
+    wrap: fn(C::Answer) -> Reply,
+) -> Weighed {
+    match outcome {
+        Ok(mut answer) => {
+            let bytes = memory(answer.weight(), answer.rows().map_or(0, |rows| rows.len()));
+            Weighed { reply: Some(wrap(answer)), bytes }
+        }
+        Err(failure) => Weighed::light(failed_in_batch(C::KIND, dialect, failure).map(wrap)),
+    }
+}
+
+/// The snapshots that the reads of one message share.
+#[derive(Default)]
+pub(crate) struct Views {
+    known: Vec<(RangeId, Arc<Replica>, Option<ReadHandle>)>,
+    last: usize,
+}
+
+impl Views {
+    /// The index of a range in `known`.
+    fn position(&mut self, range: RangeId) -> Option<usize> {
+        let is = |view: &(RangeId, _, _)| view.0 == range;
+        if !self.known.get(self.last).is_some_and(is) {
+            self.last = self.known.iter().position(is)?;
+        }
+        Some(self.last)
+    }
+
+    fn replica(&mut self, core: &Core, range: RangeId) -> Option<Arc<Replica>> {
+        if let Some(at) = self.position(range) {
+            return Some(self.known[at].1.clone());
+        }
+        let replica = core.multi.replica(range)?;
+        self.last = self.known.len();
+        // An inline read cannot be paused, so this buggify site sends reads down the slow path.
+        let view = if at_work(Quirk::HeldRead) { None } else { replica.try_read() };
+        self.known.push((range, replica.clone(), view));
+        Some(replica)
+    }
+
+    /// The range's snapshot, or `None` if this replica holds no valid leader lease.
+    fn handle(&mut self, range: RangeId) -> Option<&ReadHandle> {
+        let at = self.position(range)?;
+        self.known[at].2.as_ref()
+    }
+}
+
+/// Dispatches the commands of one message.
+pub(crate) struct Starter<'c> {
+    core: &'c Arc<Core>,
+    dialect: Dialect,
+    views: Views,
+    /// Bytes of the responses that were read inline.
+    inline_bytes: usize,
+    /// Commands that may still be started. Inline reads do not count.
+    room: usize,
+    /// The caller may drop a command's future before it completes.
+    detached: bool,
+    /// Timestamps at which reads cannot be served inline, because of an in-memory lock or because the timestamp has to
+    /// be checked with the placement driver. Computed before any snapshot is taken, since a commit that completes later
+    /// may be missing from the snapshot.
+    blocked: BTreeSet<Timestamp>,
+    /// The message contains commits, which may remove the locks that its reads find.
+    commits: bool,
+}
+
+impl<'c> Starter<'c> {
+    /// A dispatcher for `cmds`, of which at most `room` may run concurrently.
+    pub(crate) fn new<'m>(
+        core: &'c Arc<Core>,
+        dialect: Dialect,
+        room: usize,
+        cmds: impl Iterator<Item = &'m Cmd> + Clone,
+    ) -> Self {
+        let commits = cmds.clone().any(|cmd| matches!(cmd, Cmd::Commit(_)));
+        // Raise `max_ts` before any snapshot is taken, so that later commits are above all these reads.
+        let reads = cmds.filter_map(snapshot_read);
+        let past = |ts: &Timestamp| *ts != Timestamp::MAX && core.is_current(*ts);
+        let newest = reads.clone().map(|(ts, _)| ts).filter(past).max();
+        core.max_ts.raise(newest.unwrap_or_default());
+        let is_unnoted = |ts| ts != Timestamp::MAX && Some(ts) > newest;
+        let blocked = reads.filter(|(ts, keys)| {
+            is_unnoted(*ts) || core.max_ts.is_blocked(Reading::Keys(keys), *ts)
+        });
+        let blocked = blocked.map(|(ts, _)| ts).collect();
+        let views = Views::default();
+        Self { core, dialect, views, inline_bytes: 0, room, detached: false, blocked, commits }
+    }
+
+    /// A dispatcher for one command of an in-process client, whose future may be dropped at any time.
+    pub(crate) fn detached(core: &'c Arc<Core>, cmd: &Cmd) -> Self {
+        Self { detached: true, ..Self::new(core, Dialect::Cribwork, 1, std::iter::once(cmd)) }
+    }
+
+    /// Serves a read inline. Returns `None` if the read would have to wait.
+    fn read_now<R: PointRead>(&mut self, request: &R) -> Option<Result<R::Answer, Failure>> {
+        if !request.is_small()
+            || self.inline_bytes > INLINE_BYTES_MAX
+            || self.blocked.contains(&request.ts())
+        {
+            return None;
+        }
+        let started = self.core.runtime.now();
+        let (core, views) = (self.core, &mut self.views);
+        let target = core.target_among(request.context(), |range| views.replica(core, range));
+        let outcome = match target {
+            Ok(target) => {
+                let handle = views.handle(target.replica.range_id())?;
+                let step = core
+                    .check_ts(request.ts())
+                    .and_then(|()| core.open(&target, handle))
+                    .and_then(|at| request.read(core, &at, 0));
+                if let Ok(step) = &step {
+                    let bytes = step.answer.weight();
+                    self.inline_bytes += bytes;
+                    if step.next.is_some() || !core.answers.admits(bytes, bytes) {
+                        return None;
+                    }
+                }
+                let outcome = step.map(|step| step.answer);
+                let locked = R::locked(&outcome);
+                if !locked.is_empty() && (self.commits || core.is_being_written(&locked)) {
+                    return None;
+                }
+                outcome.inspect(|answer| {
+                    target.replica.load().count(answer.weight(), || request.touched());
+                })
+            }
+            Err(failure) => Err(failure),
+        };
+        let took = core.runtime.now().saturating_sub(started);
+        core.metrics.inline_reads.inc();
+        core.metrics.observe(R::KIND, took, outcome.as_ref().err());
+        Some(outcome)
+    }
+
+    fn read<R: PointRead + Command>(
+        &mut self,
+        request: R,
+        wrap: fn(R::Answer) -> Reply,
+        answer: impl FnOnce(Weighed),
+    ) -> Option<Run> {
+        match self.read_now(&request) {
+            Some(outcome) => {
+                answer(weighed::<R>(outcome, self.dialect, wrap));
+                None
+            }
+            None => self.run(request, wrap, answer),
+        }
+    }
+
+    fn run<C: Command>(
+        &mut self,
+        command: C,
+        wrap: fn(C::Answer) -> Reply,
+        answer: impl FnOnce(Weighed),
+    ) -> Option<Run> {
+        if self.room == 0 {
+            let failure = self.core.busy("too many commands are in flight on this stream");
+            self.core.metrics.observe(C::KIND, Duration::ZERO, Some(&failure));
+            answer(weighed::<C>(Err(failure), self.dialect, wrap));
+            return None;
+        }
+        self.room -= 1;
+        let (core, detached, dialect) = (self.core.clone(), self.detached, self.dialect);
+        Some(Box::pin(async move {
+            let outcome = match detached {
+                true => core.serve_detached(command, dialect).await,
+                false => core.serve(command, dialect).await,
+            };
+            weighed::<C>(outcome, dialect, wrap)
+        }))
+    }
+
+    /// Starts one command: passes its response to `done`, or returns the future that runs it.
+    pub(crate) fn start(&mut self, cmd: Cmd, done: impl FnOnce(Weighed)) -> Option<Run> {
+        match cmd {
+            Cmd::RawGet(request) => self.read(request, Reply::RawGet, done),
+            Cmd::Get(request) => self.read(request, Reply::Get, done),
+            Cmd::RawBatchGet(request) => self.read(request, Reply::RawBatchGet, done),
+            Cmd::BatchGet(request) => self.read(request, Reply::BatchGet, done),
+            Cmd::Scan(request) => self.run(request, Reply::Scan, done),
+            Cmd::RawScan(request) => self.run(request, Reply::RawScan, done),
+            Cmd::RawBatchScan(request) => self.run(request, Reply::RawBatchScan, done),
+            Cmd::RawPut(request) => self.run(request, Reply::RawPut, done),
+            Cmd::RawBatchPut(request) => self.run(request, Reply::RawBatchPut, done),
+            Cmd::RawDelete(request) => self.run(request, Reply::RawDelete, done),
+            Cmd::RawBatchDelete(request) => self.run(request, Reply::RawBatchDelete, done),
+            Cmd::RawDeleteRange(request) => self.run(request, Reply::RawDeleteRange, done),
+            Cmd::Prewrite(request) => self.run(request, Reply::Prewrite, done),
+            Cmd::PessimisticLock(request) => self.run(request, Reply::PessimisticLock, done),
+            Cmd::PessimisticRollback(request) => {
+                self.run(request, Reply::PessimisticRollback, done)
+            }
+            Cmd::Commit(request) => self.run(request, Reply::Commit, done),
+            Cmd::Cleanup(request) => self.run(request, Reply::Cleanup, done),
+            Cmd::BatchRollback(request) => self.run(request, Reply::BatchRollback, done),
+            Cmd::CheckTxnStatus(request) => self.run(request, Reply::CheckTxnStatus, done),
+            Cmd::CheckSecondaryLocks(request) => {
+                self.run(request, Reply::CheckSecondaryLocks, done)
+            }
+            Cmd::TxnHeartBeat(request) => self.run(request, Reply::TxnHeartBeat, done),
+            Cmd::ScanLock(request) => self.run(request, Reply::ScanLock, done),
+            Cmd::ResolveLock(request) => self.run(request, Reply::ResolveLock, done),
+            Cmd::DeleteRange(request) => self.run(request, Reply::DeleteRange, done),
+            Cmd::Gc(_) => missing("KvGC", Reply::Gc, done),
+            Cmd::RawCoprocessor(_) => missing("RawCoprocessor", Reply::RawCoprocessor, done),
+            Cmd::Flush(_) => missing("a pipelined transaction", Reply::Flush, done),
+            Cmd::BufferBatchGet(_) => {
+                missing("a pipelined transaction", Reply::BufferBatchGet, done)
+            }
+            Cmd::BroadcastTxnStatus(_) => {
+                at_once(Reply::BroadcastTxnStatus(Default::default()), done)
+            }
+            Cmd::GetHealthFeedback(_) => at_once(Reply::GetHealthFeedback(health(self.core)), done),
+            Cmd::Empty(probe) => {
+                at_once(Reply::Empty(BatchCommandsEmptyResponse { test_id: probe.test_id }), done)
+            }
+        }
+    }
+}
+
+/// Always reports "not slow": the placement driver moves leaders off a slow store, so clients need not avoid it.
+fn health(core: &Core) -> GetHealthFeedbackResponse {
+    let (store_id, feedback_seq_no) = (core.store.get(), core.clock.now_ms());
+    let feedback = HealthFeedback { store_id, feedback_seq_no, slow_score: 1 };
+    GetHealthFeedbackResponse { health_feedback: Some(feedback), region_error: None }
+}
+
+fn at_once(reply: Reply, done: impl FnOnce(Weighed)) -> Option<Run> {
+    done(Weighed::light(Some(reply)));
+    None
+}
+
+/// Responds to a command that this server does not support.
+fn missing<A: Answer>(call: &str, wrap: fn(A) -> Reply, done: impl FnOnce(Weighed)) -> Option<Run> {
+    at_once(wrap(unsupported(call).unwrap_or_else(A::of)), done)
+}
+
+/// The timestamp and keys of a snapshot read that may be served inline.
+fn snapshot_read(cmd: &Cmd) -> Option<(Timestamp, &[Bytes])> {
+    match cmd {
+        Cmd::Get(request) => Some((request.ts(), request.keys())),
+        Cmd::BatchGet(request) => Some((request.ts(), request.keys())),
+        _ => None,
+    }
+}

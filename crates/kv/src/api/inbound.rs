@@ -1,0 +1,199 @@
+//! The messages of a batch stream, read from the request body.
+//!
+//! client-go packs up to 128 commands into a message, whatever their size. tonic would keep a buffer of the largest message
+//! for the life of the stream. Here each message has its own buffer, which is freed with its commands.
+
+use std::io::Read;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, Bytes, BytesMut};
+use cribwork_proto::decode_bounded;
+use cribwork_proto::tikvpb::BatchCommandsRequest;
+use flate2::read::GzDecoder;
+use futures::Stream;
+use http_body::Body as _;
+use tonic::Status;
+use tonic::body::Body;
+
+use crate::api::outgoing::PREFIX_BYTES;
+
+/// Most bytes that a compressed message may inflate to. Inflating blocks the thread, and is cheap for the sender to cause.
+const INFLATED_BYTES_MAX: usize = 64 << 20;
+
+/// The messages of one stream. After an error it must not be polled again.
+pub(crate) struct BatchMessages {
+    body: Body,
+    bytes_max: usize,
+    /// The client has announced gzip, so its messages may be compressed.
+    gzip: bool,
+    /// Received bytes that belong to no message yet.
+    unread: Bytes,
+    /// The start of a prefix or message that spans frames.
+    partial: BytesMut,
+    /// The length of the current message and whether it is compressed, once its prefix is read.
+    announced: Option<(usize, bool)>,
+}
+
+impl BatchMessages {
+    pub(crate) fn new(body: Body, bytes_max: usize, gzip: bool) -> Self {
+        Self {
+            body,
+            bytes_max,
+            gzip,
+            unread: Bytes::new(),
+            partial: BytesMut::new(),
+            announced: None,
+        }
+    }
+
+    /// The next `length` bytes, once all of them have arrived.
+    fn take(&mut self, length: usize) -> Option<Bytes> {
+        if self.partial.is_empty() && self.unread.len() >= length {
+            return Some(self.unread.split_to(length));
+        }
+        let missing = length - self.partial.len();
+        if self.unread.is_empty() {
+            return None;
+        }
+        self.partial.reserve(missing);
+        self.partial.extend_from_slice(&self.unread.split_to(missing.min(self.unread.len())));
+        (self.partial.len() == length).then(|| std::mem::take(&mut self.partial).freeze())
+    }
+
+    fn next_message(&mut self) -> Option<Result<BatchCommandsRequest, Status>> {
+        let (length, compressed) = match self.announced {
+            Some(announced) => announced,
+            None => {
+                let mut prefix = self.take(PREFIX_BYTES)?;
+                let compressed = prefix.get_u8() != 0;
+                *self.announced.insert((prefix.get_u32() as usize, compressed))
+            }
+        };
+        if length > self.bytes_max {
+            return Some(Err(Status::out_of_range(format!(
+                "a BatchCommands message of {length} bytes: limits.batch-bytes-max allows {}",
+                self.bytes_max
+            ))));
+        }
+        let bytes = self.take(length)?;
+        self.announced = None;
+        Some(match compressed {
+            true => self.inflate(&bytes).and_then(decode_bounded),
+            false => decode_bounded(bytes),
+        })
+    }
+
+    fn inflate(&self, compressed: &[u8]) -> Result<Bytes, Status> {
+        if !self.gzip {
+            return Err(Status::unimplemented(
+                "a message is compressed, but grpc-encoding is not gzip",
+            ));
+        }
+        let (limit, mut bytes) = (self.bytes_max.min(INFLATED_BYTES_MAX), Vec::new());
+        let read = GzDecoder::new(compressed).take(limit as u64 + 1).read_to_end(&mut bytes);
+        match read
+            .map_err(|error| Status::internal(format!("cannot inflate a message: {error}")))?
+        {
+            length if length <= limit => Ok(bytes.into()),
+            _ => {
+                Err(Status::out_of_range(format!("a message inflates to more than {limit} bytes")))
+            }
+        }
+    }
+}
+
+impl Stream for BatchMessages {
+    type Item = Result<BatchCommandsRequest, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        loop {
+            if let Some(message) = self.next_message() {
+                return Poll::Ready(Some(message));
+            }
+            match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+                Some(Ok(frame)) => self.unread = frame.into_data().unwrap_or_default(),
+                Some(Err(status)) => return Poll::Ready(Some(Err(status))),
+                None if self.announced.is_none() && self.partial.is_empty() => {
+                    return Poll::Ready(None);
+                }
+                None => {
+                    return Poll::Ready(Some(Err(Status::internal(
+                        "the stream ended inside a message",
+                    ))));
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use flate2::write::GzEncoder;
+    use futures::StreamExt;
+    use http_body::Frame;
+    use prost::Message;
+    use tonic::Code;
+
+    use super::*;
+
+    struct Frames(std::vec::IntoIter<Bytes>);
+
+    impl http_body::Body for Frames {
+        type Data = Bytes;
+        type Error = Status;
+
+        fn poll_frame(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+        ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+            Poll::Ready(self.0.next().map(|bytes| Ok(Frame::data(bytes))))
+        }
+    }
+
+    fn messages(wire: &[u8], frame_bytes: usize, gzip: bool) -> BatchMessages {
+        let frames: Vec<_> = wire.chunks(frame_bytes).map(Bytes::copy_from_slice).collect();
+        BatchMessages::new(Body::new(Frames(frames.into_iter())), 1000, gzip)
+    }
+
+    fn request(ids: usize) -> BatchCommandsRequest {
+        BatchCommandsRequest { request_ids: vec![7; ids], ..Default::default() }
+    }
+
+    fn framed(ids: usize, compressed: bool) -> Vec<u8> {
+        let mut bytes = request(ids).encode_to_vec();
+        if compressed {
+            let mut encoder = GzEncoder::new(Vec::new(), flate2::Compression::fast());
+            encoder.write_all(&bytes).unwrap();
+            bytes = encoder.finish().unwrap();
+        }
+        [&[u8::from(compressed)][..], &(bytes.len() as u32).to_be_bytes(), &bytes].concat()
+    }
+
+    #[tokio::test]
+    async fn messages_arrive_however_the_frames_cut_them() {
+        let wire =
+            [framed(3, false), framed(0, false), framed(900, true), framed(300, false)].concat();
+        for frame_bytes in [1, 2, 5, 7, 100, wire.len()] {
+            let read: Vec<_> =
+                messages(&wire, frame_bytes, true).map(Result::unwrap).collect().await;
+            assert_eq!(read, [3, 0, 900, 300].map(request), "frames of {frame_bytes} bytes");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_bad_message_says_what_is_wrong() {
+        for (wire, gzip, code, text) in [
+            (framed(1000, false), false, Code::OutOfRange, "limits.batch-bytes-max"),
+            (framed(1000, true), true, Code::OutOfRange, "inflates to more than 1000"),
+            (framed(3, true), false, Code::Unimplemented, "grpc-encoding"),
+            (framed(3, false)[..7].to_vec(), false, Code::Internal, "inside a message"),
+            (vec![1, 0, 0, 0, 1, 7], true, Code::Internal, "cannot inflate"),
+        ] {
+            let status = messages(&wire, 4, gzip).next().await.unwrap().unwrap_err();
+            assert!(status.code() == code && status.message().contains(text), "{status}");
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! The task that serves one `BatchCommands` stream. Responses may be sent in any order.
+//!
+//! The task dispatches the commands of each message, and batches the finished responses into messages to the client.
+//! After the client has disconnected it runs every command to completion, because some hold latches.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use cribwork_proto::tikvpb::batch_commands_response::Response;
+use cribwork_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
+use cribwork_rpc::dialect::Dialect;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, Stream, StreamExt};
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
+use tonic::Status;
+
+use crate::api::batch::{Starter, Weighed};
+use crate::api::outgoing::Charged;
+use crate::scheduler::Core;
+use crate::scheduler::budget::{Charge, Recipient};
+
+/// Response messages that may be queued for the connection.
+pub(crate) const MESSAGES_QUEUED_MAX: usize = 4;
+/// Bytes of responses after which a message is full. A larger response gets a message of its own.
+const MESSAGE_BYTES: usize = 1 << 20;
+/// Maximum responses in one message.
+const MESSAGE_ANSWERS: usize = 1024;
+
+/// Responses that wait to be sent.
+struct Ready {
+    message: BatchCommandsResponse,
+    /// The memory of `message`.
+    charge: Charge,
+    full: VecDeque<Charged>,
+}
+
+impl Ready {
+    fn push(&mut self, id: u64, answer: Weighed) {
+        let has_some = !self.message.responses.is_empty();
+        if has_some && self.charge.bytes() + answer.bytes > MESSAGE_BYTES {
+            self.close();
+        }
+        self.message.responses.push(Response { cmd: answer.reply });
+        self.message.request_ids.push(id);
+        self.charge.grow(answer.bytes);
+        if self.message.responses.len() >= MESSAGE_ANSWERS || answer.bytes > MESSAGE_BYTES {
+            self.close();
+        }
+    }
+
+    fn close(&mut self) {
+        let charge = self.charge.split(self.charge.bytes());
+        self.full.push_back((std::mem::take(&mut self.message), charge));
+    }
+
+    fn next(&mut self) -> Option<Charged> {
+        if self.full.is_empty() && !self.message.responses.is_empty() {
+            self.close();
+        }
+        self.full.pop_front()
+    }
+
+    fn clear(&mut self) {
+        self.close();
+        self.full.clear();
+    }
+
+    fn is_empty(&self) -> bool {
+        self.full.is_empty() && self.message.responses.is_empty()
+    }
+
+    /// True if the stream should stop reading requests until the client has read some responses.
+    fn is_full(&self) -> bool {
+        self.full.len() > MESSAGES_QUEUED_MAX
+    }
+}
+
+type Running = FuturesUnordered<Pin<Box<dyn Future<Output = (u64, Weighed)> + Send>>>;
+type Output = mpsc::Sender<Result<Charged, Status>>;
+
+/// What wakes the stream task.
+enum Event {
+    /// A command has completed.
+    Answer,
+    /// The output channel has capacity (true), or the client has disconnected (false).
+    Room(bool),
+    /// The client sent a message, or ended the stream.
+    Input(Option<Result<BatchCommandsRequest, Status>>),
+}
+
+/// The state of one stream.
+pub(crate) struct Pump<S> {
+    core: Arc<Core>,
+    dialect: Dialect,
+    input: S,
+    output: Output,
+    running: Running,
+    ready: Ready,
+    /// The client is connected and may send more requests.
+    open: bool,
+    /// Why the input failed, if it did. It is sent to the client after the last response.
+    failure: Option<Status>,
+}
+
+impl<S> Pump<S>
+where
+    S: Stream<Item = Result<BatchCommandsRequest, Status>> + Send + Unpin,
+{
+    pub(crate) fn new(
+        core: Arc<Core>,
+        dialect: Dialect,
+        input: S,
+        output: Output,
+        recipient: &Arc<Recipient>,
+    ) -> Self {
+        let (message, full) = Default::default();
+        let ready = Ready { message, charge: recipient.charge(0), full };
+        Self {
+            core,
+            dialect,
+            input,
+            output,
+            running: Running::new(),
+            ready,
+            open: true,
+            failure: None,
+        }
+    }
+
+    /// Serves the stream until it ends.
+    pub(crate) async fn run(mut self) {
+        loop {
+            self.gather().await;
+            self.send_ready();
+            if !self.open && self.running.is_empty() && self.ready.is_empty() {
+                break;
+            }
+            let event = tokio::select! {
+                biased;
+                Some((id, answer)) = self.running.next(), if !self.running.is_empty() => {
+                    self.ready.push(id, answer);
+                    Event::Answer
+                }
+                permit = self.output.reserve(), if !self.ready.is_empty() => {
+                    // The permit is dropped: the next iteration reserves it again and sends.
+                    Event::Room(permit.is_ok())
+                }
+                message = self.input.next(), if self.open && !self.ready.is_full() => {
+                    Event::Input(message)
+                }
+            };
+            match event {
+                Event::Answer | Event::Room(true) => {}
+                Event::Input(Some(Ok(message))) => self.take(message),
+                Event::Input(Some(Err(status))) => self.fail(status),
+                Event::Input(None) => self.open = false,
+                Event::Room(false) => self.leave(),
+            }
+        }
+        if let Some(status) = self.failure {
+            // An error means that the client has disconnected.
+            let _ = self.output.send(Err(status)).await;
+        }
+    }
+
+    /// Stops reading, and ends the stream with `status` once the commands in flight have completed.
+    fn fail(&mut self, status: Status) {
+        self.open = false;
+        self.failure = Some(status);
+    }
+
+    /// Starts the commands of one message.
+    fn take(&mut self, message: BatchCommandsRequest) {
+        if message.requests.len() != message.request_ids.len() {
+            let why = "a message must have as many request ids as requests";
+            return self.fail(Status::invalid_argument(why));
+        }
+        let room = self.core.limits.stream_commands_max.saturating_sub(self.running.len());
+        let cmds = message.requests.iter().filter_map(|request| request.cmd.as_ref());
+        let mut starter = Starter::new(&self.core, self.dialect, room, cmds);
+        for (id, request) in message.request_ids.into_iter().zip(message.requests) {
+            let ready = &mut self.ready;
+            let Some(cmd) = request.cmd else {
+                // An unknown command. Clients treat a response without a command as an error.
+                ready.push(id, Weighed::light(None));
+                continue;
+            };
+            if let Some(run) = starter.start(cmd, |answer| ready.push(id, answer)) {
+                self.running.push(Box::pin(run.map(move |answer| (id, answer))));
+            }
+        }
+    }
+
+    /// Collects all finished responses, and those that finish after one yield. Commands of one proposal batch are
+    /// applied together, so their responses can share a message.
+    async fn gather(&mut self) {
+        let mut paused = false;
+        while !self.running.is_empty() {
+            if let Some(Some((id, answer))) = self.running.next().now_or_never() {
+                self.ready.push(id, answer);
+                if !self.ready.full.is_empty() {
+                    // A full message of reads has occupied the thread long enough.
+                    return tokio::task::yield_now().await;
+                }
+            } else if self.ready.is_empty() || std::mem::replace(&mut paused, true) {
+                return;
+            } else {
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    fn send_ready(&mut self) {
+        let mut gone = false;
+        while !self.ready.is_empty() && !gone {
+            match self.output.try_reserve() {
+                Ok(permit) => {
+                    if let Some(message) = self.ready.next() {
+                        permit.send(Ok(message));
+                    }
+                }
+                Err(TrySendError::Full(())) => return,
+                Err(TrySendError::Closed(())) => gone = true,
+            }
+        }
+        if gone {
+            self.leave();
+        }
+    }
+
+    /// Discards the queued responses, because the client has disconnected.
+    fn leave(&mut self) {
+        self.open = false;
+        self.ready.clear();
+    }
+}

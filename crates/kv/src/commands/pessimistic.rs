@@ -1,0 +1,378 @@
+//! Pessimistic locks: acquiring them, waiting for them, and releasing them.
+//!
+//! The locks are replicated like any other write, so they survive a leader change. A request in force-lock mode is
+//! pipelined: it gets its response before the lock is replicated. Its prewrite identifies the lock by `for_update_ts`,
+//! so a lost lock only makes the transaction retry. Other requests wait for replication. Their clients may lock a key
+//! once to read it and again to write it, as TiKV's Rust client does, and the second lock would hide the loss of the
+//! first.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cribwork_mvcc::{
+    Find, KeyError, LockInfo, LockedKey, MvccError, PessimisticLockOutcome, PessimisticLockParams,
+    ReadView, pessimistic_lock, pessimistic_rollback,
+};
+use cribwork_placement::Wait;
+use cribwork_proto::deadlock::WaitForEntry;
+use cribwork_proto::kvrpcpb::{
+    self, Assertion, Context, Deadlock, Op, PessimisticLockKeyResult, PessimisticLockKeyResultType,
+    PessimisticLockRequest, PessimisticLockResponse, PessimisticLockWakeUpMode,
+    PessimisticRollbackRequest, PessimisticRollbackResponse,
+};
+use cribwork_rpc::dialect::Dialect;
+use cribwork_types::{RuntimeExt, Timestamp, WriteBatch};
+
+use crate::commands::resolve::release_in_range;
+use crate::commands::txn_write::{all_inside, txn_keys};
+use crate::concurrency::contention::{Clash, is_conflict};
+use crate::concurrency::key_hash::key_hash;
+use crate::concurrency::lock_waits::{Turn, Waiter};
+use crate::request::call::Command;
+use crate::request::checks;
+use crate::request::context::txn_key;
+use crate::request::failure::Failure;
+use crate::scheduler::paged_scan::value_room;
+use crate::scheduler::{Core, Opened};
+
+/// Maximum wait for a lock. By default, clients time out after two seconds and retry.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// How long a request may wait. `wait_timeout` is in milliseconds; 0 means the server's default, and below 0 no wait.
+fn wait_limit(wait_timeout: i64) -> Duration {
+    match u64::try_from(wait_timeout) {
+        Err(_) => Duration::ZERO,
+        Ok(0) => WAIT_MAX,
+        Ok(ms) => WAIT_MAX.min(Duration::from_millis(ms)),
+    }
+}
+
+fn lock_params(request: PessimisticLockRequest) -> Result<PessimisticLockParams, Failure> {
+    checks::count(request.mutations.len())?;
+    checks::key(&request.primary_lock)?;
+    checks::without("force", request.force)?;
+    let only_if_exists = request.lock_only_if_exists;
+    checks::without(
+        "lock_only_if_exists without values",
+        only_if_exists && !request.return_values,
+    )?;
+    let with_conflict = match PessimisticLockWakeUpMode::try_from(request.wake_up_mode) {
+        Ok(PessimisticLockWakeUpMode::WakeUpModeNormal) => false,
+        Ok(PessimisticLockWakeUpMode::WakeUpModeForceLock) => true,
+        Err(_) => return checks::unsupported(&format!("wake-up mode {}", request.wake_up_mode)),
+    };
+    let mut keys = Vec::with_capacity(request.mutations.len());
+    for mutation in request.mutations {
+        checks::key(&mutation.key)?;
+        checks::without("a shared lock", mutation.op == Op::SharedPessimisticLock as i32)?;
+        let other = mutation.op != Op::PessimisticLock as i32;
+        checks::without("an op other than PessimisticLock in a pessimistic lock", other)?;
+        keys.push((mutation.key, mutation.assertion == Assertion::NotExist as i32));
+    }
+    Ok(PessimisticLockParams {
+        value_bytes_max: value_room(keys.len()),
+        keys,
+        primary: request.primary_lock,
+        start_ts: Timestamp(request.start_version),
+        for_update_ts: Timestamp(request.for_update_ts),
+        lock_ttl_ms: request.lock_ttl,
+        min_commit_ts: Timestamp(request.min_commit_ts),
+        find: match (request.return_values, request.check_existence) {
+            (true, _) => Find::Values,
+            (false, true) => Find::Existence,
+            (false, false) => Find::Nothing,
+        },
+        only_if_exists,
+        with_conflict,
+    })
+}
+
+/// Builds the response. Clients read either `results` or the other lists, which are empty or have one entry for each
+/// key.
+fn lock_answer(params: &PessimisticLockParams, keys: Vec<LockedKey>) -> PessimisticLockResponse {
+    let mut answer = PessimisticLockResponse::default();
+    if params.with_conflict {
+        let result = |key: LockedKey| PessimisticLockKeyResult {
+            r#type: match key.conflict_ts {
+                Some(_) => PessimisticLockKeyResultType::LockResultLockedWithConflict.into(),
+                None => PessimisticLockKeyResultType::LockResultNormal.into(),
+            },
+            value: key.value.unwrap_or_default(),
+            existence: key.exists,
+            locked_with_conflict_ts: key.conflict_ts.unwrap_or_default().get(),
+            skip_resolving_lock: false,
+        };
+        answer.results = keys.into_iter().map(result).collect();
+        return answer;
+    }
+    if params.find != Find::Nothing {
+        answer.not_founds = keys.iter().map(|key| !key.exists).collect();
+    }
+    if params.find == Find::Values {
+        answer.values = keys.into_iter().map(|key| key.value.unwrap_or_default()).collect();
+    }
+    answer
+}
+
+/// The response to a failed request in force-lock mode. client-go needs a result in addition to the error, or it
+/// neither waits for nor resolves the lock that it found.
+fn forced_failure(
+    params: &PessimisticLockParams,
+    error: kvrpcpb::KeyError,
+) -> PessimisticLockResponse {
+    let r#type = PessimisticLockKeyResultType::LockResultFailed.into();
+    let results =
+        vec![PessimisticLockKeyResult { r#type, ..Default::default() }; params.keys.len()];
+    PessimisticLockResponse { errors: vec![error], results, ..Default::default() }
+}
+
+/// Locks keys despite newer commits, by TiKV's rules for force-lock mode. A newer commit that changes whether the key
+/// exists is still a write conflict, so that the statement is retried. Any other newer commit is returned with its
+/// value, which client-go caches.
+fn force_as_tikv(
+    view: &dyn ReadView,
+    params: &PessimisticLockParams,
+) -> Result<PessimisticLockOutcome, MvccError> {
+    let outcome = pessimistic_lock(view, params);
+    let newer = |key: &LockedKey| key.conflict_ts.is_some();
+    let is_conflict = match &outcome {
+        Ok(taken) => {
+            params.only_if_exists && taken.keys.iter().any(|key| newer(key) && !key.exists)
+        }
+        Err(MvccError::Key(error)) => matches!(**error, KeyError::AlreadyExist { .. }),
+        Err(_) => false,
+    };
+    if is_conflict {
+        return pessimistic_lock(
+            view,
+            &PessimisticLockParams { with_conflict: false, ..params.clone() },
+        );
+    }
+    match outcome {
+        Ok(taken) if params.find != Find::Values && taken.keys.iter().any(newer) => {
+            pessimistic_lock(view, &PessimisticLockParams { find: Find::Values, ..params.clone() })
+        }
+        outcome => outcome,
+    }
+}
+
+/// The result of one attempt to lock the keys.
+enum Looked {
+    Taken(Vec<LockedKey>),
+    /// Another transaction holds this lock. There is no waiter if too many requests wait.
+    Locked(Box<LockInfo>, Option<Waiter>),
+    /// All keys are free, but an older transaction has waited for one of them and is about to take this lock. There is
+    /// no waiter if too many requests wait.
+    Left(Box<LockInfo>, Option<Waiter>),
+}
+
+/// Takes the locks if they are free and no older waiter is about to retry one of them. Passes `wake_up` on once it has
+/// checked the keys.
+async fn look(
+    core: &Arc<Core>,
+    context: Option<&Context>,
+    params: &PessimisticLockParams,
+    dialect: Dialect,
+    turn: Option<Turn>,
+) -> Result<Looked, Failure> {
+    let locking = txn_keys(params.keys.iter().map(|(key, _)| key));
+    let evaluate = |at: &Opened<'_>| {
+        params.keys.iter().try_for_each(|(key, _)| txn_key(at.range, key))?;
+        at.check_lock(params.start_ts)?;
+        let outcome = match params.with_conflict && dialect.is_tikv() {
+            true => force_as_tikv(&at.view, params),
+            false => pessimistic_lock(&at.view, params),
+        };
+        // A request that writes no new lock overtakes no waiter.
+        if outcome.as_ref().is_ok_and(|outcome| !outcome.batch.is_empty()) {
+            let locks = params.keys.iter().map(|(key, _)| params.wanted(key));
+            if let Some((lock, waiter)) = core.lock_waits.give_way(at.range.id, locks) {
+                return Ok((WriteBatch::new(), Looked::Left(Box::new(lock), waiter)));
+            }
+        }
+        drop(turn);
+        match outcome {
+            Ok(outcome) => Ok((outcome.batch, Looked::Taken(outcome.keys))),
+            Err(MvccError::Key(error)) => match *error {
+                // Enqueued under the latch, so that the release of the lock cannot be missed.
+                KeyError::Locked(lock) => {
+                    let waiter = core.lock_waits.enter(at.range.id, params.wanted(&lock.key));
+                    Ok((WriteBatch::new(), Looked::Locked(lock, waiter)))
+                }
+                error => {
+                    if is_conflict(&error) {
+                        core.metrics.clash(at.range.id, Clash::Write);
+                    }
+                    Err(MvccError::from(error).into())
+                }
+            },
+            Err(error) => Err(error.into()),
+        }
+    };
+    match params.with_conflict {
+        true => core.write_behind(context, locking, evaluate).await,
+        false => core.write(context, locking, evaluate).await,
+    }
+}
+
+/// Lets older waiters retry first, until `until` at the latest. A retry waits for no transaction, so this cannot
+/// deadlock. Returns `None` if the request may not wait any longer.
+async fn stand_back(core: &Core, waiter: Option<Waiter>, until: Duration) -> Option<Turn> {
+    let limit = until.saturating_sub(core.runtime.now());
+    let waiter = waiter.filter(|_| !limit.is_zero())?;
+    core.runtime.timeout(limit, waiter.turn()).await.ok()
+}
+
+/// Waits for `lock` to be released, until `until` at the latest, and fails if the deadlock detector picks this wait.
+/// Returns `None` if the request may not wait any longer.
+async fn wait(
+    core: &Core,
+    start_ts: Timestamp,
+    lock: &LockInfo,
+    waiter: Option<Waiter>,
+    until: Duration,
+) -> Result<Option<Turn>, Failure> {
+    let limit = until.saturating_sub(core.runtime.now());
+    let Some(waiter) = waiter.filter(|_| !limit.is_zero()) else { return Ok(None) };
+    let range = waiter.range();
+    core.metrics.clash(range, Clash::Wait);
+    let wait = Wait { waiter: start_ts, holder: lock.lock_version, key: lock.key.clone() };
+    let told = async {
+        match core.ranges.begin_wait(wait.clone(), limit).await {
+            Ok(cycle) if !cycle.is_empty() => cycle,
+            // Without the deadlock detector, the timeout ends the wait.
+            _ => pending().await,
+        }
+    };
+    let turn_or_cycle = async {
+        tokio::select! {
+            biased;
+            turn = waiter.turn() => Ok(Some(turn)),
+            cycle = told => Err(deadlock(wait.clone(), cycle)),
+        }
+    };
+    let waited = core.runtime.timeout(limit, turn_or_cycle).await;
+    if let Ok(Err(_)) = &waited {
+        core.metrics.clash(range, Clash::Deadlock);
+    }
+    waited.unwrap_or(Ok(None))
+}
+
+/// The deadlock error for `wait`. Its wait chain lists `wait`, then the rest of the cycle.
+fn deadlock(wait: Wait, cycle: Vec<Wait>) -> Failure {
+    let entry = |wait: &Wait| WaitForEntry {
+        txn: wait.waiter.get(),
+        wait_for_txn: wait.holder.get(),
+        key_hash: key_hash(&wait.key),
+        key: wait.key.clone(),
+        ..Default::default()
+    };
+    // The key that the victim holds. If the same statement locked it, TiDB releases it and retries the statement.
+    // Otherwise the transaction fails.
+    let held = cycle.last().map(|last| last.key.clone()).unwrap_or_default();
+    let deadlock = Deadlock {
+        lock_ts: wait.holder.get(),
+        lock_key: wait.key.clone(),
+        deadlock_key_hash: key_hash(&held),
+        wait_chain: [&wait].into_iter().chain(&cycle).map(entry).collect(),
+        deadlock_key: held,
+    };
+    let error = kvrpcpb::KeyError { deadlock: Some(deadlock), ..Default::default() };
+    Failure::Key(Box::new(error))
+}
+
+/// Takes the locks, and waits for those of other transactions until `until`.
+async fn acquire(
+    core: &Arc<Core>,
+    context: Option<&Context>,
+    params: &PessimisticLockParams,
+    dialect: Dialect,
+    until: Duration,
+) -> Result<Vec<LockedKey>, Failure> {
+    let mut turn = None;
+    loop {
+        let lock = match look(core, context, params, dialect, turn).await? {
+            Looked::Taken(keys) => return Ok(keys),
+            // Otherwise a client that retries without waiting would overtake the queue.
+            Looked::Left(lock, waiter) => {
+                turn = stand_back(core, waiter, until).await;
+                lock
+            }
+            Looked::Locked(lock, waiter) => {
+                turn = wait(core, params.start_ts, &lock, waiter, until).await?;
+                lock
+            }
+        };
+        if turn.is_none() {
+            return Err(MvccError::from(KeyError::Locked(lock)).into());
+        }
+    }
+}
+
+impl Command for PessimisticLockRequest {
+    fn must_finish(&self) -> bool {
+        true
+    }
+
+    async fn run(
+        mut self,
+        core: &Arc<Core>,
+        dialect: Dialect,
+    ) -> Result<PessimisticLockResponse, Failure> {
+        let until = core.runtime.now() + wait_limit(self.wait_timeout);
+        let context = self.context.take();
+        let mut params = lock_params(self)?;
+        params.lock_ttl_ms = core.capped_ttl_ms(params.start_ts, params.lock_ttl_ms);
+        for ts in [params.start_ts, params.for_update_ts, params.min_commit_ts] {
+            core.check_written_ts(ts)?;
+        }
+        // The request reads the keys at `for_update_ts`, whether or not it keeps the lock.
+        core.note_read(params.for_update_ts).await?;
+        match acquire(core, context.as_ref(), &params, dialect, until).await {
+            Ok(keys) => Ok(lock_answer(&params, keys)),
+            Err(Failure::Key(error)) if params.with_conflict && dialect.is_tikv() => {
+                Ok(forced_failure(&params, *error))
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+}
+
+impl Command for PessimisticRollbackRequest {
+    fn must_finish(&self) -> bool {
+        true
+    }
+
+    async fn run(
+        self,
+        core: &Arc<Core>,
+        _: Dialect,
+    ) -> Result<PessimisticRollbackResponse, Failure> {
+        checks::keys(&self.keys)?;
+        let (start_ts, as_of) = (Timestamp(self.start_version), Timestamp(self.for_update_ts));
+        if self.keys.is_empty() {
+            release_in_range(core, self.context.as_ref(), start_ts, as_of).await?;
+            return Ok(PessimisticRollbackResponse::default());
+        }
+        let write = core.write(self.context.as_ref(), txn_keys(self.keys.iter()), |at| {
+            all_inside(at.range, &self.keys)?;
+            let batch = pessimistic_rollback(&at.view, &self.keys, start_ts, as_of)?;
+            Ok((batch, PessimisticRollbackResponse::default()))
+        });
+        write.await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_ends_before_the_client_gives_up() {
+        assert_eq!(wait_limit(0), WAIT_MAX);
+        assert_eq!(wait_limit(-1), Duration::ZERO);
+        assert_eq!(wait_limit(30), Duration::from_millis(30));
+        assert_eq!(wait_limit(i64::MAX), WAIT_MAX);
+    }
+}

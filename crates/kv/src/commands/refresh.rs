@@ -1,0 +1,137 @@
+//! Read refresh (`cribwork.txn.Txn/Refresh`): checks that a serializable transaction's reads are still valid at its
+//! commit timestamp `to`.
+//!
+//! ```text
+//!  raise max_ts to `to` --> in-memory locks in the spans? --> engine snapshot --> still the leader?
+//!                            '--> wait until they are released    --> locks and commit records in the spans
+//! ```
+//!
+//! Every commit at or below `to` is either found or no longer possible:
+//! - A later async commit or 1PC is above `max_ts`, here or at a later leader ([`crate::concurrency::max_ts`]).
+//! - A two-phase commit allocates its timestamp after all its locks are written. So either such a lock is in the
+//!   snapshot, or the timestamp is above `to`.
+//! - Every other commit is in the commit records.
+//!
+//! A refresh keeps no other state, so nothing has to be carried over a leader change, split or merge. See
+//! `docs/decisions/0021`.
+
+use std::sync::Arc;
+
+use cribwork_mvcc::{KeyError, KeySpan, ReadSpan, RefreshParams, refresh};
+use cribwork_proto::cribwork::txn::{self, RefreshRequest, RefreshResponse};
+use cribwork_proto::errorpb;
+use cribwork_proto::kvrpcpb::Context;
+use cribwork_rpc::dialect::Dialect;
+use cribwork_types::seeded::{Bug, has};
+use cribwork_types::{KeyRange, Timestamp};
+use tokio::task::yield_now;
+
+use crate::commands::txn_read::options;
+use crate::concurrency::contention::{Clash, has_conflict};
+use crate::concurrency::max_ts::Reading;
+use crate::metrics::Kind;
+use crate::request::call::{Call, Command, list};
+use crate::request::checks;
+use crate::request::context::{Target, txn_keys_between};
+use crate::request::failure::Failure;
+use crate::request::key_error::key_error;
+use crate::request::load;
+use crate::request::response::{Answer, Slot};
+use crate::scheduler::Core;
+use crate::scheduler::commit_wait::locked_keys;
+
+/// Keys that are checked before the task yields.
+const STEP_KEYS: usize = 256;
+/// The response ends after this many locks. A retry reports the others.
+const LOCKS_MAX: usize = 256;
+
+impl Answer for RefreshResponse {
+    fn region_error(&mut self) -> &mut Option<Box<errorpb::Error>> {
+        &mut self.region_error
+    }
+
+    fn slot(&mut self) -> Slot<'_> {
+        Slot::Keys(&mut self.errors)
+    }
+}
+
+impl Call for RefreshRequest {
+    type Answer = RefreshResponse;
+    const KIND: Kind = Kind::Refresh;
+
+    fn context(&self) -> Option<&Context> {
+        self.context.as_ref()
+    }
+
+    fn weight(&self) -> usize {
+        list(&self.spans, |span| span.start.len() + span.end.len())
+    }
+}
+
+/// Converts a span of the request. Refuses one that was read after `to`.
+fn read_span(span: txn::ReadSpan, to: Timestamp) -> Result<ReadSpan, Failure> {
+    let from = Timestamp(span.from);
+    match from <= to {
+        true => Ok(ReadSpan { keys: KeyRange { start: span.start, end: span.end }, from }),
+        false => Err(Failure::Refused(format!("a read at {from} cannot be refreshed to {to}"))),
+    }
+}
+
+impl Command for RefreshRequest {
+    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<RefreshResponse, Failure> {
+        checks::count(self.spans.len())?;
+        let target = core.target(self.context())?;
+        let options = options(self.context(), false);
+        let to = Timestamp(self.to);
+        core.check_written_ts(to)?;
+        let reads = self.spans.into_iter().map(|span| read_span(span, to));
+        let reads: Vec<ReadSpan> = reads.collect::<Result<_, _>>()?;
+        let params = RefreshParams {
+            reads: &reads,
+            start_ts: Timestamp(self.start_ts),
+            to,
+            options: &options,
+            resume: None,
+            keys_max: STEP_KEYS,
+        };
+        let mut answer = look(core, &target, params.clone()).await?;
+        if core.outwait(&target.replica, &locked_keys(answer.errors.iter())).await {
+            answer = look(core, &target, params).await?;
+        }
+        Ok(answer)
+    }
+}
+
+/// Looks for locks and newer commits in the spans that were read.
+async fn look(
+    core: &Core,
+    target: &Target,
+    mut params: RefreshParams<'_>,
+) -> Result<RefreshResponse, Failure> {
+    let spans: Vec<KeySpan> = params.reads.iter().map(|read| KeySpan::of(&read.keys)).collect();
+    let noted = if has(Bug::RefreshUnnoted) { Timestamp::MAX } else { params.to };
+    let handle = core.read_at(target, Reading::Spans(&spans), noted).await?;
+    let at = core.open(target, &handle)?;
+    for read in params.reads {
+        txn_keys_between(at.range, &read.keys)?;
+        // GC never deletes records above the safe point.
+        at.check_read(read.from)?;
+    }
+    let keys = || load::txn(params.reads.iter().map(|read| &read.keys.start));
+    target.replica.load().count(0, keys);
+    let mut answer = RefreshResponse::default();
+    loop {
+        let outcome = refresh(&at.view, &params).inspect_err(|error| {
+            if has_conflict(error) {
+                core.metrics.clash(at.range.id, Clash::Refresh);
+            }
+        })?;
+        let locks = outcome.locks.into_iter().map(|lock| KeyError::Locked(Box::new(lock)));
+        answer.errors.extend(locks.map(key_error));
+        params.resume = outcome.resume;
+        if params.resume.is_none() || answer.errors.len() >= LOCKS_MAX {
+            return Ok(answer);
+        }
+        yield_now().await;
+    }
+}

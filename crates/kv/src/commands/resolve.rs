@@ -1,0 +1,148 @@
+//! `ResolveLock`: commits or rolls back the locks that transactions left behind.
+//!
+//! The keys may be known only after a scan of the range. So each round scans first, then latches the keys that it found
+//! and evaluates again, which picks up any change in between.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cribwork_mvcc::{MvccError, ResolveParams, release_pessimistic_locks, resolve_locks};
+use cribwork_proto::kvrpcpb::{Context, ResolveLockRequest, ResolveLockResponse};
+use cribwork_rpc::dialect::Dialect;
+use cribwork_types::{Cf, KeyRange, Mutation, Timestamp, WriteBatch, key};
+use tokio::task::yield_now;
+
+use crate::commands::txn_write::{all_inside, txn_keys};
+use crate::request::call::Command;
+use crate::request::checks;
+use crate::request::context::txn_span;
+use crate::request::failure::Failure;
+use crate::scheduler::Core;
+
+/// Locks that one proposal resolves. Even with the longest keys they fit into a log entry.
+const LOCKS_PER_PROPOSAL: usize = 256;
+
+type Txns = BTreeMap<Timestamp, Option<Timestamp>>;
+
+/// Converts a commit timestamp from the wire, where zero means rolled back.
+fn fate(commit_ts: u64) -> Option<Timestamp> {
+    (commit_ts != 0).then_some(Timestamp(commit_ts))
+}
+
+fn txns(request: &ResolveLockRequest) -> Txns {
+    match request.txn_infos.is_empty() {
+        true => Txns::from([(Timestamp(request.start_version), fate(request.commit_version))]),
+        false => {
+            request.txn_infos.iter().map(|info| (Timestamp(info.txn), fate(info.status))).collect()
+        }
+    }
+}
+
+impl Command for ResolveLockRequest {
+    fn must_finish(&self) -> bool {
+        true
+    }
+
+    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<ResolveLockResponse, Failure> {
+        checks::keys(&self.keys)?;
+        checks::count(self.txn_infos.len())?;
+        let (txns, context) = (txns(&self), self.context.as_ref());
+        if let Some(newest) = txns.values().flatten().max() {
+            core.check_commit_ts(*newest).await?;
+        }
+        for keys in self.keys.chunks(LOCKS_PER_PROPOSAL) {
+            finish(core, context, &txns, keys).await?;
+        }
+        if self.keys.is_empty() {
+            let mut locked = LockedKeys::new(core, context, &txns);
+            while let Some(keys) = locked.next().await? {
+                finish(core, context, &txns, &keys).await?;
+            }
+        }
+        Ok(ResolveLockResponse::default())
+    }
+}
+
+/// Removes all pessimistic locks that `start_ts` took in the range at or before `for_update_ts`. client-go requests
+/// this, with a `PessimisticRollback` without keys, when it has found one lock of a dead transaction.
+pub(crate) async fn release_in_range(
+    core: &Arc<Core>,
+    context: Option<&Context>,
+    start_ts: Timestamp,
+    for_update_ts: Timestamp,
+) -> Result<(), Failure> {
+    let txns = Txns::from([(start_ts, None)]);
+    let mut locked = LockedKeys::new(core, context, &txns);
+    while let Some(keys) = locked.next().await? {
+        let write = core.write(context, txn_keys(keys.iter()), |at| {
+            all_inside(at.range, &keys)?;
+            Ok((release_pessimistic_locks(&at.view, &keys, start_ts, for_update_ts)?, ()))
+        });
+        write.await?;
+    }
+    Ok(())
+}
+
+/// Pages through the keys of a range that the given transactions have locked.
+struct LockedKeys<'r> {
+    core: &'r Core,
+    context: Option<&'r Context>,
+    txns: &'r Txns,
+    resume: Option<Bytes>,
+    done: bool,
+}
+
+impl<'r> LockedKeys<'r> {
+    fn new(core: &'r Core, context: Option<&'r Context>, txns: &'r Txns) -> Self {
+        Self { core, context, txns, resume: None, done: false }
+    }
+
+    /// The next keys (plain): at least one, and at most as many as one proposal may hold.
+    async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Failure> {
+        while !self.done {
+            if self.resume.is_some() {
+                yield_now().await;
+            }
+            let target = self.core.target(self.context)?;
+            let handle = self.core.read(&target).await?;
+            let at = self.core.open(&target, &handle)?;
+            let span = txn_span(at.range, &KeyRange::all());
+            let (txns, locks_max, resume) = (self.txns, LOCKS_PER_PROPOSAL, self.resume.take());
+            let params = ResolveParams { span: &span, txns, keys: None, locks_max, resume };
+            let found = resolve_locks(&at.view, &params)?;
+            (self.done, self.resume) = (found.resume.is_none(), found.resume);
+            if found.resolved > 0 {
+                return keys_of(&found.batch).map(Some);
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// The plain keys of the locks that `batch` resolves. Resolving a lock always deletes it.
+fn keys_of(batch: &WriteBatch) -> Result<Vec<Bytes>, Failure> {
+    let locks = batch.mutations.iter().filter_map(|mutation| match mutation {
+        Mutation::Delete { cf: Cf::Lock, key } => Some(key),
+        _ => None,
+    });
+    let plain = |encoded: &Bytes| key::decode(encoded).map(Bytes::from).map_err(MvccError::from);
+    Ok(locks.map(plain).collect::<Result<_, _>>()?)
+}
+
+/// Resolves the locks of `txns` on `keys` (plain), which must fit into one proposal.
+async fn finish(
+    core: &Arc<Core>,
+    context: Option<&Context>,
+    txns: &Txns,
+    keys: &[Bytes],
+) -> Result<(), Failure> {
+    let write = core.write(context, txn_keys(keys.iter()), |at| {
+        all_inside(at.range, keys)?;
+        let span = txn_span(at.range, &KeyRange::all());
+        let (keys, locks_max) = (Some(keys), LOCKS_PER_PROPOSAL);
+        let params = ResolveParams { span: &span, txns, keys, locks_max, resume: None };
+        Ok((resolve_locks(&at.view, &params)?.batch, ()))
+    });
+    write.await
+}

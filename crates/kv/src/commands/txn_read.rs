@@ -1,0 +1,275 @@
+//! Snapshot reads of transactions.
+
+use bytes::Bytes;
+use cribwork_mvcc::{KeySpan, MvccError, ReadItem, ReadOptions, Reader, ScanOptions, scan_locks};
+use cribwork_proto::kvrpcpb::{
+    BatchGetRequest, BatchGetResponse, Context, GetRequest, GetResponse, IsolationLevel, KeyError,
+    KvPair, ScanLockRequest, ScanLockResponse, ScanRequest, ScanResponse,
+};
+use cribwork_router::LoadSample;
+use cribwork_types::{KeyRange, Timestamp};
+
+use crate::commands::raw_read::SMALL_BATCH_KEYS;
+use crate::commands::read::Read;
+use crate::concurrency::max_ts::Reading;
+use crate::request::call::{Call, PointRead, Step};
+use crate::request::checks;
+use crate::request::context::{Target, scanned, txn_key, txn_span};
+use crate::request::failure::Failure;
+use crate::request::key_error::lock_info;
+use crate::request::load;
+use crate::request::response::{Answer, pairs_bytes};
+use crate::request::view::Isolated;
+use crate::scheduler::budget::Allowance;
+use crate::scheduler::commit_wait::{locked_keys, locked_pairs};
+use crate::scheduler::paged_scan::{STEP_BYTES, Walk};
+use crate::scheduler::{Core, Opened};
+
+/// Maximum locks that one `ScanLock` returns.
+const LOCKS_MAX: usize = 16 * 1024;
+
+/// The read options: the transactions whose status the client already knows.
+pub(crate) fn options(context: Option<&Context>, need_commit_ts: bool) -> ReadOptions {
+    let Some(context) = context else { return ReadOptions::default() };
+    let times = |times: &[u64]| times.iter().copied().map(Timestamp).collect();
+    ReadOptions {
+        resolved_locks: times(&context.resolved_locks),
+        // A lock does not hold the commit timestamp, so the reader has to wait for the commit record.
+        committed_locks: match need_commit_ts {
+            true => Vec::new(),
+            false => times(&context.committed_locks),
+        },
+    }
+}
+
+/// The snapshot as the request's isolation level sees it. Read committed ignores locks, as in TiKV.
+fn isolated<'h>(at: &Opened<'h>, context: Option<&Context>) -> Result<Isolated<'h>, Failure> {
+    let level = context.map_or(IsolationLevel::Si.into(), |context| context.isolation_level);
+    match IsolationLevel::try_from(level) {
+        Ok(IsolationLevel::Si) => Ok(Isolated { view: at.view, sees_locks: true }),
+        Ok(IsolationLevel::Rc) => Ok(Isolated { view: at.view, sees_locks: false }),
+        Ok(IsolationLevel::RcCheckTs) => checks::unsupported("the isolation level RCCheckTS"),
+        Err(_) => checks::unsupported(&format!("the isolation level {level}")),
+    }
+}
+
+fn pair(item: ReadItem) -> KvPair {
+    match item {
+        ReadItem::Pair(key, value) => KvPair { key, value, ..Default::default() },
+        ReadItem::Locked(lock) => {
+            let key = lock.key.clone();
+            let error = KeyError { locked: Some(lock_info(*lock)), ..Default::default() };
+            KvPair { key, error: Some(Box::new(error)), ..Default::default() }
+        }
+    }
+}
+
+/// The values of `keys` at `ts` with their commit timestamps, up to [`STEP_BYTES`], and the number of keys read.
+fn versions(
+    reader: &Reader<'_>,
+    keys: &[Bytes],
+    ts: Timestamp,
+    options: &ReadOptions,
+) -> Result<(Vec<KvPair>, usize), Failure> {
+    let (mut pairs, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+    for (done, key) in keys.iter().enumerate() {
+        if bytes >= STEP_BYTES {
+            return Ok((pairs, done));
+        }
+        let key = key.clone();
+        match reader.get_version(&key, ts, options).map_err(Failure::from) {
+            Ok(None) => {}
+            Ok(Some((value, commit_ts))) => {
+                bytes += key.len() + value.len();
+                pairs.push(KvPair { key, value, commit_ts: commit_ts.get(), ..Default::default() });
+            }
+            Err(Failure::Key(error)) => {
+                pairs.push(KvPair { key, error: Some(error), ..Default::default() });
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok((pairs, keys.len()))
+}
+
+impl PointRead for GetRequest {
+    fn touched(&self) -> Option<LoadSample> {
+        load::txn([&self.key])
+    }
+
+    fn ts(&self) -> Timestamp {
+        Timestamp(self.version)
+    }
+
+    fn keys(&self) -> &[Bytes] {
+        std::slice::from_ref(&self.key)
+    }
+
+    fn locked(outcome: &Result<GetResponse, Failure>) -> Vec<Bytes> {
+        match outcome {
+            Err(Failure::Key(error)) => locked_keys(std::iter::once(&**error)),
+            _ => Vec::new(),
+        }
+    }
+
+    fn read(&self, _: &Core, at: &Opened<'_>, _: usize) -> Result<Step<GetResponse>, Failure> {
+        checks::key(&self.key)?;
+        txn_key(at.range, &self.key)?;
+        at.check_read(self.ts())?;
+        let (view, options) =
+            (isolated(at, self.context())?, options(self.context(), self.need_commit_ts));
+        let found = Reader::new(&view).get_version(&self.key, self.ts(), &options)?;
+        let not_found = found.is_none();
+        let (value, commit_ts) = found.unwrap_or_default();
+        let commit_ts = if self.need_commit_ts { commit_ts.get() } else { 0 };
+        Ok(Step::all(GetResponse { value, not_found, commit_ts, ..Default::default() }))
+    }
+}
+
+impl PointRead for BatchGetRequest {
+    fn touched(&self) -> Option<LoadSample> {
+        load::txn(&self.keys)
+    }
+
+    fn ts(&self) -> Timestamp {
+        Timestamp(self.version)
+    }
+
+    fn keys(&self) -> &[Bytes] {
+        &self.keys
+    }
+
+    fn is_small(&self) -> bool {
+        self.keys.len() <= SMALL_BATCH_KEYS
+    }
+
+    fn locked(outcome: &Result<BatchGetResponse, Failure>) -> Vec<Bytes> {
+        outcome.as_ref().map_or(Vec::new(), |answer| locked_pairs(&answer.pairs))
+    }
+
+    fn read(
+        &self,
+        _: &Core,
+        at: &Opened<'_>,
+        from: usize,
+    ) -> Result<Step<BatchGetResponse>, Failure> {
+        if from == 0 {
+            checks::keys(&self.keys)?;
+            self.keys.iter().try_for_each(|key| txn_key(at.range, key))?;
+            at.check_read(self.ts())?;
+        }
+        let (view, options) =
+            (isolated(at, self.context())?, options(self.context(), self.need_commit_ts));
+        let reader = Reader::new(&view);
+        let keys = &self.keys[from..self.keys.len().min(from + SMALL_BATCH_KEYS)];
+        let (pairs, done) = match self.need_commit_ts {
+            true => versions(&reader, keys, self.ts(), &options)?,
+            false => {
+                let (items, done) =
+                    reader.batch_get_within(keys, self.ts(), &options, STEP_BYTES)?;
+                (items.into_iter().map(pair).collect(), done)
+            }
+        };
+        let answer = BatchGetResponse { pairs, ..Default::default() };
+        Ok(Step { answer, next: Some(from + done).filter(|next| *next < self.keys.len()) })
+    }
+}
+
+/// Reads the rows that `request` asks for.
+async fn scan(
+    core: &Core,
+    target: &Target,
+    request: &ScanRequest,
+    allowance: &mut Allowance<'_>,
+) -> Result<Vec<KvPair>, Failure> {
+    let options = options(request.context(), false);
+    let ts = Timestamp(request.version);
+    let (key_only, reverse) = (request.key_only, request.reverse);
+    let keys = scanned(request.start_key.clone(), request.end_key.clone(), reverse);
+    let handle = core.read_at(target, Reading::Spans(&[KeySpan::of(&keys)]), ts).await?;
+    let at = core.open(target, &handle)?;
+    at.check_read(ts)?;
+    let mut view = isolated(&at, request.context())?;
+    // A sampled scan returns every n-th row, starting with the first.
+    let sample = (request.sample_step as usize).max(1);
+    let mut walk = Walk::new(keys, reverse, (request.limit as usize).saturating_mul(sample));
+    let (mut pairs, mut count) = (Vec::new(), 0_usize);
+    let mut steps = 0;
+    while let Some((rest, limit)) = walk.step() {
+        let span = txn_span(at.range, rest);
+        steps += 1;
+        // Each step seeks the next lock, past all deleted ones. If there is none, one such search is enough.
+        if steps == 2 && view.sees_locks {
+            view.sees_locks = !scan_locks(&at.view, &span, Timestamp::MAX, 1)?.is_empty();
+        }
+        let scan = ScanOptions { ts, limit, key_only, reverse };
+        let items = Reader::new(&view).scan_within(&span, &scan, &options, STEP_BYTES)?;
+        let mut rows: Vec<KvPair> = items.into_iter().map(pair).collect();
+        walk.advance(&rows);
+        rows.retain(|row| {
+            count += 1;
+            row.error.is_some() || (count - 1).is_multiple_of(sample)
+        });
+        allowance.take(pairs_bytes(&rows), rows.len())?;
+        pairs.extend(rows);
+        if walk.step().is_some() {
+            allowance.next_step().await;
+        }
+    }
+    Ok(pairs)
+}
+
+impl Read for ScanRequest {
+    async fn collect(
+        &self,
+        core: &Core,
+        allowance: &mut Allowance<'_>,
+    ) -> Result<ScanResponse, Failure> {
+        let target = core.target(self.context())?;
+        let mut pairs = scan(core, &target, self, allowance).await?;
+        if core.outwait(&target.replica, &locked_pairs(&pairs)).await {
+            drop(pairs);
+            allowance.restart();
+            pairs = scan(core, &target, self, allowance).await?;
+        }
+        let keys = || load::txn(pairs.iter().map(|pair| &pair.key));
+        target.replica.load().count(pairs_bytes(&pairs), keys);
+        Ok(ScanResponse { pairs, ..Default::default() })
+    }
+}
+
+impl Read for ScanLockRequest {
+    async fn collect(
+        &self,
+        core: &Core,
+        allowance: &mut Allowance<'_>,
+    ) -> Result<ScanLockResponse, Failure> {
+        let target = core.target(self.context())?;
+        let limit = match self.limit as usize {
+            0 => LOCKS_MAX + 1,
+            limit @ 1..=LOCKS_MAX => limit,
+            _ => return too_many_locks(),
+        };
+        let max_ts = Timestamp(self.max_version);
+        let keys = KeyRange { start: self.start_key.clone(), end: self.end_key.clone() };
+        // A scan for all locks up to `max_ts` must also wait for in-flight commits up to that timestamp.
+        let handle = core.read_at(&target, Reading::Spans(&[KeySpan::of(&keys)]), max_ts).await?;
+        let at = core.open(&target, &handle)?;
+        let span = txn_span(at.range, &keys);
+        let locks = scan_locks(&at.view, &span, max_ts, limit)
+            .map_err(|error: MvccError| Failure::from(error))?;
+        if locks.len() > LOCKS_MAX {
+            return too_many_locks();
+        }
+        let locks = locks.into_iter().map(lock_info).collect();
+        let answer = ScanLockResponse { locks, ..Default::default() };
+        allowance.take(answer.weight(), answer.locks.len())?;
+        Ok(answer)
+    }
+}
+
+/// Refuses the request. The list is not truncated, because a short list means that there are no more locks.
+fn too_many_locks() -> Result<ScanLockResponse, Failure> {
+    let why = format!("more than {LOCKS_MAX} locks in one answer: request fewer");
+    Err(Failure::Refused(why))
+}

@@ -1,0 +1,88 @@
+//! `cribwork.txn.Txn/Traces`: lists the locks and MVCC records of one transaction in a range.
+//!
+//! TiKV's `MvccGetByStartTs` cannot serve this purpose: it returns one key of the range, and no position from which to
+//! resume.
+
+use std::sync::Arc;
+
+use cribwork_mvcc::{TracesParams, WriteKind, traces};
+use cribwork_proto::cribwork::txn::{Trace, TracesRequest, TracesResponse};
+use cribwork_proto::errorpb;
+use cribwork_proto::kvrpcpb::{Context, Op};
+use cribwork_rpc::dialect::Dialect;
+use cribwork_types::{KeyRange, Timestamp};
+use prost::Message;
+use tokio::task::yield_now;
+
+use crate::metrics::Kind;
+use crate::request::call::{Call, Command};
+use crate::request::context::raw_key;
+use crate::request::failure::Failure;
+use crate::request::key_error::lock_info;
+use crate::request::response::{Answer, Slot};
+use crate::scheduler::Core;
+
+/// Rows that are scanned before the task yields.
+const STEP_ROWS: usize = 1024;
+/// The response ends after this many steps, which take some tens of milliseconds.
+const STEPS_MAX: usize = 32;
+/// A step ends, and so does the response, once it has found this many bytes.
+const FOUND_BYTES: usize = 256 << 10;
+
+impl Answer for TracesResponse {
+    fn region_error(&mut self) -> &mut Option<Box<errorpb::Error>> {
+        &mut self.region_error
+    }
+
+    fn slot(&mut self) -> Slot<'_> {
+        Slot::Text(&mut self.error)
+    }
+}
+
+impl Call for TracesRequest {
+    type Answer = TracesResponse;
+    const KIND: Kind = Kind::Traces;
+
+    fn context(&self) -> Option<&Context> {
+        self.context.as_ref()
+    }
+}
+
+fn trace(found: cribwork_mvcc::Trace) -> Trace {
+    let op = match found.kind {
+        WriteKind::Put => Op::Put,
+        WriteKind::Delete => Op::Del,
+        WriteKind::Lock => Op::Lock,
+        WriteKind::Rollback => Op::Rollback,
+    };
+    Trace { key: found.key, op: op.into(), commit_ts: found.commit_ts.get() }
+}
+
+impl Command for TracesRequest {
+    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<TracesResponse, Failure> {
+        let target = core.target(self.context())?;
+        let handle = core.read(&target).await?;
+        let at = core.open(&target, &handle)?;
+        // `start` is a stored key, so it is compared with the bounds without encoding.
+        raw_key(at.range, &self.start)?;
+        let start_ts = Timestamp(self.start_ts);
+        let asked = KeyRange { start: self.start, end: self.end };
+        let mut stored = asked.intersection(&at.range.span);
+        let mut answer = TracesResponse::default();
+        for step in 1.. {
+            let (rows_max, bytes_max) = (STEP_ROWS, FOUND_BYTES);
+            let params = TracesParams { start_ts, stored: &stored, rows_max, bytes_max };
+            let outcome = traces(&at.view, &params)?;
+            answer.locks.extend(outcome.locks.into_iter().map(lock_info));
+            answer.records.extend(outcome.records.into_iter().map(trace));
+            let Some(next) = outcome.next else { break };
+            if step == STEPS_MAX || answer.encoded_len() >= FOUND_BYTES {
+                answer.next = next;
+                break;
+            }
+            stored.start = next;
+            yield_now().await;
+        }
+        Ok(answer)
+    }
+}

@@ -1,0 +1,14 @@
+//! In-memory concurrency control. None of this state is replicated or persisted.
+//!
+//! * `latches`: per-key latches, held from a command's evaluation until its proposal's outcome is known.
+//! * `span_locks`: per-range locks that order `DeleteRange` with transactional writes.
+//! * `max_ts`: the highest read timestamp and the in-memory locks, for async commit and 1PC.
+//! * `lock_waits`: wait queues for pessimistic locks; `key_hash`: the key hash in deadlock errors.
+//! * `contention`: conflict counts by range, for metrics.
+
+pub(crate) mod contention;
+pub(crate) mod key_hash;
+pub(crate) mod latches;
+pub(crate) mod lock_waits;
+pub(crate) mod max_ts;
+pub(crate) mod span_locks;

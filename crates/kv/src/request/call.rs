@@ -1,0 +1,201 @@
+//! The trait that all requests implement: response type, metric label, context and size.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cribwork_proto::kvrpcpb::{self, Context};
+use cribwork_proto::tikvpb::tikv_client::TikvClient;
+use cribwork_router::LoadSample;
+use cribwork_rpc::dialect::Dialect;
+use cribwork_types::{BoxFuture, Timestamp};
+use tonic::transport::Channel;
+use tonic::{Response, Status};
+
+use crate::metrics::Kind;
+use crate::request::failure::Failure;
+use crate::request::response::Answer;
+use crate::scheduler::{Core, Opened};
+
+/// Sends a request to another store as a unary RPC.
+pub(crate) type Relay<R, A> = fn(TikvClient<Channel>, R) -> BoxFuture<Result<Response<A>, Status>>;
+
+/// A request to one range.
+pub trait Call: Sized + Send + Sync + 'static {
+    /// The response type.
+    type Answer: Answer;
+    /// The RPC, for metrics and error encoding.
+    const KIND: Kind;
+    /// For a write, the function that relays it to another store.
+    const RELAY: Option<Relay<Self, Self::Answer>> = None;
+    /// The store, range and replica that the request addresses.
+    fn context(&self) -> Option<&Context>;
+
+    /// The mutable context, to address the request to another replica. `None` for RPCs that TiKV's clients do not use.
+    fn context_mut(&mut self) -> Option<&mut Context> {
+        None
+    }
+
+    /// Approximate bytes of the request's keys and values. Zero for a request with only a key or two: the limit on the
+    /// number of commands bounds their memory.
+    fn weight(&self) -> usize {
+        0
+    }
+}
+
+/// A request that the scheduler can run.
+pub(crate) trait Command: Call {
+    /// Executes the command.
+    fn run(
+        self,
+        core: &Arc<Core>,
+        dialect: Dialect,
+    ) -> impl Future<Output = Result<Self::Answer, Failure>> + Send;
+
+    /// True if the command runs to completion even if its caller goes away. This holds for every command that may hold
+    /// latches, because latches must not be released before the outcome of the proposal is known.
+    fn must_finish(&self) -> bool {
+        false
+    }
+}
+
+/// A read of a few keys. It is served inline, without a task, while the leader lease is valid.
+pub(crate) trait PointRead: Call {
+    /// The read timestamp; zero for raw reads.
+    fn ts(&self) -> Timestamp {
+        Timestamp::ZERO
+    }
+
+    /// The plain keys that are read at that timestamp.
+    fn keys(&self) -> &[Bytes] {
+        &[]
+    }
+
+    /// True if the read is small enough to be served inline.
+    fn is_small(&self) -> bool {
+        true
+    }
+
+    /// A sample of the keys, for load-based splitting.
+    fn touched(&self) -> Option<LoadSample>;
+
+    /// The plain keys that the read found locked.
+    fn locked(_: &Result<Self::Answer, Failure>) -> Vec<Bytes> {
+        Vec::new()
+    }
+
+    /// Reads one step: the keys from index `from` on, until all are read or they amount to a few hundred kilobytes.
+    fn read(
+        &self,
+        core: &Core,
+        at: &Opened<'_>,
+        from: usize,
+    ) -> Result<Step<Self::Answer>, Failure>;
+}
+
+/// The part of a response that one step has read.
+pub(crate) struct Step<A> {
+    pub(crate) answer: A,
+    /// The index of the next key, unless all are read.
+    pub(crate) next: Option<usize>,
+}
+
+impl<A> Step<A> {
+    /// A step that holds the whole response.
+    pub(crate) fn all(answer: A) -> Self {
+        Self { answer, next: None }
+    }
+}
+
+/// Bytes of a list, including what its elements own. For small elements, the list itself is the larger part.
+pub(crate) fn list<T>(elements: &[T], held: impl Fn(&T) -> usize) -> usize {
+    size_of_val(elements) + elements.iter().map(held).sum::<usize>()
+}
+
+fn mutation(mutation: &kvrpcpb::Mutation) -> usize {
+    mutation.key.len() + mutation.value.len()
+}
+
+fn pair(pair: &kvrpcpb::KvPair) -> usize {
+    pair.key.len() + pair.value.len()
+}
+
+fn span(span: &kvrpcpb::KeyRange) -> usize {
+    span.start_key.len() + span.end_key.len()
+}
+
+macro_rules! calls {
+    ($($kind:ident: $request:ident => $answer:ident $([$relay:ident])? $(= $weight:expr)?;)*) => {$(
+        impl Call for kvrpcpb::$request {
+            type Answer = kvrpcpb::$answer;
+            const KIND: Kind = Kind::$kind;
+            $(const RELAY: Option<Relay<Self, Self::Answer>> = Some(|mut client, request| {
+                Box::pin(async move { client.$relay(request).await })
+            });)?
+
+            fn context_mut(&mut self) -> Option<&mut Context> {
+                self.context.as_mut()
+            }
+
+            fn context(&self) -> Option<&Context> {
+                self.context.as_ref()
+            }
+
+            $(fn weight(&self) -> usize {
+                let weigh: fn(&Self) -> usize = $weight;
+                weigh(self)
+            })?
+        }
+    )*};
+}
+
+calls! {
+    Get: GetRequest => GetResponse;
+    BatchGet: BatchGetRequest => BatchGetResponse = |it| list(&it.keys, Bytes::len);
+    Scan: ScanRequest => ScanResponse;
+    Prewrite: PrewriteRequest => PrewriteResponse[kv_prewrite] = |it| {
+        list(&it.mutations, mutation) + list(&it.secondaries, Bytes::len)
+    };
+    PessimisticLock: PessimisticLockRequest => PessimisticLockResponse[kv_pessimistic_lock] = |it| {
+        list(&it.mutations, mutation)
+    };
+    PessimisticRollback: PessimisticRollbackRequest
+        => PessimisticRollbackResponse[kv_pessimistic_rollback] = |it| {
+        list(&it.keys, Bytes::len)
+    };
+    Commit: CommitRequest => CommitResponse[kv_commit] = |it| list(&it.keys, Bytes::len);
+    CheckSecondaryLocks: CheckSecondaryLocksRequest
+        => CheckSecondaryLocksResponse[kv_check_secondary_locks] = |it| {
+        list(&it.keys, Bytes::len)
+    };
+    Cleanup: CleanupRequest => CleanupResponse[kv_cleanup];
+    BatchRollback: BatchRollbackRequest => BatchRollbackResponse[kv_batch_rollback] = |it| {
+        list(&it.keys, Bytes::len)
+    };
+    CheckTxnStatus: CheckTxnStatusRequest => CheckTxnStatusResponse[kv_check_txn_status];
+    TxnHeartBeat: TxnHeartBeatRequest => TxnHeartBeatResponse[kv_txn_heart_beat];
+    ScanLock: ScanLockRequest => ScanLockResponse;
+    ResolveLock: ResolveLockRequest => ResolveLockResponse[kv_resolve_lock] = |it| {
+        list(&it.keys, Bytes::len) + size_of_val(it.txn_infos.as_slice())
+    };
+    DeleteRange: DeleteRangeRequest => DeleteRangeResponse[kv_delete_range];
+    UnsafeDestroyRange: UnsafeDestroyRangeRequest => UnsafeDestroyRangeResponse;
+    RawGet: RawGetRequest => RawGetResponse;
+    RawBatchGet: RawBatchGetRequest => RawBatchGetResponse = |it| list(&it.keys, Bytes::len);
+    RawGetKeyTtl: RawGetKeyTtlRequest => RawGetKeyTtlResponse;
+    RawScan: RawScanRequest => RawScanResponse;
+    RawBatchScan: RawBatchScanRequest => RawBatchScanResponse = |it| list(&it.ranges, span);
+    RawChecksum: RawChecksumRequest => RawChecksumResponse = |it| list(&it.ranges, span);
+    RawPut: RawPutRequest => RawPutResponse[raw_put] = |it| it.key.len() + it.value.len();
+    RawBatchPut: RawBatchPutRequest
+        => RawBatchPutResponse[raw_batch_put] = |it| list(&it.pairs, pair);
+    RawDelete: RawDeleteRequest => RawDeleteResponse[raw_delete];
+    RawBatchDelete: RawBatchDeleteRequest => RawBatchDeleteResponse[raw_batch_delete] = |it| {
+        list(&it.keys, Bytes::len)
+    };
+    RawDeleteRange: RawDeleteRangeRequest => RawDeleteRangeResponse[raw_delete_range];
+    RawCompareAndSwap: RawCasRequest => RawCasResponse[raw_compare_and_swap] = |it| {
+        it.key.len() + it.value.len() + it.previous_value.len()
+    };
+    SplitRegion: SplitRegionRequest
+        => SplitRegionResponse[split_region] = |it| list(&it.split_keys, Bytes::len);
+}

@@ -1,0 +1,18 @@
+//! Requests and responses as they are on the wire: validation, error encoding, and conversion to and from MVCC types.
+//! Nothing here keeps state.
+//!
+//! * `call`, `response`: the traits that all requests and all responses implement. `kind` names their RPCs.
+//! * `context`: checks the store, range, replica, term and epoch that a request addresses.
+//! * `checks`: size limits and unsupported features.
+//! * `failure`: why a request failed; `key_error`: key errors and locks on the wire.
+//! * `view`: an engine snapshot as an MVCC read view.
+//! * `load`: samples a request's keys for load-based splitting.
+
+pub(crate) mod call;
+pub(crate) mod checks;
+pub(crate) mod context;
+pub(crate) mod failure;
+pub(crate) mod key_error;
+pub(crate) mod load;
+pub(crate) mod response;
+pub(crate) mod view;

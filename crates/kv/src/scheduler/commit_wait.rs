@@ -1,0 +1,55 @@
+//! Lets a read that finds a lock wait for the in-flight commit or rollback that removes it.
+//!
+//! Otherwise the client would check the transaction's primary and then resolve the lock: two round trips and possibly a
+//! write, for an outcome that is already being replicated. So the read waits until the key's latch is released, and
+//! then reads once more. The second result is final.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cribwork_multiraft::Replica;
+use cribwork_proto::kvrpcpb::{KeyError, KvPair};
+use cribwork_types::{Cf, RuntimeExt};
+
+use crate::concurrency::latches::slot;
+use crate::scheduler::Core;
+
+/// Maximum wait. A write that takes longer may have lost its quorum.
+pub(crate) const WAIT_MAX: Duration = Duration::from_millis(100);
+
+/// The keys (plain) that `errors` report as locked.
+pub(crate) fn locked_keys<'e>(errors: impl Iterator<Item = &'e KeyError>) -> Vec<Bytes> {
+    errors.filter_map(|error| error.locked.as_ref()).map(|lock| lock.key.clone()).collect()
+}
+
+/// The keys (plain) that `pairs` report as locked.
+pub(crate) fn locked_pairs(pairs: &[KvPair]) -> Vec<Bytes> {
+    locked_keys(pairs.iter().filter_map(|pair| pair.error.as_deref()))
+}
+
+impl Core {
+    /// True if a write is in flight on any of `keys` (plain), so that a read that found them locked should wait.
+    pub(crate) fn is_being_written(&self, keys: &[Bytes]) -> bool {
+        keys.iter().any(|key| self.latches.is_held(slot(Cf::Lock, key)))
+    }
+
+    /// Waits for the writes in flight on `keys` (plain), which were found locked. Returns false if there are none or
+    /// the wait times out, because a second read would then find the same locks.
+    pub(crate) async fn outwait(&self, replica: &Arc<Replica>, keys: &[Bytes]) -> bool {
+        let watch = |key: &Bytes| self.latches.watch(slot(Cf::Lock, key));
+        let writes: Vec<_> = keys.iter().filter_map(watch).collect();
+        if writes.is_empty() {
+            return false;
+        }
+        // The writes may be deferred proposals.
+        replica.hurry_proposals();
+        let all_over = async {
+            for write in writes {
+                // The channel closes when the latch is released.
+                let _ = write.await;
+            }
+        };
+        self.runtime.timeout(WAIT_MAX, all_over).await.is_ok()
+    }
+}

@@ -1,0 +1,71 @@
+//! Serves client-go at a follower when it ignores the leader hint.
+//!
+//! When a store fails, client-go up to v2.0.7 asks PD about it once. If that call fails too, it treats the store as
+//! unreachable for 30 s, even after the store has returned and leads ranges again. Here the store and PD are one process, so
+//! that is the usual case after a restart of the placement leader. The client then retries at the followers.
+//!
+//! So a follower serves a *retry* from client-go: a read as a follower read, a write by relaying it to the leader. A first
+//! attempt always gets the hint, so a client that follows hints goes back to the leader by itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cribwork_proto::kvrpcpb::Context;
+use cribwork_rpc::dialect::Dialect;
+use cribwork_types::limits::MESSAGE_BYTES_MAX;
+use cribwork_types::{ReplicaDescriptor, RuntimeExt};
+
+use crate::request::call::Command;
+use crate::request::failure::Failure;
+use crate::scheduler::Core;
+
+/// `Context.request_source` of a relayed write. The leader responds to it by TiKV's rules, and does not relay it again.
+const RELAYED: &str = "cribwork-relay";
+/// How long the leader may take. A pessimistic lock waits there for up to a second.
+const RELAY_LIMIT: Duration = Duration::from_secs(2);
+
+/// True if a follower has relayed this request.
+pub(crate) fn is_relayed(context: Option<&Context>) -> bool {
+    context.is_some_and(|context| context.request_source == RELAYED)
+}
+
+impl Core {
+    /// The leader, if the request is client-go's retry at a follower that knows a live one.
+    pub(crate) fn ignored_leader(
+        &self,
+        context: Option<&Context>,
+        dialect: Dialect,
+    ) -> Option<ReplicaDescriptor> {
+        let retry = context.filter(|context| dialect == Dialect::Go && context.is_retry_request)?;
+        let leader = self.target(Some(retry)).ok()?.replica.leader().leader?;
+        (leader.store != self.store && self.multi.store_is_live(leader.store)).then_some(leader)
+    }
+
+    /// Serves a command at a follower of `leader`.
+    pub(crate) async fn serve_for<C: Command>(
+        self: &Arc<Self>,
+        leader: ReplicaDescriptor,
+        mut command: C,
+    ) -> Result<C::Answer, Failure> {
+        let Some(send) = C::RELAY else {
+            if let Some(context) = command.context_mut() {
+                context.replica_read = true;
+            }
+            return command.run(self, Dialect::Go).await;
+        };
+        let Ok(client) = self.ranges.store_client(leader.store).await else {
+            return command.run(self, Dialect::Go).await;
+        };
+        if let Some(context) = command.context_mut() {
+            (context.peer, context.request_source) = (Some(leader.into()), RELAYED.to_owned());
+        }
+        self.metrics.relayed_writes.inc();
+        let call = send(client.max_decoding_message_size(MESSAGE_BYTES_MAX), command);
+        let why = match self.runtime.timeout(RELAY_LIMIT, call).await {
+            Ok(Ok(answer)) => return Ok(answer.into_inner()),
+            Ok(Err(status)) => status.message().to_owned(),
+            Err(timed_out) => timed_out.to_string(),
+        };
+        Err(Failure::RelayFailed(format!("relayed to store {}: {why}", leader.store)))
+    }
+}
