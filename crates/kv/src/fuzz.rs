@@ -12,11 +12,11 @@ use cribwork_types::key;
 use prost::Message;
 use tokio::time::timeout;
 
-use crate::api::batch::Starter;
+use crate::api::batch::Dispatcher;
 use crate::testing::{LOW, Node};
 
 /// How long one command may take. A command that hangs is a finding too.
-const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
 /// Commands after which the node is replaced, so that their data does not accumulate.
 const COMMANDS_PER_NODE: usize = 2_000;
 
@@ -30,7 +30,7 @@ macro_rules! with_context {
 }
 
 /// Gives a command a valid context, which random bytes never produce.
-fn aim(cmd: &mut Cmd, node: &Node) {
+fn set_context(cmd: &mut Cmd, node: &Node) {
     with_context!(cmd, node.context(LOW),
         Get BatchGet Scan Prewrite Commit Cleanup BatchRollback CheckTxnStatus TxnHeartBeat ScanLock
         ResolveLock DeleteRange RawGet RawBatchGet RawScan RawBatchScan RawPut RawBatchPut RawDelete
@@ -89,14 +89,14 @@ fn seeds() -> Vec<Vec<u8>> {
 }
 
 /// Runs one command, and returns the shape of its response.
-async fn answer(node: &Node, cmd: Cmd) -> String {
-    let core = node.service.core.clone();
-    let mut answered = None;
-    let run = Starter::detached(&core, &cmd).start(cmd, |now| answered = Some(now));
+async fn response_shape(node: &Node, cmd: Cmd) -> String {
+    let scheduler = node.service.scheduler.clone();
+    let mut responded = None;
+    let run = Dispatcher::detached(&scheduler, &cmd).start(cmd, |now| responded = Some(now));
     if let Some(run) = run {
-        answered = Some(timeout(ANSWER_LIMIT, run).await.expect("a response in time"));
+        responded = Some(timeout(RESPONSE_LIMIT, run).await.expect("a response in time"));
     }
-    words(&answered.expect("a response, inline or later").reply)
+    words(&responded.expect("a response, inline or later").reply)
 }
 
 /// Only the words of a response. With numbers and keys, every response would be a new shape.
@@ -121,9 +121,9 @@ fn served_requests() {
         *served += 1;
         // Some commands keep their context, because that is input too.
         if bytes.len() % 8 != 0 {
-            aim(&mut cmd, node);
+            set_context(&mut cmd, node);
         }
-        Shape::of(&tokio.block_on(answer(node, cmd)))
+        Shape::of(&tokio.block_on(response_shape(node, cmd)))
     });
 }
 
@@ -163,8 +163,8 @@ fn traces_requests() {
         if bytes.len() % 8 != 0 {
             request.context = node.context(LOW);
         }
-        let answer = tokio.block_on(async { timeout(ANSWER_LIMIT, node.call(request)).await });
-        Shape::of(&words(&answer.expect("a response in time")))
+        let response = tokio.block_on(async { timeout(RESPONSE_LIMIT, node.call(request)).await });
+        Shape::of(&words(&response.expect("a response in time")))
     });
 }
 
@@ -191,7 +191,7 @@ fn refresh_requests() {
         if bytes.len() % 8 != 0 {
             request.context = node.context(LOW);
         }
-        let answer = tokio.block_on(async { timeout(ANSWER_LIMIT, node.call(request)).await });
-        Shape::of(&words(&answer.expect("a response in time")))
+        let response = tokio.block_on(async { timeout(RESPONSE_LIMIT, node.call(request)).await });
+        Shape::of(&words(&response.expect("a response in time")))
     });
 }

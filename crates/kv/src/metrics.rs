@@ -12,7 +12,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-use crate::concurrency::contention::{Clash, Contention};
+use crate::concurrency::contention::{ConflictKind, Contention};
 use crate::request::failure::Failure;
 
 macro_rules! kinds {
@@ -196,15 +196,15 @@ impl KvMetrics {
     }
 
     /// Counts a conflict between transactions in `range`.
-    pub(crate) fn clash(&self, range: RangeId, clash: Clash) {
-        match clash {
-            Clash::Write => &self.write_conflicts,
-            Clash::Wait => &self.lock_waits,
-            Clash::Deadlock => &self.deadlocks,
-            Clash::Refresh => &self.refresh_conflicts,
+    pub(crate) fn conflict(&self, range: RangeId, conflict: ConflictKind) {
+        match conflict {
+            ConflictKind::Write => &self.write_conflicts,
+            ConflictKind::Wait => &self.lock_waits,
+            ConflictKind::Deadlock => &self.deadlocks,
+            ConflictKind::Refresh => &self.refresh_conflicts,
         }
         .inc();
-        self.contention.note(range, clash);
+        self.contention.record(range, conflict);
     }
 
     /// Records a request of `kind` that completed in `took`.

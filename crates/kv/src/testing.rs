@@ -29,7 +29,7 @@ use tokio::runtime::Handle;
 use tonic::Request;
 
 use crate::request::call::Command;
-use crate::request::response::{Answer, failed};
+use crate::request::response::{KvResponse, failed};
 use crate::{KvLimits, KvMetrics, KvParts, KvService, LockWaits, RangeOps};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(77);
@@ -42,11 +42,11 @@ pub(crate) const HIGH: RangeId = RangeId(2);
 pub(crate) const TIMESTAMPS: Timestamp = Timestamp::new(1000, 0);
 
 /// A store id that stands for all stores.
-pub(crate) const EVERYBODY: u64 = u64::MAX;
+pub(crate) const ALL_STORES: u64 = u64::MAX;
 
 /// The network between the stores of a test.
 #[derive(Default)]
-pub(crate) struct Wire {
+pub(crate) struct Network {
     handlers: Mutex<HashMap<StoreId, Arc<dyn MessageHandler>>>,
     cut: AtomicBool,
     /// For the ReadIndex requests of followers.
@@ -54,14 +54,14 @@ pub(crate) struct Wire {
     /// The store that receives no log entries; 0 for none, [`ALL_STORES`] for all.
     pub(crate) lagging: AtomicU64,
     /// The store that is partitioned from the others' Raft traffic; 0 for none.
-    pub(crate) apart: AtomicU64,
+    pub(crate) partitioned: AtomicU64,
     /// No range is split at this bound.
     pub(crate) unsplittable: Mutex<Bytes>,
     /// Number of timestamps that all stores have allocated.
     timestamps: AtomicU64,
 }
 
-impl Wire {
+impl Network {
     /// Cuts every connection, or restores them.
     pub(crate) fn cut(&self, cut: bool) {
         self.cut.store(cut, Ordering::SeqCst);
@@ -79,18 +79,18 @@ impl Wire {
 
 struct Port {
     store: StoreId,
-    wire: Arc<Wire>,
+    network: Arc<Network>,
 }
 
 impl Sender for Port {
     fn send(&self, to: StoreId, class: Class, message: Message) -> Result<(), SendError> {
-        let wire = &self.wire;
-        let handler = wire.handlers.lock().get(&to).cloned();
-        let apart = StoreId(wire.apart.load(Ordering::SeqCst));
-        let lagging = wire.lagging.load(Ordering::SeqCst);
-        let lost = wire.cut.load(Ordering::SeqCst)
-            || [self.store, to].contains(&apart)
-            || (class == Class::Data && [to.get(), EVERYBODY].contains(&lagging));
+        let network = &self.network;
+        let handler = network.handlers.lock().get(&to).cloned();
+        let partitioned = StoreId(network.partitioned.load(Ordering::SeqCst));
+        let lagging = network.lagging.load(Ordering::SeqCst);
+        let lost = network.cut.load(Ordering::SeqCst)
+            || [self.store, to].contains(&partitioned)
+            || (class == Class::Data && [to.get(), ALL_STORES].contains(&lagging));
         if let Some(handler) = handler.filter(|_| !lost) {
             handler.on_message(self.store, message);
         }
@@ -102,7 +102,7 @@ struct Splits {
     multi: MultiRaft,
     next: AtomicU64,
     waits: OpenWaits,
-    wire: Arc<Wire>,
+    network: Arc<Network>,
 }
 
 #[async_trait]
@@ -112,7 +112,7 @@ impl RangeOps for Splits {
         range: RangeId,
         bound: Bytes,
     ) -> Result<(RangeDescriptor, RangeDescriptor), ServerError> {
-        if *self.wire.unsplittable.lock() == bound {
+        if *self.network.unsplittable.lock() == bound {
             return Err(ServerError::Shutdown);
         }
         let replica = self.multi.replica(range).ok_or(ServerError::NotFound("range".into()))?;
@@ -129,7 +129,7 @@ impl RangeOps for Splits {
     }
 
     async fn tso(&self, count: u32) -> Result<Timestamp, ServerError> {
-        let before = self.wire.timestamps.fetch_add(count.into(), Ordering::SeqCst);
+        let before = self.network.timestamps.fetch_add(count.into(), Ordering::SeqCst);
         Ok(Timestamp(TIMESTAMPS.get() + before + u64::from(count)))
     }
 
@@ -142,8 +142,8 @@ impl RangeOps for Splits {
         store: StoreId,
         request: ReadIndexRequest,
     ) -> Result<ReadIndexResponse, ServerError> {
-        let leader = self.wire.services.lock().get(&store).cloned();
-        let leader = leader.filter(|_| !self.wire.cut.load(Ordering::SeqCst));
+        let leader = self.network.services.lock().get(&store).cloned();
+        let leader = leader.filter(|_| !self.network.cut.load(Ordering::SeqCst));
         let leader = leader.ok_or(ServerError::Shutdown)?;
         Ok(leader.read_index(Request::new(request)).await?.into_inner())
     }
@@ -185,28 +185,28 @@ impl Node {
     }
 
     /// As [`Node::single`], but a deferred write is never proposed because of its timer.
-    pub(crate) async fn single_in_no_haste() -> Self {
+    pub(crate) async fn single_without_flush_timer() -> Self {
         let lazy_write = Duration::from_secs(24 * 3600);
         let options = MultiRaftOptions { lazy_write, ..MultiRaftOptions::new(StoreId(1)) };
         Self::start(options, 1, KvLimits::default(), &Arc::default()).await
     }
 
     /// Stores 1 to 3; store 1 leads both ranges.
-    pub(crate) async fn three(fate_timeout: Duration) -> (Vec<Self>, Arc<Wire>) {
-        let (mut nodes, wire) = (Vec::new(), Arc::new(Wire::default()));
+    pub(crate) async fn three(fate_timeout: Duration) -> (Vec<Self>, Arc<Network>) {
+        let (mut nodes, network) = (Vec::new(), Arc::new(Network::default()));
         for store in (1..=3).rev() {
             let options =
                 MultiRaftOptions { fate_timeout, ..MultiRaftOptions::new(StoreId(store)) };
-            nodes.insert(0, Self::start(options, 3, KvLimits::default(), &wire).await);
+            nodes.insert(0, Self::start(options, 3, KvLimits::default(), &network).await);
         }
-        (nodes, wire)
+        (nodes, network)
     }
 
     async fn start(
         options: MultiRaftOptions,
         stores: u64,
         limits: KvLimits,
-        wire: &Arc<Wire>,
+        network: &Arc<Network>,
     ) -> Self {
         let runtime: Arc<dyn Runtime> = Arc::new(TokioRuntime::new(Handle::current()));
         let engine = MemoryEngine::new();
@@ -229,8 +229,8 @@ impl Node {
         let store = options.store;
         let multi = MultiRaft::open(options, parts).unwrap();
         multi.set_features(FeatureLevel::OWN);
-        wire.handlers.lock().insert(store, multi.handler());
-        multi.start(Arc::new(Port { store, wire: wire.clone() }));
+        network.handlers.lock().insert(store, multi.handler());
+        multi.start(Arc::new(Port { store, network: network.clone() }));
         let middle = key::encode(b"m");
         for (id, span) in
             [(LOW, KeyRange::new("", middle.clone())), (HIGH, KeyRange::new(middle, ""))]
@@ -250,13 +250,13 @@ impl Node {
                 multi: multi.clone(),
                 next: AtomicU64::new(100),
                 waits: OpenWaits::default(),
-                wire: wire.clone(),
+                network: network.clone(),
             }),
             lock_waits,
             limits,
             metrics: KvMetrics::register(&mut registry),
         });
-        wire.services.lock().insert(store, service.clone());
+        network.services.lock().insert(store, service.clone());
         Self { store, multi, clock, service }
     }
 
@@ -272,7 +272,7 @@ impl Node {
     }
 
     /// Transfers the leadership of a range to store `to`, retrying until the stores have exchanged heartbeats.
-    pub(crate) async fn hand_over(&self, range: RangeId, to: u64) {
+    pub(crate) async fn transfer_leader(&self, range: RangeId, to: u64) {
         let replica = self.multi.replica(range).unwrap();
         eventually("a store that can lead", async || {
             replica.transfer_leader(StoreId(to)).await.ok()
@@ -281,28 +281,28 @@ impl Node {
     }
 
     /// The response to `command`, as the batch stream would carry it.
-    pub(crate) async fn call<C: Command>(&self, command: C) -> C::Answer {
-        let outcome = self.service.core.serve_detached(command, Dialect::Cribwork).await;
-        outcome.unwrap_or_else(C::Answer::of)
+    pub(crate) async fn call<C: Command>(&self, command: C) -> C::Response {
+        let outcome = self.service.scheduler.serve_detached(command, Dialect::Cribwork).await;
+        outcome.unwrap_or_else(C::Response::of)
     }
 
     /// As [`Node::call`], for one of TiKV's clients.
-    pub(crate) async fn call_as_tikv<C: Command>(&self, command: C) -> C::Answer {
-        let outcome = self.service.core.serve_detached(command, Dialect::Tikv).await;
+    pub(crate) async fn call_as_tikv<C: Command>(&self, command: C) -> C::Response {
+        let outcome = self.service.scheduler.serve_detached(command, Dialect::Tikv).await;
         outcome.or_else(|failure| failed(C::KIND, Dialect::Tikv, failure)).unwrap()
     }
 }
 
 /// Polls `check` until it returns a value. Fails the test after ten seconds.
-pub(crate) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let looks = async {
+pub(crate) async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
+    let checks = async {
         loop {
-            match look().await {
+            match check().await {
                 Some(value) => return value,
                 None => tokio::time::sleep(Duration::from_millis(5)).await,
             }
         }
     };
-    let found = tokio::time::timeout(Duration::from_secs(10), looks).await;
+    let found = tokio::time::timeout(Duration::from_secs(10), checks).await;
     found.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }

@@ -22,24 +22,24 @@ use cribwork_rpc::dialect::Dialect;
 use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::{BoxFuture, RangeId, Timestamp};
 
-use crate::concurrency::max_ts::Reading;
+use crate::concurrency::max_ts::ReadSet;
 use crate::request::call::{Call, Command, PointRead};
 use crate::request::checks::unsupported;
 use crate::request::failure::Failure;
-use crate::request::response::{Answer, failed_in_batch, memory};
-use crate::scheduler::Core;
+use crate::request::response::{KvResponse, failed_in_batch, memory};
+use crate::scheduler::Scheduler;
 
 /// Bytes that one message may read inline. Further reads run as ordinary commands, which yield to other tasks.
 const INLINE_BYTES_MAX: usize = 1 << 20;
 
 /// A response and the memory that it takes.
-pub(crate) struct Weighed {
+pub(crate) struct SizedReply {
     /// `None` fails the command as an RPC.
     pub(crate) reply: Option<Reply>,
     pub(crate) bytes: usize,
 }
 
-impl Weighed {
+impl SizedReply {
     /// A response that holds no data.
     pub(crate) fn light(reply: Option<Reply>) -> Self {
         Self { reply, bytes: 0 }
@@ -47,30 +47,30 @@ impl Weighed {
 }
 
 /// A command that is not served inline.
-pub(crate) type Run = BoxFuture<Weighed>;
+pub(crate) type Run = BoxFuture<SizedReply>;
 
-fn weighed<C: Call>(
-    outcome: Result<C::Answer, Failure>,
+fn sized_reply<C: Call>(
+    outcome: Result<C::Response, Failure>,
     dialect: Dialect,
-    wrap: fn(C::Answer) -> Reply,
-) -> Weighed {
+    wrap: fn(C::Response) -> Reply,
+) -> SizedReply {
     match outcome {
-        Ok(mut answer) => {
-            let bytes = memory(answer.weight(), answer.rows().map_or(0, |rows| rows.len()));
-            Weighed { reply: Some(wrap(answer)), bytes }
+        Ok(mut response) => {
+            let bytes = memory(response.weight(), response.rows().map_or(0, |rows| rows.len()));
+            SizedReply { reply: Some(wrap(response)), bytes }
         }
-        Err(failure) => Weighed::light(failed_in_batch(C::KIND, dialect, failure).map(wrap)),
+        Err(failure) => SizedReply::light(failed_in_batch(C::KIND, dialect, failure).map(wrap)),
     }
 }
 
 /// The snapshots that the reads of one message share.
 #[derive(Default)]
-pub(crate) struct Views {
+pub(crate) struct Snapshots {
     known: Vec<(RangeId, Arc<Replica>, Option<ReadHandle>)>,
     last: usize,
 }
 
-impl Views {
+impl Snapshots {
     /// The index of a range in `known`.
     fn position(&mut self, range: RangeId) -> Option<usize> {
         let is = |view: &(RangeId, _, _)| view.0 == range;
@@ -80,11 +80,11 @@ impl Views {
         Some(self.last)
     }
 
-    fn replica(&mut self, core: &Core, range: RangeId) -> Option<Arc<Replica>> {
+    fn replica(&mut self, scheduler: &Scheduler, range: RangeId) -> Option<Arc<Replica>> {
         if let Some(at) = self.position(range) {
             return Some(self.known[at].1.clone());
         }
-        let replica = core.multi.replica(range)?;
+        let replica = scheduler.multi.replica(range)?;
         self.last = self.known.len();
         // An inline read cannot be paused, so this buggify site sends reads down the slow path.
         let view = if at_work(Quirk::HeldRead) { None } else { replica.try_read() };
@@ -100,10 +100,10 @@ impl Views {
 }
 
 /// Dispatches the commands of one message.
-pub(crate) struct Starter<'c> {
-    core: &'c Arc<Core>,
+pub(crate) struct Dispatcher<'c> {
+    scheduler: &'c Arc<Scheduler>,
     dialect: Dialect,
-    views: Views,
+    snapshots: Snapshots,
     /// Bytes of the responses that were read inline.
     inline_bytes: usize,
     /// Commands that may still be started. Inline reads do not count.
@@ -118,10 +118,10 @@ pub(crate) struct Starter<'c> {
     commits: bool,
 }
 
-impl<'c> Starter<'c> {
+impl<'c> Dispatcher<'c> {
     /// A dispatcher for `cmds`, of which at most `room` may run concurrently.
     pub(crate) fn new<'m>(
-        core: &'c Arc<Core>,
+        scheduler: &'c Arc<Scheduler>,
         dialect: Dialect,
         room: usize,
         cmds: impl Iterator<Item = &'m Cmd> + Clone,
@@ -129,105 +129,115 @@ impl<'c> Starter<'c> {
         let commits = cmds.clone().any(|cmd| matches!(cmd, Cmd::Commit(_)));
         // Raise `max_ts` before any snapshot is taken, so that later commits are above all these reads.
         let reads = cmds.filter_map(snapshot_read);
-        let past = |ts: &Timestamp| *ts != Timestamp::MAX && core.is_current(*ts);
+        let past = |ts: &Timestamp| *ts != Timestamp::MAX && scheduler.is_current(*ts);
         let newest = reads.clone().map(|(ts, _)| ts).filter(past).max();
-        core.max_ts.raise(newest.unwrap_or_default());
-        let is_unnoted = |ts| ts != Timestamp::MAX && Some(ts) > newest;
+        scheduler.max_ts.raise(newest.unwrap_or_default());
+        let is_unchecked = |ts| ts != Timestamp::MAX && Some(ts) > newest;
         let blocked = reads.filter(|(ts, keys)| {
-            is_unnoted(*ts) || core.max_ts.is_blocked(Reading::Keys(keys), *ts)
+            is_unchecked(*ts) || scheduler.max_ts.is_blocked(ReadSet::Keys(keys), *ts)
         });
         let blocked = blocked.map(|(ts, _)| ts).collect();
-        let views = Views::default();
-        Self { core, dialect, views, inline_bytes: 0, room, detached: false, blocked, commits }
+        let snapshots = Snapshots::default();
+        Self {
+            scheduler,
+            dialect,
+            snapshots,
+            inline_bytes: 0,
+            room,
+            detached: false,
+            blocked,
+            commits,
+        }
     }
 
     /// A dispatcher for one command of an in-process client, whose future may be dropped at any time.
-    pub(crate) fn detached(core: &'c Arc<Core>, cmd: &Cmd) -> Self {
-        Self { detached: true, ..Self::new(core, Dialect::Cribwork, 1, std::iter::once(cmd)) }
+    pub(crate) fn detached(scheduler: &'c Arc<Scheduler>, cmd: &Cmd) -> Self {
+        Self { detached: true, ..Self::new(scheduler, Dialect::Cribwork, 1, std::iter::once(cmd)) }
     }
 
     /// Serves a read inline. Returns `None` if the read would have to wait.
-    fn read_now<R: PointRead>(&mut self, request: &R) -> Option<Result<R::Answer, Failure>> {
+    fn read_now<R: PointRead>(&mut self, request: &R) -> Option<Result<R::Response, Failure>> {
         if !request.is_small()
             || self.inline_bytes > INLINE_BYTES_MAX
             || self.blocked.contains(&request.ts())
         {
             return None;
         }
-        let started = self.core.runtime.now();
-        let (core, views) = (self.core, &mut self.views);
-        let target = core.target_among(request.context(), |range| views.replica(core, range));
+        let started = self.scheduler.runtime.now();
+        let (scheduler, snapshots) = (self.scheduler, &mut self.snapshots);
+        let target =
+            scheduler.target_among(request.context(), |range| snapshots.replica(scheduler, range));
         let outcome = match target {
             Ok(target) => {
-                let handle = views.handle(target.replica.range_id())?;
-                let step = core
+                let handle = snapshots.handle(target.replica.range_id())?;
+                let step = scheduler
                     .check_ts(request.ts())
-                    .and_then(|()| core.open(&target, handle))
-                    .and_then(|at| request.read(core, &at, 0));
+                    .and_then(|()| scheduler.open(&target, handle))
+                    .and_then(|snapshot| request.read(scheduler, &snapshot, 0));
                 if let Ok(step) = &step {
-                    let bytes = step.answer.weight();
+                    let bytes = step.response.weight();
                     self.inline_bytes += bytes;
-                    if step.next.is_some() || !core.answers.admits(bytes, bytes) {
+                    if step.next.is_some() || !scheduler.responses.admits(bytes, bytes) {
                         return None;
                     }
                 }
-                let outcome = step.map(|step| step.answer);
+                let outcome = step.map(|step| step.response);
                 let locked = R::locked(&outcome);
-                if !locked.is_empty() && (self.commits || core.is_being_written(&locked)) {
+                if !locked.is_empty() && (self.commits || scheduler.is_being_written(&locked)) {
                     return None;
                 }
-                outcome.inspect(|answer| {
-                    target.replica.load().count(answer.weight(), || request.touched());
+                outcome.inspect(|response| {
+                    target.replica.load().count(response.weight(), || request.touched());
                 })
             }
             Err(failure) => Err(failure),
         };
-        let took = core.runtime.now().saturating_sub(started);
-        core.metrics.inline_reads.inc();
-        core.metrics.observe(R::KIND, took, outcome.as_ref().err());
+        let took = scheduler.runtime.now().saturating_sub(started);
+        scheduler.metrics.inline_reads.inc();
+        scheduler.metrics.observe(R::KIND, took, outcome.as_ref().err());
         Some(outcome)
     }
 
     fn read<R: PointRead + Command>(
         &mut self,
         request: R,
-        wrap: fn(R::Answer) -> Reply,
-        answer: impl FnOnce(Weighed),
+        wrap: fn(R::Response) -> Reply,
+        done: impl FnOnce(SizedReply),
     ) -> Option<Run> {
         match self.read_now(&request) {
             Some(outcome) => {
-                answer(weighed::<R>(outcome, self.dialect, wrap));
+                done(sized_reply::<R>(outcome, self.dialect, wrap));
                 None
             }
-            None => self.run(request, wrap, answer),
+            None => self.run(request, wrap, done),
         }
     }
 
     fn run<C: Command>(
         &mut self,
         command: C,
-        wrap: fn(C::Answer) -> Reply,
-        answer: impl FnOnce(Weighed),
+        wrap: fn(C::Response) -> Reply,
+        done: impl FnOnce(SizedReply),
     ) -> Option<Run> {
         if self.room == 0 {
-            let failure = self.core.busy("too many commands are in flight on this stream");
-            self.core.metrics.observe(C::KIND, Duration::ZERO, Some(&failure));
-            answer(weighed::<C>(Err(failure), self.dialect, wrap));
+            let failure = self.scheduler.busy("too many commands are in flight on this stream");
+            self.scheduler.metrics.observe(C::KIND, Duration::ZERO, Some(&failure));
+            done(sized_reply::<C>(Err(failure), self.dialect, wrap));
             return None;
         }
         self.room -= 1;
-        let (core, detached, dialect) = (self.core.clone(), self.detached, self.dialect);
+        let (scheduler, detached, dialect) = (self.scheduler.clone(), self.detached, self.dialect);
         Some(Box::pin(async move {
             let outcome = match detached {
-                true => core.serve_detached(command, dialect).await,
-                false => core.serve(command, dialect).await,
+                true => scheduler.serve_detached(command, dialect).await,
+                false => scheduler.serve(command, dialect).await,
             };
-            weighed::<C>(outcome, dialect, wrap)
+            sized_reply::<C>(outcome, dialect, wrap)
         }))
     }
 
     /// Starts one command: passes its response to `done`, or returns the future that runs it.
-    pub(crate) fn start(&mut self, cmd: Cmd, done: impl FnOnce(Weighed)) -> Option<Run> {
+    pub(crate) fn start(&mut self, cmd: Cmd, done: impl FnOnce(SizedReply)) -> Option<Run> {
         match cmd {
             Cmd::RawGet(request) => self.read(request, Reply::RawGet, done),
             Cmd::Get(request) => self.read(request, Reply::Get, done),
@@ -257,38 +267,45 @@ impl<'c> Starter<'c> {
             Cmd::ScanLock(request) => self.run(request, Reply::ScanLock, done),
             Cmd::ResolveLock(request) => self.run(request, Reply::ResolveLock, done),
             Cmd::DeleteRange(request) => self.run(request, Reply::DeleteRange, done),
-            Cmd::Gc(_) => missing("KvGC", Reply::Gc, done),
-            Cmd::RawCoprocessor(_) => missing("RawCoprocessor", Reply::RawCoprocessor, done),
-            Cmd::Flush(_) => missing("a pipelined transaction", Reply::Flush, done),
+            Cmd::Gc(_) => not_supported("KvGC", Reply::Gc, done),
+            Cmd::RawCoprocessor(_) => not_supported("RawCoprocessor", Reply::RawCoprocessor, done),
+            Cmd::Flush(_) => not_supported("a pipelined transaction", Reply::Flush, done),
             Cmd::BufferBatchGet(_) => {
-                missing("a pipelined transaction", Reply::BufferBatchGet, done)
+                not_supported("a pipelined transaction", Reply::BufferBatchGet, done)
             }
             Cmd::BroadcastTxnStatus(_) => {
-                at_once(Reply::BroadcastTxnStatus(Default::default()), done)
+                respond_now(Reply::BroadcastTxnStatus(Default::default()), done)
             }
-            Cmd::GetHealthFeedback(_) => at_once(Reply::GetHealthFeedback(health(self.core)), done),
-            Cmd::Empty(probe) => {
-                at_once(Reply::Empty(BatchCommandsEmptyResponse { test_id: probe.test_id }), done)
+            Cmd::GetHealthFeedback(_) => {
+                respond_now(Reply::GetHealthFeedback(health(self.scheduler)), done)
             }
+            Cmd::Empty(probe) => respond_now(
+                Reply::Empty(BatchCommandsEmptyResponse { test_id: probe.test_id }),
+                done,
+            ),
         }
     }
 }
 
 /// Always reports "not slow": the placement driver moves leaders off a slow store, so clients need not avoid it.
-fn health(core: &Core) -> GetHealthFeedbackResponse {
-    let (store_id, feedback_seq_no) = (core.store.get(), core.clock.now_ms());
+fn health(scheduler: &Scheduler) -> GetHealthFeedbackResponse {
+    let (store_id, feedback_seq_no) = (scheduler.store.get(), scheduler.clock.now_ms());
     let feedback = HealthFeedback { store_id, feedback_seq_no, slow_score: 1 };
     GetHealthFeedbackResponse { health_feedback: Some(feedback), region_error: None }
 }
 
-fn at_once(reply: Reply, done: impl FnOnce(Weighed)) -> Option<Run> {
-    done(Weighed::light(Some(reply)));
+fn respond_now(reply: Reply, done: impl FnOnce(SizedReply)) -> Option<Run> {
+    done(SizedReply::light(Some(reply)));
     None
 }
 
 /// Responds to a command that this server does not support.
-fn missing<A: Answer>(call: &str, wrap: fn(A) -> Reply, done: impl FnOnce(Weighed)) -> Option<Run> {
-    at_once(wrap(unsupported(call).unwrap_or_else(A::of)), done)
+fn not_supported<A: KvResponse>(
+    call: &str,
+    wrap: fn(A) -> Reply,
+    done: impl FnOnce(SizedReply),
+) -> Option<Run> {
+    respond_now(wrap(unsupported(call).unwrap_or_else(A::of)), done)
 }
 
 /// The timestamp and keys of a snapshot read that may be served inline.

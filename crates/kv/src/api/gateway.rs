@@ -27,7 +27,7 @@ use tower::{Service, ServiceExt};
 
 use crate::KvService;
 use crate::api::inbound::BatchMessages;
-use crate::api::outgoing::{AnswerBody, Outgoing};
+use crate::api::outgoing::{Outgoing, ResponseBody};
 use crate::scheduler::budget::Disconnect;
 
 /// The HTTP path of the `BatchCommands` stream.
@@ -56,8 +56,8 @@ impl Via {
 pub(crate) struct Prepared(Arc<Mutex<Option<Outgoing>>>);
 
 impl Prepared {
-    pub(crate) fn new(answer: Outgoing) -> Self {
-        Self(Arc::new(Mutex::new(Some(answer))))
+    pub(crate) fn new(response: Outgoing) -> Self {
+        Self(Arc::new(Mutex::new(Some(response))))
     }
 }
 
@@ -122,9 +122,9 @@ impl Gateway {
         let (dialect, gzip) =
             (Dialect::of(header(USER_AGENT.as_str())), header("grpc-encoding") == b"gzip");
         let input =
-            BatchMessages::new(request.into_body(), self.kv.core.limits.batch_bytes_max, gzip);
-        let answers = self.kv.pump(input, dialect, via.disconnect());
-        let mut response = Response::new(Body::new(AnswerBody::stream(answers)));
+            BatchMessages::new(request.into_body(), self.kv.scheduler.limits.batch_bytes_max, gzip);
+        let responses = self.kv.spawn_stream(input, dialect, via.disconnect());
+        let mut response = Response::new(Body::new(ResponseBody::stream(responses)));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         response
     }
@@ -161,8 +161,8 @@ impl Service<Request<Body>> for Gateway {
         Box::pin(async move {
             let mut response = served.await?;
             let prepared = response.extensions_mut().remove::<Prepared>();
-            if let Some(answer) = prepared.and_then(|prepared| prepared.0.lock().take()) {
-                *response.body_mut() = Body::new(AnswerBody::unary(answer));
+            if let Some(message) = prepared.and_then(|prepared| prepared.0.lock().take()) {
+                *response.body_mut() = Body::new(ResponseBody::unary(message));
             }
             Ok(response)
         })

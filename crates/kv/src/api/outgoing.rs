@@ -18,7 +18,7 @@ use prost::encoding::{self, WireType, encode_key, encode_varint};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::request::response::Answer;
+use crate::request::response::KvResponse;
 use crate::scheduler::budget::Charge;
 
 /// Bytes of rows after which a frame is full.
@@ -60,27 +60,27 @@ fn field_start(number: u32, length: usize) -> Vec<u8> {
 }
 
 /// Takes the rows out of `response`. Returns them and their encoded length.
-fn take_rows(answer: &mut impl Answer) -> (Vec<KvPair>, usize) {
-    let rows = answer.rows().map(std::mem::take).unwrap_or_default();
+fn take_rows(response: &mut impl KvResponse) -> (Vec<KvPair>, usize) {
+    let rows = response.rows().map(std::mem::take).unwrap_or_default();
     let length = encoding::message::encoded_len_repeated(ROWS_FIELD, &rows);
     (rows, length)
 }
 
 /// Encodes a batch response up to the rows of `response`, which is its field `number`. Also returns the rows and their
 /// encoded length.
-fn response_start(number: u32, answer: &mut impl Answer) -> (Vec<u8>, Vec<KvPair>, usize) {
-    let (rows, rows_length) = take_rows(answer);
-    let rest = answer.encode_to_vec();
+fn response_start(number: u32, response: &mut impl KvResponse) -> (Vec<u8>, Vec<KvPair>, usize) {
+    let (rows, rows_length) = take_rows(response);
+    let rest = response.encode_to_vec();
     let command = field_start(number, rest.len() + rows_length);
-    let response = field_start(RESPONSES_FIELD, command.len() + rest.len() + rows_length);
-    ([response, command, rest].concat(), rows, rows_length)
+    let entry = field_start(RESPONSES_FIELD, command.len() + rest.len() + rows_length);
+    ([entry, command, rest].concat(), rows, rows_length)
 }
 
 impl Outgoing {
     /// The response of a unary call.
-    pub(crate) fn unary(mut answer: impl Answer, charge: Charge) -> Self {
-        let (rows, rows_length) = take_rows(&mut answer);
-        Self { head: begin(&answer, rows_length), rows: rows.into_iter(), charge }
+    pub(crate) fn unary(mut response: impl KvResponse, charge: Charge) -> Self {
+        let (rows, rows_length) = take_rows(&mut response);
+        Self { head: begin(&response, rows_length), rows: rows.into_iter(), charge }
     }
 
     /// A message of a batch stream. A large response is always the only one in its message.
@@ -90,11 +90,11 @@ impl Outgoing {
             _ => None,
         };
         let (start, rows, rows_length) = match only {
-            Some(Reply::Scan(answer)) => response_start(2, answer),
-            Some(Reply::BatchGet(answer)) => response_start(7, answer),
-            Some(Reply::RawBatchGet(answer)) => response_start(14, answer),
-            Some(Reply::RawScan(answer)) => response_start(19, answer),
-            Some(Reply::RawBatchScan(answer)) => response_start(21, answer),
+            Some(Reply::Scan(response)) => response_start(2, response),
+            Some(Reply::BatchGet(response)) => response_start(7, response),
+            Some(Reply::RawBatchGet(response)) => response_start(14, response),
+            Some(Reply::RawScan(response)) => response_start(19, response),
+            Some(Reply::RawBatchScan(response)) => response_start(21, response),
             _ => return Self { head: begin(&message, 0), rows: Vec::new().into_iter(), charge },
         };
         // Protobuf allows fields in any order, so the response follows the request id.
@@ -138,14 +138,14 @@ impl AsRef<[u8]> for ChargedFrame {
 }
 
 /// The body of a gRPC response: messages, then the status.
-pub(crate) struct AnswerBody {
+pub(crate) struct ResponseBody {
     sending: Option<Outgoing>,
     /// The further messages of a batch stream.
     more: Option<mpsc::Receiver<Result<Charged, Status>>>,
     ended: bool,
 }
 
-impl AnswerBody {
+impl ResponseBody {
     /// One message.
     pub(crate) fn unary(message: Outgoing) -> Self {
         Self { sending: Some(message), more: None, ended: false }
@@ -157,7 +157,7 @@ impl AnswerBody {
     }
 }
 
-impl http_body::Body for AnswerBody {
+impl http_body::Body for ResponseBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -205,13 +205,13 @@ mod tests {
     use prometheus_client::registry::Registry;
 
     use super::*;
-    use crate::scheduler::budget::AnswerBudget;
+    use crate::scheduler::budget::ResponseBudget;
     use crate::{KvLimits, KvMetrics};
 
-    fn budget() -> Arc<AnswerBudget> {
+    fn budget() -> Arc<ResponseBudget> {
         let runtime =
             Arc::new(cribwork_runtime::TokioRuntime::new(tokio::runtime::Handle::current()));
-        AnswerBudget::new(
+        ResponseBudget::new(
             KvLimits::default(),
             runtime,
             KvMetrics::register(&mut Registry::default()),
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_answer_with_rows_is_sent_in_bounded_frames() {
+    async fn every_response_with_rows_is_sent_in_bounded_frames() {
         let recipient = budget().recipient(Box::new(|| ()));
         let error =
             Some(Box::new(KeyError { abort: "next to the rows".into(), ..Default::default() }));
@@ -261,10 +261,10 @@ mod tests {
     #[tokio::test]
     async fn a_frame_is_charged_until_it_is_dropped() {
         let budget = budget();
-        let answer = RawScanResponse { kvs: rows(), ..Default::default() };
+        let response = RawScanResponse { kvs: rows(), ..Default::default() };
         let charge = budget.recipient(Box::new(|| ())).charge(3_000_000);
-        let mut frames = frames(Outgoing::unary(answer.clone(), charge));
-        assert!(decode::<RawScanResponse>(&frames) == answer);
+        let mut frames = frames(Outgoing::unary(response.clone(), charge));
+        assert!(decode::<RawScanResponse>(&frames) == response);
         while !frames.is_empty() {
             assert_eq!(budget.used(), frames.iter().map(Bytes::len).sum::<usize>());
             frames.pop();

@@ -16,18 +16,18 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response as Answered, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
-use crate::api::batch::Starter;
+use crate::api::batch::Dispatcher;
 use crate::api::gateway::{Prepared, Via};
 use crate::api::outgoing::{Charged, Outgoing};
-use crate::api::stream::{MESSAGES_QUEUED_MAX, Pump};
+use crate::api::stream::{MESSAGES_QUEUED_MAX, StreamTask};
 use crate::parts::KvParts;
 use crate::request::call::Command;
 use crate::request::checks;
 use crate::request::failure::Failure;
-use crate::request::response::{Answer, failed, memory};
-use crate::scheduler::Core;
+use crate::request::response::{KvResponse, failed, memory};
+use crate::scheduler::Scheduler;
 use crate::scheduler::budget::Disconnect;
 use crate::scheduler::relay::is_relayed;
 
@@ -37,52 +37,56 @@ const UNCHARGED_BYTES: usize = 4 << 10;
 /// `tikvpb.Tikv` and `cribwork.txn.Txn` over the local replicas. Cheap to clone.
 #[derive(Clone)]
 pub struct KvService {
-    pub core: Arc<Core>,
+    pub scheduler: Arc<Scheduler>,
 }
 
 impl KvService {
     /// Builds the service. It spawns no task before the first request.
     pub fn new(parts: KvParts) -> Self {
-        Self { core: Core::new(parts) }
+        Self { scheduler: Scheduler::new(parts) }
     }
 
     /// Serves one batch stream command in process. A command that holds latches runs to completion even if the returned
     /// future is dropped.
     pub async fn execute(&self, cmd: Cmd) -> Reply {
-        let mut answered = None;
-        let run = Starter::detached(&self.core, &cmd).start(cmd, |answer| answered = Some(answer));
-        let answer = match run {
+        let mut responded = None;
+        let run = Dispatcher::detached(&self.scheduler, &cmd)
+            .start(cmd, |response| responded = Some(response));
+        let response = match run {
             Some(run) => Some(run.await),
-            None => answered,
+            None => responded,
         };
-        answer
-            .and_then(|answer| answer.reply)
+        response
+            .and_then(|response| response.reply)
             .expect("our own client gets a reply to every command")
     }
 
-    async fn unary<C: Command>(&self, request: Request<C>) -> Result<Answered<C::Answer>, Status> {
+    async fn unary<C: Command>(
+        &self,
+        request: Request<C>,
+    ) -> Result<Response<C::Response>, Status> {
         let (metadata, mut extensions, command) = request.into_parts();
         let dialect = match Dialect::of_call(&metadata) {
             // `cribwork-client` reads rows over the batch stream only.
-            Dialect::Cribwork if C::Answer::default().rows().is_some() => Dialect::Tikv,
+            Dialect::Cribwork if C::Response::default().rows().is_some() => Dialect::Tikv,
             _ if is_relayed(command.context()) => Dialect::Tikv,
             dialect => dialect,
         };
-        let outcome = self.core.serve_detached(command, dialect).await;
-        let mut answer =
-            outcome.or_else(|failure| failed::<C::Answer>(C::KIND, dialect, failure))?;
-        let bytes = memory(answer.weight(), answer.rows().map_or(0, |rows| rows.len()));
+        let outcome = self.scheduler.serve_detached(command, dialect).await;
+        let mut response =
+            outcome.or_else(|failure| failed::<C::Response>(C::KIND, dialect, failure))?;
+        let bytes = memory(response.weight(), response.rows().map_or(0, |rows| rows.len()));
         let Some(via) = extensions.remove::<Via>().filter(|_| bytes > UNCHARGED_BYTES) else {
-            return Ok(Answered::new(answer));
+            return Ok(Response::new(response));
         };
-        let charge = self.core.answers.recipient(via.disconnect()).charge(bytes);
-        let mut response = Answered::new(C::Answer::default());
-        response.extensions_mut().insert(Prepared::new(Outgoing::unary(answer, charge)));
-        Ok(response)
+        let charge = self.scheduler.responses.recipient(via.disconnect()).charge(bytes);
+        let mut wrapper = Response::new(C::Response::default());
+        wrapper.extensions_mut().insert(Prepared::new(Outgoing::unary(response, charge)));
+        Ok(wrapper)
     }
 
     /// Spawns the task that serves a batch stream, and returns its response messages.
-    pub(crate) fn pump<S>(
+    pub(crate) fn spawn_stream<S>(
         &self,
         input: S,
         dialect: Dialect,
@@ -91,11 +95,12 @@ impl KvService {
     where
         S: futures::Stream<Item = Result<BatchCommandsRequest, Status>> + Send + Unpin + 'static,
     {
-        let (output, answers) = mpsc::channel(MESSAGES_QUEUED_MAX);
-        let recipient = self.core.answers.recipient(disconnect);
-        let pump = Pump::new(self.core.clone(), dialect, input, output, &recipient);
-        self.core.runtime.spawn(Box::pin(pump.run()));
-        answers
+        let (output, responses) = mpsc::channel(MESSAGES_QUEUED_MAX);
+        let recipient = self.scheduler.responses.recipient(disconnect);
+        let spawn_stream =
+            StreamTask::new(self.scheduler.clone(), dialect, input, output, &recipient);
+        self.scheduler.runtime.spawn(Box::pin(spawn_stream.run()));
+        responses
     }
 }
 
@@ -105,7 +110,7 @@ fn unimplemented<T>(call: &str) -> Result<T, Status> {
 
 macro_rules! tikv {
     (
-        served { $($call:ident($request:ty) -> $answer:ty;)* }
+        served { $($call:ident($request:ty) -> $response:ty;)* }
         missing { $($absent:ident($name:literal, $asked:ty) -> $never:ty;)* }
         $($rest:tt)*
     ) => {
@@ -114,11 +119,11 @@ macro_rules! tikv {
             $(async fn $call(
                 &self,
                 request: Request<$request>,
-            ) -> Result<Answered<$answer>, Status> {
+            ) -> Result<Response<$response>, Status> {
                 self.unary(request).await
             })*
 
-            $(async fn $absent(&self, _: Request<$asked>) -> Result<Answered<$never>, Status> {
+            $(async fn $absent(&self, _: Request<$asked>) -> Result<Response<$never>, Status> {
                 unimplemented($name)
             })*
 
@@ -167,33 +172,33 @@ tikv! {
     async fn read_index(
         &self,
         request: Request<ReadIndexRequest>,
-    ) -> Result<Answered<ReadIndexResponse>, Status> {
-        let answer = match self.core.read_index(request.into_inner()).await {
+    ) -> Result<Response<ReadIndexResponse>, Status> {
+        let response = match self.scheduler.read_index(request.into_inner()).await {
             Ok(read_index) => ReadIndexResponse { read_index, ..Default::default() },
             Err(Failure::Region(error)) => {
                 ReadIndexResponse { region_error: Some(error), ..Default::default() }
             }
             Err(failure) => return Err(Status::failed_precondition(failure.into_text())),
         };
-        Ok(Answered::new(answer))
+        Ok(Response::new(response))
     }
 
     async fn get_store_safe_ts(
         &self,
         request: Request<StoreSafeTsRequest>,
-    ) -> Result<Answered<StoreSafeTsResponse>, Status> {
+    ) -> Result<Response<StoreSafeTsResponse>, Status> {
         let keys = request.into_inner().key_range.unwrap_or_default();
         let bounds = cribwork_types::KeyRange { start: keys.start_key, end: keys.end_key };
-        let safe_ts = self.core.safe_ts(&bounds).await.get();
-        Ok(Answered::new(StoreSafeTsResponse { safe_ts }))
+        let safe_ts = self.scheduler.safe_ts(&bounds).await.get();
+        Ok(Response::new(StoreSafeTsResponse { safe_ts }))
     }
 
     async fn raw_coprocessor(
         &self,
         _: Request<RawCoprocessorRequest>,
-    ) -> Result<Answered<RawCoprocessorResponse>, Status> {
+    ) -> Result<Response<RawCoprocessorResponse>, Status> {
         let outcome = checks::unsupported("RawCoprocessor");
-        Ok(Answered::new(outcome.unwrap_or_else(RawCoprocessorResponse::of)))
+        Ok(Response::new(outcome.unwrap_or_else(RawCoprocessorResponse::of)))
     }
 
     type BatchCommandsStream = BoxStream<'static, Result<BatchCommandsResponse, Status>>;
@@ -202,11 +207,11 @@ tikv! {
     async fn batch_commands(
         &self,
         request: Request<Streaming<BatchCommandsRequest>>,
-    ) -> Result<Answered<Self::BatchCommandsStream>, Status> {
+    ) -> Result<Response<Self::BatchCommandsStream>, Status> {
         let dialect = Dialect::of_call(request.metadata());
-        let answers = self.pump(request.into_inner(), dialect, Box::new(|| ()));
-        let messages = ReceiverStream::new(answers).map(|next| next.map(|(message, _)| message));
-        Ok(Answered::new(messages.boxed()))
+        let responses = self.spawn_stream(request.into_inner(), dialect, Box::new(|| ()));
+        let messages = ReceiverStream::new(responses).map(|next| next.map(|(message, _)| message));
+        Ok(Response::new(messages.boxed()))
     }
 }
 
@@ -215,14 +220,14 @@ impl Txn for KvService {
     async fn refresh(
         &self,
         request: Request<RefreshRequest>,
-    ) -> Result<Answered<RefreshResponse>, Status> {
+    ) -> Result<Response<RefreshResponse>, Status> {
         self.unary(request).await
     }
 
     async fn traces(
         &self,
         request: Request<TracesRequest>,
-    ) -> Result<Answered<TracesResponse>, Status> {
+    ) -> Result<Response<TracesResponse>, Status> {
         self.unary(request).await
     }
 }

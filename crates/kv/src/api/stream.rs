@@ -16,9 +16,9 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tonic::Status;
 
-use crate::api::batch::{Starter, Weighed};
+use crate::api::batch::{Dispatcher, SizedReply};
 use crate::api::outgoing::Charged;
-use crate::scheduler::Core;
+use crate::scheduler::Scheduler;
 use crate::scheduler::budget::{Charge, Recipient};
 
 /// Response messages that may be queued for the connection.
@@ -26,7 +26,7 @@ pub(crate) const MESSAGES_QUEUED_MAX: usize = 4;
 /// Bytes of responses after which a message is full. A larger response gets a message of its own.
 const MESSAGE_BYTES: usize = 1 << 20;
 /// Maximum responses in one message.
-const MESSAGE_ANSWERS: usize = 1024;
+const MESSAGE_RESPONSES: usize = 1024;
 
 /// Responses that wait to be sent.
 struct Ready {
@@ -37,15 +37,15 @@ struct Ready {
 }
 
 impl Ready {
-    fn push(&mut self, id: u64, answer: Weighed) {
+    fn push(&mut self, id: u64, response: SizedReply) {
         let has_some = !self.message.responses.is_empty();
-        if has_some && self.charge.bytes() + answer.bytes > MESSAGE_BYTES {
+        if has_some && self.charge.bytes() + response.bytes > MESSAGE_BYTES {
             self.close();
         }
-        self.message.responses.push(Response { cmd: answer.reply });
+        self.message.responses.push(Response { cmd: response.reply });
         self.message.request_ids.push(id);
-        self.charge.grow(answer.bytes);
-        if self.message.responses.len() >= MESSAGE_ANSWERS || answer.bytes > MESSAGE_BYTES {
+        self.charge.grow(response.bytes);
+        if self.message.responses.len() >= MESSAGE_RESPONSES || response.bytes > MESSAGE_BYTES {
             self.close();
         }
     }
@@ -77,22 +77,22 @@ impl Ready {
     }
 }
 
-type Running = FuturesUnordered<Pin<Box<dyn Future<Output = (u64, Weighed)> + Send>>>;
+type Running = FuturesUnordered<Pin<Box<dyn Future<Output = (u64, SizedReply)> + Send>>>;
 type Output = mpsc::Sender<Result<Charged, Status>>;
 
 /// What wakes the stream task.
 enum Event {
     /// A command has completed.
-    Answer,
+    Completed,
     /// The output channel has capacity (true), or the client has disconnected (false).
-    Room(bool),
+    Capacity(bool),
     /// The client sent a message, or ended the stream.
     Input(Option<Result<BatchCommandsRequest, Status>>),
 }
 
 /// The state of one stream.
-pub(crate) struct Pump<S> {
-    core: Arc<Core>,
+pub(crate) struct StreamTask<S> {
+    scheduler: Arc<Scheduler>,
     dialect: Dialect,
     input: S,
     output: Output,
@@ -104,12 +104,12 @@ pub(crate) struct Pump<S> {
     failure: Option<Status>,
 }
 
-impl<S> Pump<S>
+impl<S> StreamTask<S>
 where
     S: Stream<Item = Result<BatchCommandsRequest, Status>> + Send + Unpin,
 {
     pub(crate) fn new(
-        core: Arc<Core>,
+        scheduler: Arc<Scheduler>,
         dialect: Dialect,
         input: S,
         output: Output,
@@ -118,7 +118,7 @@ where
         let (message, full) = Default::default();
         let ready = Ready { message, charge: recipient.charge(0), full };
         Self {
-            core,
+            scheduler,
             dialect,
             input,
             output,
@@ -139,24 +139,24 @@ where
             }
             let event = tokio::select! {
                 biased;
-                Some((id, answer)) = self.running.next(), if !self.running.is_empty() => {
-                    self.ready.push(id, answer);
-                    Event::Answer
+                Some((id, response)) = self.running.next(), if !self.running.is_empty() => {
+                    self.ready.push(id, response);
+                    Event::Completed
                 }
                 permit = self.output.reserve(), if !self.ready.is_empty() => {
                     // The permit is dropped: the next iteration reserves it again and sends.
-                    Event::Room(permit.is_ok())
+                    Event::Capacity(permit.is_ok())
                 }
                 message = self.input.next(), if self.open && !self.ready.is_full() => {
                     Event::Input(message)
                 }
             };
             match event {
-                Event::Answer | Event::Room(true) => {}
+                Event::Completed | Event::Capacity(true) => {}
                 Event::Input(Some(Ok(message))) => self.take(message),
                 Event::Input(Some(Err(status))) => self.fail(status),
                 Event::Input(None) => self.open = false,
-                Event::Room(false) => self.leave(),
+                Event::Capacity(false) => self.leave(),
             }
         }
         if let Some(status) = self.failure {
@@ -177,18 +177,18 @@ where
             let why = "a message must have as many request ids as requests";
             return self.fail(Status::invalid_argument(why));
         }
-        let room = self.core.limits.stream_commands_max.saturating_sub(self.running.len());
+        let room = self.scheduler.limits.stream_commands_max.saturating_sub(self.running.len());
         let cmds = message.requests.iter().filter_map(|request| request.cmd.as_ref());
-        let mut starter = Starter::new(&self.core, self.dialect, room, cmds);
+        let mut dispatcher = Dispatcher::new(&self.scheduler, self.dialect, room, cmds);
         for (id, request) in message.request_ids.into_iter().zip(message.requests) {
             let ready = &mut self.ready;
             let Some(cmd) = request.cmd else {
                 // An unknown command. Clients treat a response without a command as an error.
-                ready.push(id, Weighed::light(None));
+                ready.push(id, SizedReply::light(None));
                 continue;
             };
-            if let Some(run) = starter.start(cmd, |answer| ready.push(id, answer)) {
-                self.running.push(Box::pin(run.map(move |answer| (id, answer))));
+            if let Some(run) = dispatcher.start(cmd, |response| ready.push(id, response)) {
+                self.running.push(Box::pin(run.map(move |response| (id, response))));
             }
         }
     }
@@ -198,8 +198,8 @@ where
     async fn gather(&mut self) {
         let mut paused = false;
         while !self.running.is_empty() {
-            if let Some(Some((id, answer))) = self.running.next().now_or_never() {
-                self.ready.push(id, answer);
+            if let Some(Some((id, response))) = self.running.next().now_or_never() {
+                self.ready.push(id, response);
                 if !self.ready.full.is_empty() {
                     // A full message of reads has occupied the thread long enough.
                     return tokio::task::yield_now().await;

@@ -19,10 +19,10 @@ use crate::request::call::Command;
 use crate::request::checks;
 use crate::request::failure::Failure;
 use crate::request::key_error::lock_info;
-use crate::scheduler::Core;
+use crate::scheduler::Scheduler;
 
 /// Maximum number of abandoned transactions that are recovered concurrently.
-const FINISHING_MAX: usize = 64;
+const RECOVERIES_MAX: usize = 64;
 
 /// The commit mode that the client requests.
 pub(crate) fn commit_mode(async_commit: bool, one_phase: bool, others: Vec<Bytes>) -> CommitMode {
@@ -39,23 +39,23 @@ pub(crate) fn earliest_commit(params: &PrewriteParams) -> Timestamp {
 }
 
 /// The commit options of a prewrite that `PrewriteParams` does not hold.
-pub(crate) struct Wanted {
+pub(crate) struct CommitOptions {
     /// The response reports the commit timestamp as `one_pc_commit_ts`.
     pub(crate) one_phase: bool,
     /// This prewrite is known to hold all keys of the transaction.
-    whole: bool,
+    has_all_keys: bool,
     /// Above this timestamp the prewrite falls back to two-phase commit; zero for no limit.
     pub(crate) max_commit_ts: Timestamp,
 }
 
-impl Wanted {
+impl CommitOptions {
     pub(crate) fn of(request: &PrewriteRequest) -> Self {
         let mut keys = request.mutations.iter().map(|mutation| &mutation.key);
         Self {
             one_phase: request.try_one_pc,
             // `secondaries` need not list keys that are only checked. client-go leaves them out and always sets
             // `max_commit_ts`. In its transactions, another request may still fail, so this one must not commit.
-            whole: request.max_commit_ts == 0
+            has_all_keys: request.max_commit_ts == 0
                 && request.secondaries.len() + 1 == request.mutations.len()
                 && keys.any(|key| *key == request.primary_lock),
             max_commit_ts: Timestamp(request.max_commit_ts),
@@ -66,7 +66,7 @@ impl Wanted {
     ///
     /// An async commit whose keys are all in this prewrite is committed at once: it depends on no other prewrite, and
     /// leaves nothing to recover if the client dies. The client's later commit request has no effect.
-    pub(crate) fn settle(&self, params: &mut PrewriteParams, commit_ts: Timestamp) {
+    pub(crate) fn apply(&self, params: &mut PrewriteParams, commit_ts: Timestamp) {
         if params.mode == CommitMode::TwoPhase {
             return;
         }
@@ -76,7 +76,7 @@ impl Wanted {
             && self.max_commit_ts != Timestamp::ZERO
             && !has(Bug::CheckedKeyLocked);
         params.min_commit_ts = if only_checks { earliest_commit(params) } else { commit_ts };
-        if self.whole {
+        if self.has_all_keys {
             params.mode = CommitMode::OnePhase;
         }
     }
@@ -84,33 +84,33 @@ impl Wanted {
 
 /// Adds the primary to the `secondaries` of an async commit lock. Clients check the locks of the listed keys to
 /// determine the outcome, and some would omit the primary.
-pub(crate) fn name_all_keys(mut lock: LockInfo) -> LockInfo {
+pub(crate) fn with_primary_listed(mut lock: LockInfo) -> LockInfo {
     if lock.use_async_commit {
         lock.secondaries.push(lock.primary.clone());
     }
     lock
 }
 
-impl Core {
+impl Scheduler {
     /// Starts recovery of the async commit whose primary lock is `primary`, if that lock has expired. Its client is
     /// dead, and the client that found its locks may be unable to resolve them. A retry then finds the transaction
     /// finished.
-    pub(crate) fn finish_abandoned(self: &Arc<Self>, primary: &kvrpcpb::LockInfo) {
+    pub(crate) fn recover_if_expired(self: &Arc<Self>, primary: &kvrpcpb::LockInfo) {
         let start_ts = Timestamp(primary.lock_version);
         let end_ms = start_ts.physical_ms().saturating_add(primary.lock_ttl);
         if !primary.use_async_commit || end_ms >= self.clock.now_ms() {
             return;
         }
-        let mut finishing = self.finishing.lock();
-        if finishing.len() >= FINISHING_MAX || !finishing.insert(start_ts) {
+        let mut recovering = self.recovering.lock();
+        if recovering.len() >= RECOVERIES_MAX || !recovering.insert(start_ts) {
             return;
         }
-        let (core, primary) = (self.clone(), primary.clone());
+        let (scheduler, primary) = (self.clone(), primary.clone());
         self.runtime.spawn(Box::pin(async move {
-            if let Err(error) = core.ranges.finish(primary).await {
+            if let Err(error) = scheduler.ranges.finish(primary).await {
                 tracing::warn!(%start_ts, %error, "cannot finish an abandoned async commit yet");
             }
-            core.finishing.lock().remove(&start_ts);
+            scheduler.recovering.lock().remove(&start_ts);
         }));
     }
 }
@@ -122,17 +122,18 @@ impl Command for CheckSecondaryLocksRequest {
 
     async fn run(
         self,
-        core: &Arc<Core>,
+        scheduler: &Arc<Scheduler>,
         _: Dialect,
     ) -> Result<CheckSecondaryLocksResponse, Failure> {
         checks::keys(&self.keys)?;
         let start_ts = Timestamp(self.start_version);
-        core.check_written_ts(start_ts)?;
-        let write = core.write(self.context.as_ref(), txn_keys(self.keys.iter()), |at| {
-            all_inside(at.range, &self.keys)?;
-            let outcome = check_secondary_locks(&at.view, &self.keys, start_ts)?;
-            Ok((outcome.batch, secondaries_answer(outcome.status, start_ts, &self.keys)))
-        });
+        scheduler.check_written_ts(start_ts)?;
+        let write =
+            scheduler.write(self.context.as_ref(), txn_keys(self.keys.iter()), |snapshot| {
+                all_inside(snapshot.range, &self.keys)?;
+                let outcome = check_secondary_locks(&snapshot.view, &self.keys, start_ts)?;
+                Ok((outcome.batch, secondaries_response(outcome.status, start_ts, &self.keys)))
+            });
         write.await
     }
 }
@@ -140,16 +141,16 @@ impl Command for CheckSecondaryLocksRequest {
 /// Builds the response. Fewer locks than keys mean that the transaction is rolled back, but not every client counts
 /// them. So a rollback is reported as a lock without `use_async_commit`, which makes every client fall back to checking
 /// the primary.
-fn secondaries_answer(
+fn secondaries_response(
     status: SecondariesStatus,
     start_ts: Timestamp,
     keys: &[Bytes],
 ) -> CheckSecondaryLocksResponse {
-    let mut answer = CheckSecondaryLocksResponse::default();
+    let mut response = CheckSecondaryLocksResponse::default();
     match status {
-        SecondariesStatus::Committed(commit_ts) => answer.commit_ts = commit_ts.get(),
+        SecondariesStatus::Committed(commit_ts) => response.commit_ts = commit_ts.get(),
         SecondariesStatus::Locked(locks) => {
-            answer.locks = locks.into_iter().map(lock_info).collect();
+            response.locks = locks.into_iter().map(lock_info).collect();
         }
         SecondariesStatus::RolledBack => {
             let missing = LockInfo {
@@ -164,8 +165,8 @@ fn secondaries_answer(
                 min_commit_ts: Timestamp::ZERO,
                 secondaries: Vec::new(),
             };
-            answer.locks.push(lock_info(missing));
+            response.locks.push(lock_info(missing));
         }
     }
-    answer
+    response
 }

@@ -16,7 +16,7 @@ use cribwork_types::KeyRange;
 use crate::request::call::Command;
 use crate::request::checks;
 use crate::request::failure::Failure;
-use crate::scheduler::Core;
+use crate::scheduler::Scheduler;
 
 impl Command for UnsafeDestroyRangeRequest {
     fn must_finish(&self) -> bool {
@@ -25,14 +25,14 @@ impl Command for UnsafeDestroyRangeRequest {
 
     async fn run(
         self,
-        core: &Arc<Core>,
+        scheduler: &Arc<Scheduler>,
         _: Dialect,
     ) -> Result<UnsafeDestroyRangeResponse, Failure> {
         checks::key(&self.start_key)?;
         checks::key(&self.end_key)?;
         let keys = KeyRange { start: self.start_key, end: self.end_key };
         if !keys.is_empty() {
-            core.ranges.destroy(keys).await?;
+            scheduler.ranges.destroy(keys).await?;
         }
         Ok(UnsafeDestroyRangeResponse::default())
     }

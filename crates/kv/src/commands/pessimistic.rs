@@ -26,15 +26,15 @@ use cribwork_types::{RuntimeExt, Timestamp, WriteBatch};
 
 use crate::commands::resolve::release_in_range;
 use crate::commands::txn_write::{all_inside, txn_keys};
-use crate::concurrency::contention::{Clash, is_conflict};
+use crate::concurrency::contention::{ConflictKind, is_conflict};
 use crate::concurrency::key_hash::key_hash;
-use crate::concurrency::lock_waits::{Turn, Waiter};
+use crate::concurrency::lock_waits::{Waiter, WakeUp};
 use crate::request::call::Command;
 use crate::request::checks;
 use crate::request::context::txn_key;
 use crate::request::failure::Failure;
-use crate::scheduler::paged_scan::value_room;
-use crate::scheduler::{Core, Opened};
+use crate::scheduler::paged_scan::value_bytes_max;
+use crate::scheduler::{RangeSnapshot, Scheduler};
 
 /// Maximum wait for a lock. By default, clients time out after two seconds and retry.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -71,7 +71,7 @@ fn lock_params(request: PessimisticLockRequest) -> Result<PessimisticLockParams,
         keys.push((mutation.key, mutation.assertion == Assertion::NotExist as i32));
     }
     Ok(PessimisticLockParams {
-        value_bytes_max: value_room(keys.len()),
+        value_bytes_max: value_bytes_max(keys.len()),
         keys,
         primary: request.primary_lock,
         start_ts: Timestamp(request.start_version),
@@ -90,8 +90,8 @@ fn lock_params(request: PessimisticLockRequest) -> Result<PessimisticLockParams,
 
 /// Builds the response. Clients read either `results` or the other lists, which are empty or have one entry for each
 /// key.
-fn lock_answer(params: &PessimisticLockParams, keys: Vec<LockedKey>) -> PessimisticLockResponse {
-    let mut answer = PessimisticLockResponse::default();
+fn lock_response(params: &PessimisticLockParams, keys: Vec<LockedKey>) -> PessimisticLockResponse {
+    let mut response = PessimisticLockResponse::default();
     if params.with_conflict {
         let result = |key: LockedKey| PessimisticLockKeyResult {
             r#type: match key.conflict_ts {
@@ -103,16 +103,16 @@ fn lock_answer(params: &PessimisticLockParams, keys: Vec<LockedKey>) -> Pessimis
             locked_with_conflict_ts: key.conflict_ts.unwrap_or_default().get(),
             skip_resolving_lock: false,
         };
-        answer.results = keys.into_iter().map(result).collect();
-        return answer;
+        response.results = keys.into_iter().map(result).collect();
+        return response;
     }
     if params.find != Find::Nothing {
-        answer.not_founds = keys.iter().map(|key| !key.exists).collect();
+        response.not_founds = keys.iter().map(|key| !key.exists).collect();
     }
     if params.find == Find::Values {
-        answer.values = keys.into_iter().map(|key| key.value.unwrap_or_default()).collect();
+        response.values = keys.into_iter().map(|key| key.value.unwrap_or_default()).collect();
     }
-    answer
+    response
 }
 
 /// The response to a failed request in force-lock mode. client-go needs a result in addition to the error, or it
@@ -158,51 +158,54 @@ fn force_as_tikv(
 }
 
 /// The result of one attempt to lock the keys.
-enum Looked {
+enum Attempt {
     Taken(Vec<LockedKey>),
     /// Another transaction holds this lock. There is no waiter if too many requests wait.
     Locked(Box<LockInfo>, Option<Waiter>),
     /// All keys are free, but an older transaction has waited for one of them and is about to take this lock. There is
     /// no waiter if too many requests wait.
-    Left(Box<LockInfo>, Option<Waiter>),
+    Yielded(Box<LockInfo>, Option<Waiter>),
 }
 
 /// Takes the locks if they are free and no older waiter is about to retry one of them. Passes `wake_up` on once it has
 /// checked the keys.
-async fn look(
-    core: &Arc<Core>,
+async fn try_lock(
+    scheduler: &Arc<Scheduler>,
     context: Option<&Context>,
     params: &PessimisticLockParams,
     dialect: Dialect,
-    turn: Option<Turn>,
-) -> Result<Looked, Failure> {
+    wake_up: Option<WakeUp>,
+) -> Result<Attempt, Failure> {
     let locking = txn_keys(params.keys.iter().map(|(key, _)| key));
-    let evaluate = |at: &Opened<'_>| {
-        params.keys.iter().try_for_each(|(key, _)| txn_key(at.range, key))?;
-        at.check_lock(params.start_ts)?;
+    let evaluate = |snapshot: &RangeSnapshot<'_>| {
+        params.keys.iter().try_for_each(|(key, _)| txn_key(snapshot.range, key))?;
+        snapshot.check_lock(params.start_ts)?;
         let outcome = match params.with_conflict && dialect.is_tikv() {
-            true => force_as_tikv(&at.view, params),
-            false => pessimistic_lock(&at.view, params),
+            true => force_as_tikv(&snapshot.view, params),
+            false => pessimistic_lock(&snapshot.view, params),
         };
         // A request that writes no new lock overtakes no waiter.
         if outcome.as_ref().is_ok_and(|outcome| !outcome.batch.is_empty()) {
             let locks = params.keys.iter().map(|(key, _)| params.wanted(key));
-            if let Some((lock, waiter)) = core.lock_waits.give_way(at.range.id, locks) {
-                return Ok((WriteBatch::new(), Looked::Left(Box::new(lock), waiter)));
+            if let Some((lock, waiter)) =
+                scheduler.lock_waits.yield_to_older(snapshot.range.id, locks)
+            {
+                return Ok((WriteBatch::new(), Attempt::Yielded(Box::new(lock), waiter)));
             }
         }
-        drop(turn);
+        drop(wake_up);
         match outcome {
-            Ok(outcome) => Ok((outcome.batch, Looked::Taken(outcome.keys))),
+            Ok(outcome) => Ok((outcome.batch, Attempt::Taken(outcome.keys))),
             Err(MvccError::Key(error)) => match *error {
                 // Enqueued under the latch, so that the release of the lock cannot be missed.
                 KeyError::Locked(lock) => {
-                    let waiter = core.lock_waits.enter(at.range.id, params.wanted(&lock.key));
-                    Ok((WriteBatch::new(), Looked::Locked(lock, waiter)))
+                    let waiter =
+                        scheduler.lock_waits.enqueue(snapshot.range.id, params.wanted(&lock.key));
+                    Ok((WriteBatch::new(), Attempt::Locked(lock, waiter)))
                 }
                 error => {
                     if is_conflict(&error) {
-                        core.metrics.clash(at.range.id, Clash::Write);
+                        scheduler.metrics.conflict(snapshot.range.id, ConflictKind::Write);
                     }
                     Err(MvccError::from(error).into())
                 }
@@ -211,50 +214,54 @@ async fn look(
         }
     };
     match params.with_conflict {
-        true => core.write_behind(context, locking, evaluate).await,
-        false => core.write(context, locking, evaluate).await,
+        true => scheduler.write_pipelined(context, locking, evaluate).await,
+        false => scheduler.write(context, locking, evaluate).await,
     }
 }
 
 /// Lets older waiters retry first, until `until` at the latest. A retry waits for no transaction, so this cannot
 /// deadlock. Returns `None` if the request may not wait any longer.
-async fn stand_back(core: &Core, waiter: Option<Waiter>, until: Duration) -> Option<Turn> {
-    let limit = until.saturating_sub(core.runtime.now());
+async fn wait_for_older(
+    scheduler: &Scheduler,
+    waiter: Option<Waiter>,
+    until: Duration,
+) -> Option<WakeUp> {
+    let limit = until.saturating_sub(scheduler.runtime.now());
     let waiter = waiter.filter(|_| !limit.is_zero())?;
-    core.runtime.timeout(limit, waiter.turn()).await.ok()
+    scheduler.runtime.timeout(limit, waiter.wake_up()).await.ok()
 }
 
 /// Waits for `lock` to be released, until `until` at the latest, and fails if the deadlock detector picks this wait.
 /// Returns `None` if the request may not wait any longer.
 async fn wait(
-    core: &Core,
+    scheduler: &Scheduler,
     start_ts: Timestamp,
     lock: &LockInfo,
     waiter: Option<Waiter>,
     until: Duration,
-) -> Result<Option<Turn>, Failure> {
-    let limit = until.saturating_sub(core.runtime.now());
+) -> Result<Option<WakeUp>, Failure> {
+    let limit = until.saturating_sub(scheduler.runtime.now());
     let Some(waiter) = waiter.filter(|_| !limit.is_zero()) else { return Ok(None) };
     let range = waiter.range();
-    core.metrics.clash(range, Clash::Wait);
+    scheduler.metrics.conflict(range, ConflictKind::Wait);
     let wait = Wait { waiter: start_ts, holder: lock.lock_version, key: lock.key.clone() };
-    let told = async {
-        match core.ranges.begin_wait(wait.clone(), limit).await {
+    let detected = async {
+        match scheduler.ranges.begin_wait(wait.clone(), limit).await {
             Ok(cycle) if !cycle.is_empty() => cycle,
             // Without the deadlock detector, the timeout ends the wait.
             _ => pending().await,
         }
     };
-    let turn_or_cycle = async {
+    let wake_up_or_cycle = async {
         tokio::select! {
             biased;
-            turn = waiter.turn() => Ok(Some(turn)),
-            cycle = told => Err(deadlock(wait.clone(), cycle)),
+            wake_up = waiter.wake_up() => Ok(Some(wake_up)),
+            cycle = detected => Err(deadlock(wait.clone(), cycle)),
         }
     };
-    let waited = core.runtime.timeout(limit, turn_or_cycle).await;
+    let waited = scheduler.runtime.timeout(limit, wake_up_or_cycle).await;
     if let Ok(Err(_)) = &waited {
-        core.metrics.clash(range, Clash::Deadlock);
+        scheduler.metrics.conflict(range, ConflictKind::Deadlock);
     }
     waited.unwrap_or(Ok(None))
 }
@@ -284,27 +291,27 @@ fn deadlock(wait: Wait, cycle: Vec<Wait>) -> Failure {
 
 /// Takes the locks, and waits for those of other transactions until `until`.
 async fn acquire(
-    core: &Arc<Core>,
+    scheduler: &Arc<Scheduler>,
     context: Option<&Context>,
     params: &PessimisticLockParams,
     dialect: Dialect,
     until: Duration,
 ) -> Result<Vec<LockedKey>, Failure> {
-    let mut turn = None;
+    let mut wake_up = None;
     loop {
-        let lock = match look(core, context, params, dialect, turn).await? {
-            Looked::Taken(keys) => return Ok(keys),
+        let lock = match try_lock(scheduler, context, params, dialect, wake_up).await? {
+            Attempt::Taken(keys) => return Ok(keys),
             // Otherwise a client that retries without waiting would overtake the queue.
-            Looked::Left(lock, waiter) => {
-                turn = stand_back(core, waiter, until).await;
+            Attempt::Yielded(lock, waiter) => {
+                wake_up = wait_for_older(scheduler, waiter, until).await;
                 lock
             }
-            Looked::Locked(lock, waiter) => {
-                turn = wait(core, params.start_ts, &lock, waiter, until).await?;
+            Attempt::Locked(lock, waiter) => {
+                wake_up = wait(scheduler, params.start_ts, &lock, waiter, until).await?;
                 lock
             }
         };
-        if turn.is_none() {
+        if wake_up.is_none() {
             return Err(MvccError::from(KeyError::Locked(lock)).into());
         }
     }
@@ -317,20 +324,20 @@ impl Command for PessimisticLockRequest {
 
     async fn run(
         mut self,
-        core: &Arc<Core>,
+        scheduler: &Arc<Scheduler>,
         dialect: Dialect,
     ) -> Result<PessimisticLockResponse, Failure> {
-        let until = core.runtime.now() + wait_limit(self.wait_timeout);
+        let until = scheduler.runtime.now() + wait_limit(self.wait_timeout);
         let context = self.context.take();
         let mut params = lock_params(self)?;
-        params.lock_ttl_ms = core.capped_ttl_ms(params.start_ts, params.lock_ttl_ms);
+        params.lock_ttl_ms = scheduler.capped_ttl_ms(params.start_ts, params.lock_ttl_ms);
         for ts in [params.start_ts, params.for_update_ts, params.min_commit_ts] {
-            core.check_written_ts(ts)?;
+            scheduler.check_written_ts(ts)?;
         }
         // The request reads the keys at `for_update_ts`, whether or not it keeps the lock.
-        core.note_read(params.for_update_ts).await?;
-        match acquire(core, context.as_ref(), &params, dialect, until).await {
-            Ok(keys) => Ok(lock_answer(&params, keys)),
+        scheduler.raise_max_ts(params.for_update_ts).await?;
+        match acquire(scheduler, context.as_ref(), &params, dialect, until).await {
+            Ok(keys) => Ok(lock_response(&params, keys)),
             Err(Failure::Key(error)) if params.with_conflict && dialect.is_tikv() => {
                 Ok(forced_failure(&params, *error))
             }
@@ -346,20 +353,21 @@ impl Command for PessimisticRollbackRequest {
 
     async fn run(
         self,
-        core: &Arc<Core>,
+        scheduler: &Arc<Scheduler>,
         _: Dialect,
     ) -> Result<PessimisticRollbackResponse, Failure> {
         checks::keys(&self.keys)?;
         let (start_ts, as_of) = (Timestamp(self.start_version), Timestamp(self.for_update_ts));
         if self.keys.is_empty() {
-            release_in_range(core, self.context.as_ref(), start_ts, as_of).await?;
+            release_in_range(scheduler, self.context.as_ref(), start_ts, as_of).await?;
             return Ok(PessimisticRollbackResponse::default());
         }
-        let write = core.write(self.context.as_ref(), txn_keys(self.keys.iter()), |at| {
-            all_inside(at.range, &self.keys)?;
-            let batch = pessimistic_rollback(&at.view, &self.keys, start_ts, as_of)?;
-            Ok((batch, PessimisticRollbackResponse::default()))
-        });
+        let write =
+            scheduler.write(self.context.as_ref(), txn_keys(self.keys.iter()), |snapshot| {
+                all_inside(snapshot.range, &self.keys)?;
+                let batch = pessimistic_rollback(&snapshot.view, &self.keys, start_ts, as_of)?;
+                Ok((batch, PessimisticRollbackResponse::default()))
+            });
         write.await
     }
 }

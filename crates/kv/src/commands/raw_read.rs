@@ -23,8 +23,8 @@ use crate::request::failure::Failure;
 use crate::request::load;
 use crate::request::response::pairs_bytes;
 use crate::scheduler::budget::Allowance;
-use crate::scheduler::paged_scan::{STEP_BYTES, Walk};
-use crate::scheduler::{Core, Opened};
+use crate::scheduler::paged_scan::{PagedScan, STEP_BYTES};
+use crate::scheduler::{RangeSnapshot, Scheduler};
 
 /// Maximum keys of a batch get that is served inline, and of one step of a larger one.
 pub(crate) const SMALL_BATCH_KEYS: usize = 128;
@@ -36,14 +36,14 @@ impl PointRead for RawGetRequest {
 
     fn read(
         &self,
-        core: &Core,
-        at: &Opened<'_>,
+        scheduler: &Scheduler,
+        snapshot: &RangeSnapshot<'_>,
         _: usize,
     ) -> Result<Step<RawGetResponse>, Failure> {
         checks::key(&self.key)?;
         let cf = checks::cf(&self.cf)?;
-        raw_key(at.range, &self.key)?;
-        let value = raw_get(&at.view, cf, &self.key, core.clock.now_ms())?;
+        raw_key(snapshot.range, &self.key)?;
+        let value = raw_get(&snapshot.view, cf, &self.key, scheduler.clock.now_ms())?;
         let not_found = value.is_none();
         let value = value.unwrap_or_default();
         Ok(Step::all(RawGetResponse { value, not_found, ..Default::default() }))
@@ -61,26 +61,26 @@ impl PointRead for RawBatchGetRequest {
 
     fn read(
         &self,
-        core: &Core,
-        at: &Opened<'_>,
+        scheduler: &Scheduler,
+        snapshot: &RangeSnapshot<'_>,
         from: usize,
     ) -> Result<Step<RawBatchGetResponse>, Failure> {
         if from == 0 {
             checks::keys(&self.keys)?;
-            self.keys.iter().try_for_each(|key| raw_key(at.range, key))?;
+            self.keys.iter().try_for_each(|key| raw_key(snapshot.range, key))?;
         }
-        let (cf, now_ms) = (checks::cf(&self.cf)?, core.clock.now_ms());
+        let (cf, now_ms) = (checks::cf(&self.cf)?, scheduler.clock.now_ms());
         let (mut pairs, mut bytes, mut next) = (Vec::new(), 0, from);
         while next < self.keys.len().min(from + SMALL_BATCH_KEYS) && bytes < STEP_BYTES {
             let key = &self.keys[next];
-            if let Some(value) = raw_get(&at.view, cf, key, now_ms)? {
+            if let Some(value) = raw_get(&snapshot.view, cf, key, now_ms)? {
                 bytes += key.len() + value.len();
                 pairs.push(KvPair { key: key.clone(), value, ..Default::default() });
             }
             next += 1;
         }
-        let answer = RawBatchGetResponse { pairs, ..Default::default() };
-        Ok(Step { answer, next: (next < self.keys.len()).then_some(next) })
+        let response = RawBatchGetResponse { pairs, ..Default::default() };
+        Ok(Step { response, next: (next < self.keys.len()).then_some(next) })
     }
 }
 
@@ -91,14 +91,14 @@ impl PointRead for RawGetKeyTtlRequest {
 
     fn read(
         &self,
-        core: &Core,
-        at: &Opened<'_>,
+        scheduler: &Scheduler,
+        snapshot: &RangeSnapshot<'_>,
         _: usize,
     ) -> Result<Step<RawGetKeyTtlResponse>, Failure> {
         checks::key(&self.key)?;
         let cf = checks::cf(&self.cf)?;
-        raw_key(at.range, &self.key)?;
-        let left = raw_ttl_left_s(&at.view, cf, &self.key, core.clock.now_ms())?;
+        raw_key(snapshot.range, &self.key)?;
+        let left = raw_ttl_left_s(&snapshot.view, cf, &self.key, scheduler.clock.now_ms())?;
         let not_found = left.is_none();
         let ttl = left.unwrap_or_default();
         Ok(Step::all(RawGetKeyTtlResponse { ttl, not_found, ..Default::default() }))
@@ -119,12 +119,18 @@ struct Scan {
 }
 
 impl Scan {
-    fn rows(&self, at: &Opened<'_>, rest: &KeyRange, limit: usize) -> Result<Vec<KvPair>, Failure> {
+    fn rows(
+        &self,
+        snapshot: &RangeSnapshot<'_>,
+        rest: &KeyRange,
+        limit: usize,
+    ) -> Result<Vec<KvPair>, Failure> {
         let Scan { cf, key_only, reverse, with_ttl, now_ms } = *self;
         let options = RawScanOptions { limit, key_only, reverse, now_ms };
-        let found = raw_scan_within(&at.view, cf, rest, &options, STEP_BYTES)?;
+        let found = raw_scan_within(&snapshot.view, cf, rest, &options, STEP_BYTES)?;
         let pair = |(key, value): (Bytes, Bytes)| {
-            let ttl = if with_ttl { raw_ttl_left_s(&at.view, cf, &key, now_ms)? } else { None };
+            let ttl =
+                if with_ttl { raw_ttl_left_s(&snapshot.view, cf, &key, now_ms)? } else { None };
             let commit_ts = ttl.map_or(0, |seconds| seconds + 1);
             Ok(KvPair { key, value, commit_ts, ..Default::default() })
         };
@@ -134,19 +140,19 @@ impl Scan {
     /// Appends up to `limit` rows of `keys`, clipped to the range.
     async fn run(
         &self,
-        at: &Opened<'_>,
+        snapshot: &RangeSnapshot<'_>,
         keys: &KeyRange,
         limit: usize,
         allowance: &mut Allowance<'_>,
         found: &mut Vec<KvPair>,
     ) -> Result<(), Failure> {
-        let mut walk = Walk::new(raw_span(at.range, keys), self.reverse, limit);
-        while let Some((rest, count)) = walk.step() {
-            let rows = self.rows(at, rest, count)?;
+        let mut pages = PagedScan::new(raw_span(snapshot.range, keys), self.reverse, limit);
+        while let Some((rest, count)) = pages.step() {
+            let rows = self.rows(snapshot, rest, count)?;
             allowance.take(pairs_bytes(&rows), rows.len())?;
-            walk.advance(&rows);
+            pages.advance(&rows);
             found.extend(rows);
-            if walk.step().is_some() {
+            if pages.step().is_some() {
                 allowance.next_step().await;
             }
         }
@@ -157,20 +163,20 @@ impl Scan {
 impl Read for RawScanRequest {
     async fn collect(
         &self,
-        core: &Core,
+        scheduler: &Scheduler,
         allowance: &mut Allowance<'_>,
     ) -> Result<RawScanResponse, Failure> {
-        let target = core.target(self.context())?;
+        let target = scheduler.target(self.context())?;
         let limit = checks::scan_limit(self.limit)?;
         let cf = checks::cf(&self.cf)?;
-        let handle = core.read(&target).await?;
-        let at = core.open(&target, &handle)?;
+        let handle = scheduler.read(&target).await?;
+        let snapshot = scheduler.open(&target, &handle)?;
         let (key_only, reverse) = (self.key_only, self.reverse);
         let with_ttl = self.context.as_ref().is_some_and(|it| it.request_source == WITH_TTL);
-        let scan = Scan { cf, key_only, reverse, with_ttl, now_ms: core.clock.now_ms() };
+        let scan = Scan { cf, key_only, reverse, with_ttl, now_ms: scheduler.clock.now_ms() };
         let keys = scanned(self.start_key.clone(), self.end_key.clone(), reverse);
         let mut kvs = Vec::new();
-        scan.run(&at, &keys, limit, allowance, &mut kvs).await?;
+        scan.run(&snapshot, &keys, limit, allowance, &mut kvs).await?;
         target.replica.load().count(pairs_bytes(&kvs), || load::raw(kvs.iter().map(|kv| &kv.key)));
         Ok(RawScanResponse { kvs, ..Default::default() })
     }
@@ -179,27 +185,28 @@ impl Read for RawScanRequest {
 impl Read for RawBatchScanRequest {
     async fn collect(
         &self,
-        core: &Core,
+        scheduler: &Scheduler,
         allowance: &mut Allowance<'_>,
     ) -> Result<RawBatchScanResponse, Failure> {
-        let target = core.target(self.context())?;
+        let target = scheduler.target(self.context())?;
         checks::count(self.ranges.len())?;
         let limit = checks::scan_limit(self.each_limit)?;
         let cf = checks::cf(&self.cf)?;
-        let handle = core.read(&target).await?;
-        let at = core.open(&target, &handle)?;
+        let handle = scheduler.read(&target).await?;
+        let snapshot = scheduler.open(&target, &handle)?;
         let (key_only, reverse) = (self.key_only, self.reverse);
-        let scan = Scan { cf, key_only, reverse, with_ttl: false, now_ms: core.clock.now_ms() };
+        let scan =
+            Scan { cf, key_only, reverse, with_ttl: false, now_ms: scheduler.clock.now_ms() };
         let mut kvs = Vec::new();
-        for (at_range, range) in self.ranges.iter().enumerate() {
+        for (index, range) in self.ranges.iter().enumerate() {
             // As in TiKV, an interval without an end ends where the next one starts, if that is further on.
             let onwards = if reverse { Ordering::Less } else { Ordering::Greater };
-            let next = self.ranges.get(at_range + 1).filter(|next| {
+            let next = self.ranges.get(index + 1).filter(|next| {
                 range.end_key.is_empty() && next.start_key.cmp(&range.start_key) == onwards
             });
             let end = next.map_or(&range.end_key, |next| &next.start_key);
             let keys = scanned(range.start_key.clone(), end.clone(), reverse);
-            scan.run(&at, &keys, limit, allowance, &mut kvs).await?;
+            scan.run(&snapshot, &keys, limit, allowance, &mut kvs).await?;
             yield_now().await;
         }
         target.replica.load().count(pairs_bytes(&kvs), || load::raw(kvs.iter().map(|kv| &kv.key)));
@@ -208,22 +215,26 @@ impl Read for RawBatchScanRequest {
 }
 
 impl Command for RawChecksumRequest {
-    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<RawChecksumResponse, Failure> {
-        let target = core.target(self.context())?;
+    async fn run(
+        self,
+        scheduler: &Arc<Scheduler>,
+        _: Dialect,
+    ) -> Result<RawChecksumResponse, Failure> {
+        let target = scheduler.target(self.context())?;
         checks::count(self.ranges.len())?;
         let known = self.algorithm == ChecksumAlgorithm::Crc64Xor as i32;
         checks::without("a checksum algorithm other than Crc64_Xor", !known)?;
-        let handle = core.read(&target).await?;
-        let at = core.open(&target, &handle)?;
-        let now_ms = core.clock.now_ms();
+        let handle = scheduler.read(&target).await?;
+        let snapshot = scheduler.open(&target, &handle)?;
+        let now_ms = scheduler.clock.now_ms();
         let scan = Scan { cf: Cf::Raw, key_only: false, reverse: false, with_ttl: false, now_ms };
         let mut sum = RawChecksum::default();
         for range in self.ranges {
             let keys = KeyRange { start: range.start_key, end: range.end_key };
-            let mut walk = Walk::new(raw_span(at.range, &keys), false, usize::MAX);
-            while let Some((rest, count)) = walk.step() {
-                let rows = scan.rows(&at, rest, count)?;
-                walk.advance(&rows);
+            let mut pages = PagedScan::new(raw_span(snapshot.range, &keys), false, usize::MAX);
+            while let Some((rest, count)) = pages.step() {
+                let rows = scan.rows(&snapshot, rest, count)?;
+                pages.advance(&rows);
                 rows.iter().for_each(|row| sum.add(&row.key, &row.value));
                 yield_now().await;
             }

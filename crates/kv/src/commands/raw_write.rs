@@ -21,7 +21,7 @@ use crate::request::call::{Call, Command};
 use crate::request::checks;
 use crate::request::context::{raw_key, raw_span};
 use crate::request::failure::Failure;
-use crate::scheduler::{Core, Locking};
+use crate::scheduler::{Locking, Scheduler};
 
 fn locking<'k>(for_cas: bool, cf: Cf, keys: impl Iterator<Item = &'k Bytes>) -> Locking {
     match for_cas {
@@ -39,17 +39,17 @@ impl Command for RawPutRequest {
         self.for_cas
     }
 
-    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<RawPutResponse, Failure> {
+    async fn run(self, scheduler: &Arc<Scheduler>, _: Dialect) -> Result<RawPutResponse, Failure> {
         checks::key(&self.key)?;
         checks::value(&self.value)?;
         let cf = checks::cf(&self.cf)?;
         let locking = locking(self.for_cas, cf, std::iter::once(&self.key));
         let Self { context, key, value, ttl, .. } = self;
-        let write = core.write_blind(context.as_ref(), locking, |range| {
+        let write = scheduler.write_blind(context.as_ref(), locking, |range| {
             raw_key(range, &key)?;
-            core.check_room(range, context.as_ref())?;
+            scheduler.check_room(range, context.as_ref())?;
             let mut batch = WriteBatch::new();
-            put(&mut batch, cf, key, value, core.expiry_ms(ttl));
+            put(&mut batch, cf, key, value, scheduler.expiry_ms(ttl));
             Ok(batch)
         });
         write.await?;
@@ -75,7 +75,11 @@ impl Command for RawBatchPutRequest {
         self.for_cas
     }
 
-    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<RawBatchPutResponse, Failure> {
+    async fn run(
+        self,
+        scheduler: &Arc<Scheduler>,
+        _: Dialect,
+    ) -> Result<RawBatchPutResponse, Failure> {
         checks::count(self.pairs.len())?;
         for pair in &self.pairs {
             checks::key(&pair.key)?;
@@ -85,12 +89,12 @@ impl Command for RawBatchPutRequest {
         let ttl = ttl_of(&self)?;
         let locking = locking(self.for_cas, cf, self.pairs.iter().map(|pair| &pair.key));
         let Self { context, pairs, .. } = self;
-        let write = core.write_blind(context.as_ref(), locking, |range| {
-            core.check_room(range, context.as_ref())?;
+        let write = scheduler.write_blind(context.as_ref(), locking, |range| {
+            scheduler.check_room(range, context.as_ref())?;
             let mut batch = WriteBatch::new();
             for (index, pair) in pairs.into_iter().enumerate() {
                 raw_key(range, &pair.key)?;
-                put(&mut batch, cf, pair.key, pair.value, core.expiry_ms(ttl(index)));
+                put(&mut batch, cf, pair.key, pair.value, scheduler.expiry_ms(ttl(index)));
             }
             Ok(batch)
         });
@@ -100,7 +104,7 @@ impl Command for RawBatchPutRequest {
 }
 
 async fn delete(
-    core: &Arc<Core>,
+    scheduler: &Arc<Scheduler>,
     request: &impl Call,
     for_cas: bool,
     cf: &str,
@@ -109,7 +113,7 @@ async fn delete(
     checks::keys(keys)?;
     let cf = checks::cf(cf)?;
     let locking = locking(for_cas, cf, keys.iter());
-    let write = core.write_blind(request.context(), locking, |range| {
+    let write = scheduler.write_blind(request.context(), locking, |range| {
         let mut batch = WriteBatch::new();
         for key in keys {
             raw_key(range, key)?;
@@ -125,9 +129,13 @@ impl Command for RawDeleteRequest {
         self.for_cas
     }
 
-    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<RawDeleteResponse, Failure> {
+    async fn run(
+        self,
+        scheduler: &Arc<Scheduler>,
+        _: Dialect,
+    ) -> Result<RawDeleteResponse, Failure> {
         let key = std::slice::from_ref(&self.key);
-        delete(core, &self, self.for_cas, &self.cf, key).await?;
+        delete(scheduler, &self, self.for_cas, &self.cf, key).await?;
         Ok(RawDeleteResponse::default())
     }
 }
@@ -137,19 +145,27 @@ impl Command for RawBatchDeleteRequest {
         self.for_cas
     }
 
-    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<RawBatchDeleteResponse, Failure> {
-        delete(core, &self, self.for_cas, &self.cf, &self.keys).await?;
+    async fn run(
+        self,
+        scheduler: &Arc<Scheduler>,
+        _: Dialect,
+    ) -> Result<RawBatchDeleteResponse, Failure> {
+        delete(scheduler, &self, self.for_cas, &self.cf, &self.keys).await?;
         Ok(RawBatchDeleteResponse::default())
     }
 }
 
 impl Command for RawDeleteRangeRequest {
-    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<RawDeleteRangeResponse, Failure> {
+    async fn run(
+        self,
+        scheduler: &Arc<Scheduler>,
+        _: Dialect,
+    ) -> Result<RawDeleteRangeResponse, Failure> {
         checks::key(&self.start_key)?;
         checks::key(&self.end_key)?;
         let cf = checks::cf(&self.cf)?;
         let keys = KeyRange { start: self.start_key, end: self.end_key };
-        let write = core.write_blind(self.context.as_ref(), Locking::Nothing, |range| {
+        let write = scheduler.write_blind(self.context.as_ref(), Locking::Nothing, |range| {
             let mut batch = WriteBatch::new();
             let span = raw_span(range, &keys);
             if !span.is_empty() {
@@ -167,35 +183,35 @@ impl Command for RawCasRequest {
         true
     }
 
-    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<RawCasResponse, Failure> {
+    async fn run(self, scheduler: &Arc<Scheduler>, _: Dialect) -> Result<RawCasResponse, Failure> {
         checks::key(&self.key)?;
         checks::value(&self.value)?;
         let cf = checks::cf(&self.cf)?;
         let locking = locking(true, cf, std::iter::once(&self.key));
         let Self { context, key, value, previous_not_exist, previous_value, ttl, delete, .. } =
             self;
-        let write = core.write(context.as_ref(), locking, |at| {
-            raw_key(at.range, &key)?;
+        let write = scheduler.write(context.as_ref(), locking, |snapshot| {
+            raw_key(snapshot.range, &key)?;
             if !delete {
-                core.check_room(at.range, context.as_ref())?;
+                scheduler.check_room(snapshot.range, context.as_ref())?;
             }
-            let now_ms = core.clock.now_ms();
+            let now_ms = scheduler.clock.now_ms();
             let params = CasParams {
                 cf,
                 key,
                 expected: (!previous_not_exist).then_some(previous_value),
                 value: (!delete).then_some(value),
-                expires_at_ms: core.expiry_ms(ttl),
+                expires_at_ms: scheduler.expiry_ms(ttl),
                 now_ms,
             };
-            let outcome = raw_cas(&at.view, &params)?;
-            let answer = RawCasResponse {
+            let outcome = raw_cas(&snapshot.view, &params)?;
+            let response = RawCasResponse {
                 succeed: outcome.succeeded,
                 previous_not_exist: outcome.previous.is_none(),
                 previous_value: outcome.previous.unwrap_or_default(),
                 ..Default::default()
             };
-            Ok((outcome.batch, answer))
+            Ok((outcome.batch, response))
         });
         write.await
     }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use cribwork_proto::kvrpcpb;
 use cribwork_rpc::dialect::Dialect;
 
-use crate::concurrency::max_ts::Reading;
+use crate::concurrency::max_ts::ReadSet;
 use crate::request::call::{Call, Command, PointRead};
 use crate::request::context::Target;
 use crate::request::failure::Failure;
-use crate::request::response::Answer;
-use crate::scheduler::Core;
+use crate::request::response::KvResponse;
+use crate::scheduler::Scheduler;
 use crate::scheduler::budget::Allowance;
 
 /// A request whose response may be large.
@@ -18,27 +18,27 @@ pub(crate) trait Read: Call {
     /// Reads the response, and accounts for each part of it. May be called twice.
     fn collect(
         &self,
-        core: &Core,
+        scheduler: &Scheduler,
         allowance: &mut Allowance<'_>,
-    ) -> impl Future<Output = Result<Self::Answer, Failure>> + Send;
+    ) -> impl Future<Output = Result<Self::Response, Failure>> + Send;
 }
 
 /// Reads at once if the budget allows it. Otherwise waits for memory and reads again.
 async fn within_budget<R: Read>(
-    core: &Core,
+    scheduler: &Scheduler,
     request: &R,
     dialect: Dialect,
-) -> Result<R::Answer, Failure> {
+) -> Result<R::Response, Failure> {
     {
-        let mut allowance = core.answers.allowance(dialect);
-        let outcome = request.collect(core, &mut allowance).await;
+        let mut allowance = scheduler.responses.allowance(dialect);
+        let outcome = request.collect(scheduler, &mut allowance).await;
         if !allowance.is_exhausted() {
             return outcome;
         }
     }
     Box::pin(async move {
-        let mut allowance = core.answers.reserve(dialect).await?;
-        request.collect(core, &mut allowance).await
+        let mut allowance = scheduler.responses.reserve(dialect).await?;
+        request.collect(scheduler, &mut allowance).await
     })
     .await
 }
@@ -46,43 +46,44 @@ async fn within_budget<R: Read>(
 impl<R: PointRead> Read for R {
     async fn collect(
         &self,
-        core: &Core,
+        scheduler: &Scheduler,
         allowance: &mut Allowance<'_>,
-    ) -> Result<R::Answer, Failure> {
-        let target = core.target(self.context())?;
-        let mut outcome = read_keys(core, &target, self, allowance).await;
+    ) -> Result<R::Response, Failure> {
+        let target = scheduler.target(self.context())?;
+        let mut outcome = read_keys(scheduler, &target, self, allowance).await;
         let locked = R::locked(&outcome);
-        if core.outwait(&target.replica, &locked).await {
+        if scheduler.wait_for_commits(&target.replica, &locked).await {
             drop(outcome);
             allowance.restart();
-            outcome = read_keys(core, &target, self, allowance).await;
+            outcome = read_keys(scheduler, &target, self, allowance).await;
         }
-        let answer = outcome?;
-        target.replica.load().count(answer.weight(), || self.touched());
-        Ok(answer)
+        let response = outcome?;
+        target.replica.load().count(response.weight(), || self.touched());
+        Ok(response)
     }
 }
 
 /// Reads all keys from one snapshot, and yields to other tasks between steps.
 async fn read_keys<R: PointRead>(
-    core: &Core,
+    scheduler: &Scheduler,
     target: &Target,
     request: &R,
     allowance: &mut Allowance<'_>,
-) -> Result<R::Answer, Failure> {
-    let handle = core.read_at(target, Reading::Keys(request.keys()), request.ts()).await?;
-    let at = core.open(target, &handle)?;
+) -> Result<R::Response, Failure> {
+    let handle = scheduler.read_at(target, ReadSet::Keys(request.keys()), request.ts()).await?;
+    let snapshot = scheduler.open(target, &handle)?;
     let (mut rows, mut from) = (Vec::new(), 0);
     loop {
-        let mut step = request.read(core, &at, from)?;
-        allowance.take(step.answer.weight(), step.answer.rows().map_or(0, |rows| rows.len()))?;
-        if let Some(found) = step.answer.rows() {
+        let mut step = request.read(scheduler, &snapshot, from)?;
+        allowance
+            .take(step.response.weight(), step.response.rows().map_or(0, |rows| rows.len()))?;
+        if let Some(found) = step.response.rows() {
             rows.append(found);
             if step.next.is_none() {
                 *found = std::mem::take(&mut rows);
             }
         }
-        let Some(next) = step.next else { return Ok(step.answer) };
+        let Some(next) = step.next else { return Ok(step.response) };
         from = next;
         allowance.next_step().await;
     }
@@ -91,8 +92,8 @@ async fn read_keys<R: PointRead>(
 macro_rules! reads {
     ($($request:ident)*) => {$(
         impl Command for kvrpcpb::$request {
-            async fn run(self, core: &Arc<Core>, dialect: Dialect) -> Result<Self::Answer, Failure> {
-                within_budget(core, &self, dialect).await
+            async fn run(self, scheduler: &Arc<Scheduler>, dialect: Dialect) -> Result<Self::Response, Failure> {
+                within_budget(scheduler, &self, dialect).await
             }
         }
     )*};

@@ -27,8 +27,8 @@ use cribwork_types::{KeyRange, Timestamp};
 use tokio::task::yield_now;
 
 use crate::commands::txn_read::options;
-use crate::concurrency::contention::{Clash, has_conflict};
-use crate::concurrency::max_ts::Reading;
+use crate::concurrency::contention::{ConflictKind, has_conflict};
+use crate::concurrency::max_ts::ReadSet;
 use crate::metrics::Kind;
 use crate::request::call::{Call, Command, list};
 use crate::request::checks;
@@ -36,8 +36,8 @@ use crate::request::context::{Target, txn_keys_between};
 use crate::request::failure::Failure;
 use crate::request::key_error::key_error;
 use crate::request::load;
-use crate::request::response::{Answer, Slot};
-use crate::scheduler::Core;
+use crate::request::response::{ErrorField, KvResponse};
+use crate::scheduler::Scheduler;
 use crate::scheduler::commit_wait::locked_keys;
 
 /// Keys that are checked before the task yields.
@@ -45,18 +45,18 @@ const STEP_KEYS: usize = 256;
 /// The response ends after this many locks. A retry reports the others.
 const LOCKS_MAX: usize = 256;
 
-impl Answer for RefreshResponse {
+impl KvResponse for RefreshResponse {
     fn region_error(&mut self) -> &mut Option<Box<errorpb::Error>> {
         &mut self.region_error
     }
 
-    fn slot(&mut self) -> Slot<'_> {
-        Slot::Keys(&mut self.errors)
+    fn error_field(&mut self) -> ErrorField<'_> {
+        ErrorField::Keys(&mut self.errors)
     }
 }
 
 impl Call for RefreshRequest {
-    type Answer = RefreshResponse;
+    type Response = RefreshResponse;
     const KIND: Kind = Kind::Refresh;
 
     fn context(&self) -> Option<&Context> {
@@ -78,12 +78,12 @@ fn read_span(span: txn::ReadSpan, to: Timestamp) -> Result<ReadSpan, Failure> {
 }
 
 impl Command for RefreshRequest {
-    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<RefreshResponse, Failure> {
+    async fn run(self, scheduler: &Arc<Scheduler>, _: Dialect) -> Result<RefreshResponse, Failure> {
         checks::count(self.spans.len())?;
-        let target = core.target(self.context())?;
+        let target = scheduler.target(self.context())?;
         let options = options(self.context(), false);
         let to = Timestamp(self.to);
-        core.check_written_ts(to)?;
+        scheduler.check_written_ts(to)?;
         let reads = self.spans.into_iter().map(|span| read_span(span, to));
         let reads: Vec<ReadSpan> = reads.collect::<Result<_, _>>()?;
         let params = RefreshParams {
@@ -94,43 +94,43 @@ impl Command for RefreshRequest {
             resume: None,
             keys_max: STEP_KEYS,
         };
-        let mut answer = look(core, &target, params.clone()).await?;
-        if core.outwait(&target.replica, &locked_keys(answer.errors.iter())).await {
-            answer = look(core, &target, params).await?;
+        let mut response = check_spans(scheduler, &target, params.clone()).await?;
+        if scheduler.wait_for_commits(&target.replica, &locked_keys(response.errors.iter())).await {
+            response = check_spans(scheduler, &target, params).await?;
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
 /// Looks for locks and newer commits in the spans that were read.
-async fn look(
-    core: &Core,
+async fn check_spans(
+    scheduler: &Scheduler,
     target: &Target,
     mut params: RefreshParams<'_>,
 ) -> Result<RefreshResponse, Failure> {
     let spans: Vec<KeySpan> = params.reads.iter().map(|read| KeySpan::of(&read.keys)).collect();
-    let noted = if has(Bug::RefreshUnnoted) { Timestamp::MAX } else { params.to };
-    let handle = core.read_at(target, Reading::Spans(&spans), noted).await?;
-    let at = core.open(target, &handle)?;
+    let read_ts = if has(Bug::RefreshUnnoted) { Timestamp::MAX } else { params.to };
+    let handle = scheduler.read_at(target, ReadSet::Spans(&spans), read_ts).await?;
+    let snapshot = scheduler.open(target, &handle)?;
     for read in params.reads {
-        txn_keys_between(at.range, &read.keys)?;
+        txn_keys_between(snapshot.range, &read.keys)?;
         // GC never deletes records above the safe point.
-        at.check_read(read.from)?;
+        snapshot.check_read(read.from)?;
     }
     let keys = || load::txn(params.reads.iter().map(|read| &read.keys.start));
     target.replica.load().count(0, keys);
-    let mut answer = RefreshResponse::default();
+    let mut response = RefreshResponse::default();
     loop {
-        let outcome = refresh(&at.view, &params).inspect_err(|error| {
+        let outcome = refresh(&snapshot.view, &params).inspect_err(|error| {
             if has_conflict(error) {
-                core.metrics.clash(at.range.id, Clash::Refresh);
+                scheduler.metrics.conflict(snapshot.range.id, ConflictKind::Refresh);
             }
         })?;
         let locks = outcome.locks.into_iter().map(|lock| KeyError::Locked(Box::new(lock)));
-        answer.errors.extend(locks.map(key_error));
+        response.errors.extend(locks.map(key_error));
         params.resume = outcome.resume;
-        if params.resume.is_none() || answer.errors.len() >= LOCKS_MAX {
-            return Ok(answer);
+        if params.resume.is_none() || response.errors.len() >= LOCKS_MAX {
+            return Ok(response);
         }
         yield_now().await;
     }

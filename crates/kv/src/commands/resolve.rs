@@ -18,7 +18,7 @@ use crate::request::call::Command;
 use crate::request::checks;
 use crate::request::context::txn_span;
 use crate::request::failure::Failure;
-use crate::scheduler::Core;
+use crate::scheduler::Scheduler;
 
 /// Locks that one proposal resolves. Even with the longest keys they fit into a log entry.
 const LOCKS_PER_PROPOSAL: usize = 256;
@@ -26,16 +26,20 @@ const LOCKS_PER_PROPOSAL: usize = 256;
 type Txns = BTreeMap<Timestamp, Option<Timestamp>>;
 
 /// Converts a commit timestamp from the wire, where zero means rolled back.
-fn fate(commit_ts: u64) -> Option<Timestamp> {
+fn commit_ts_of(commit_ts: u64) -> Option<Timestamp> {
     (commit_ts != 0).then_some(Timestamp(commit_ts))
 }
 
 fn txns(request: &ResolveLockRequest) -> Txns {
     match request.txn_infos.is_empty() {
-        true => Txns::from([(Timestamp(request.start_version), fate(request.commit_version))]),
-        false => {
-            request.txn_infos.iter().map(|info| (Timestamp(info.txn), fate(info.status))).collect()
+        true => {
+            Txns::from([(Timestamp(request.start_version), commit_ts_of(request.commit_version))])
         }
+        false => request
+            .txn_infos
+            .iter()
+            .map(|info| (Timestamp(info.txn), commit_ts_of(info.status)))
+            .collect(),
     }
 }
 
@@ -44,20 +48,24 @@ impl Command for ResolveLockRequest {
         true
     }
 
-    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<ResolveLockResponse, Failure> {
+    async fn run(
+        self,
+        scheduler: &Arc<Scheduler>,
+        _: Dialect,
+    ) -> Result<ResolveLockResponse, Failure> {
         checks::keys(&self.keys)?;
         checks::count(self.txn_infos.len())?;
         let (txns, context) = (txns(&self), self.context.as_ref());
         if let Some(newest) = txns.values().flatten().max() {
-            core.check_commit_ts(*newest).await?;
+            scheduler.check_commit_ts(*newest).await?;
         }
         for keys in self.keys.chunks(LOCKS_PER_PROPOSAL) {
-            finish(core, context, &txns, keys).await?;
+            resolve_keys(scheduler, context, &txns, keys).await?;
         }
         if self.keys.is_empty() {
-            let mut locked = LockedKeys::new(core, context, &txns);
+            let mut locked = LockedKeys::new(scheduler, context, &txns);
             while let Some(keys) = locked.next().await? {
-                finish(core, context, &txns, &keys).await?;
+                resolve_keys(scheduler, context, &txns, &keys).await?;
             }
         }
         Ok(ResolveLockResponse::default())
@@ -67,17 +75,17 @@ impl Command for ResolveLockRequest {
 /// Removes all pessimistic locks that `start_ts` took in the range at or before `for_update_ts`. client-go requests
 /// this, with a `PessimisticRollback` without keys, when it has found one lock of a dead transaction.
 pub(crate) async fn release_in_range(
-    core: &Arc<Core>,
+    scheduler: &Arc<Scheduler>,
     context: Option<&Context>,
     start_ts: Timestamp,
     for_update_ts: Timestamp,
 ) -> Result<(), Failure> {
     let txns = Txns::from([(start_ts, None)]);
-    let mut locked = LockedKeys::new(core, context, &txns);
+    let mut locked = LockedKeys::new(scheduler, context, &txns);
     while let Some(keys) = locked.next().await? {
-        let write = core.write(context, txn_keys(keys.iter()), |at| {
-            all_inside(at.range, &keys)?;
-            Ok((release_pessimistic_locks(&at.view, &keys, start_ts, for_update_ts)?, ()))
+        let write = scheduler.write(context, txn_keys(keys.iter()), |snapshot| {
+            all_inside(snapshot.range, &keys)?;
+            Ok((release_pessimistic_locks(&snapshot.view, &keys, start_ts, for_update_ts)?, ()))
         });
         write.await?;
     }
@@ -86,7 +94,7 @@ pub(crate) async fn release_in_range(
 
 /// Pages through the keys of a range that the given transactions have locked.
 struct LockedKeys<'r> {
-    core: &'r Core,
+    scheduler: &'r Scheduler,
     context: Option<&'r Context>,
     txns: &'r Txns,
     resume: Option<Bytes>,
@@ -94,8 +102,8 @@ struct LockedKeys<'r> {
 }
 
 impl<'r> LockedKeys<'r> {
-    fn new(core: &'r Core, context: Option<&'r Context>, txns: &'r Txns) -> Self {
-        Self { core, context, txns, resume: None, done: false }
+    fn new(scheduler: &'r Scheduler, context: Option<&'r Context>, txns: &'r Txns) -> Self {
+        Self { scheduler, context, txns, resume: None, done: false }
     }
 
     /// The next keys (plain): at least one, and at most as many as one proposal may hold.
@@ -104,13 +112,13 @@ impl<'r> LockedKeys<'r> {
             if self.resume.is_some() {
                 yield_now().await;
             }
-            let target = self.core.target(self.context)?;
-            let handle = self.core.read(&target).await?;
-            let at = self.core.open(&target, &handle)?;
-            let span = txn_span(at.range, &KeyRange::all());
+            let target = self.scheduler.target(self.context)?;
+            let handle = self.scheduler.read(&target).await?;
+            let snapshot = self.scheduler.open(&target, &handle)?;
+            let span = txn_span(snapshot.range, &KeyRange::all());
             let (txns, locks_max, resume) = (self.txns, LOCKS_PER_PROPOSAL, self.resume.take());
             let params = ResolveParams { span: &span, txns, keys: None, locks_max, resume };
-            let found = resolve_locks(&at.view, &params)?;
+            let found = resolve_locks(&snapshot.view, &params)?;
             (self.done, self.resume) = (found.resume.is_none(), found.resume);
             if found.resolved > 0 {
                 return keys_of(&found.batch).map(Some);
@@ -131,18 +139,18 @@ fn keys_of(batch: &WriteBatch) -> Result<Vec<Bytes>, Failure> {
 }
 
 /// Resolves the locks of `txns` on `keys` (plain), which must fit into one proposal.
-async fn finish(
-    core: &Arc<Core>,
+async fn resolve_keys(
+    scheduler: &Arc<Scheduler>,
     context: Option<&Context>,
     txns: &Txns,
     keys: &[Bytes],
 ) -> Result<(), Failure> {
-    let write = core.write(context, txn_keys(keys.iter()), |at| {
-        all_inside(at.range, keys)?;
-        let span = txn_span(at.range, &KeyRange::all());
+    let write = scheduler.write(context, txn_keys(keys.iter()), |snapshot| {
+        all_inside(snapshot.range, keys)?;
+        let span = txn_span(snapshot.range, &KeyRange::all());
         let (keys, locks_max) = (Some(keys), LOCKS_PER_PROPOSAL);
         let params = ResolveParams { span: &span, txns, keys, locks_max, resume: None };
-        Ok((resolve_locks(&at.view, &params)?.batch, ()))
+        Ok((resolve_locks(&snapshot.view, &params)?.batch, ()))
     });
     write.await
 }

@@ -11,7 +11,7 @@ use cribwork_types::key;
 use crate::request::call::{Call, Command};
 use crate::request::checks;
 use crate::request::failure::{self, Failure};
-use crate::scheduler::Core;
+use crate::scheduler::Scheduler;
 
 /// Maximum keys of one request. client-go sends up to 2,049.
 const SPLIT_KEYS_MAX: usize = 4096;
@@ -41,12 +41,16 @@ fn bounds(request: &SplitRegionRequest) -> Result<Vec<Bytes>, Failure> {
 }
 
 impl Command for SplitRegionRequest {
-    async fn run(self, core: &Arc<Core>, dialect: Dialect) -> Result<SplitRegionResponse, Failure> {
+    async fn run(
+        self,
+        scheduler: &Arc<Scheduler>,
+        dialect: Dialect,
+    ) -> Result<SplitRegionResponse, Failure> {
         let mut bounds = bounds(&self)?;
-        let target = core.target(self.context())?;
+        let target = scheduler.target(self.context())?;
         let token = target.replica.token().await?;
         let range = target.replica.descriptor();
-        target.check(&core.multi, token.term(), &range)?;
+        target.check(&scheduler.multi, token.term(), &range)?;
         // A raw key sorts before its own encoding, so a repeated split arrives at the range that ends at that bound.
         bounds.retain(|bound| !self.is_raw_kv || *bound != range.span.end);
         for bound in &bounds {
@@ -60,12 +64,12 @@ impl Command for SplitRegionRequest {
             if bound == left.span.start {
                 continue;
             }
-            let (rest, right) = match core.ranges.split_here(range.id, bound).await {
+            let (rest, right) = match scheduler.ranges.split_here(range.id, bound).await {
                 Ok(both) => both,
                 Err(error) if regions.is_empty() => return Err(error.into()),
                 // TiKV's clients treat any successful response as complete. This error makes them retry the rest.
                 Err(_) if dialect.is_tikv() => {
-                    return Err(target.epoch_not_match(&core.multi));
+                    return Err(target.epoch_not_match(&scheduler.multi));
                 }
                 // An error would mean that no split was made. The caller sees in the response which ones are missing.
                 Err(error) => {

@@ -11,19 +11,19 @@ use cribwork_types::{KeyRange, Timestamp};
 
 use crate::commands::raw_read::SMALL_BATCH_KEYS;
 use crate::commands::read::Read;
-use crate::concurrency::max_ts::Reading;
+use crate::concurrency::max_ts::ReadSet;
 use crate::request::call::{Call, PointRead, Step};
 use crate::request::checks;
 use crate::request::context::{Target, scanned, txn_key, txn_span};
 use crate::request::failure::Failure;
 use crate::request::key_error::lock_info;
 use crate::request::load;
-use crate::request::response::{Answer, pairs_bytes};
+use crate::request::response::{KvResponse, pairs_bytes};
 use crate::request::view::Isolated;
 use crate::scheduler::budget::Allowance;
 use crate::scheduler::commit_wait::{locked_keys, locked_pairs};
-use crate::scheduler::paged_scan::{STEP_BYTES, Walk};
-use crate::scheduler::{Core, Opened};
+use crate::scheduler::paged_scan::{PagedScan, STEP_BYTES};
+use crate::scheduler::{RangeSnapshot, Scheduler};
 
 /// Maximum locks that one `ScanLock` returns.
 const LOCKS_MAX: usize = 16 * 1024;
@@ -43,11 +43,14 @@ pub(crate) fn options(context: Option<&Context>, need_commit_ts: bool) -> ReadOp
 }
 
 /// The snapshot as the request's isolation level sees it. Read committed ignores locks, as in TiKV.
-fn isolated<'h>(at: &Opened<'h>, context: Option<&Context>) -> Result<Isolated<'h>, Failure> {
+fn isolated<'h>(
+    snapshot: &RangeSnapshot<'h>,
+    context: Option<&Context>,
+) -> Result<Isolated<'h>, Failure> {
     let level = context.map_or(IsolationLevel::Si.into(), |context| context.isolation_level);
     match IsolationLevel::try_from(level) {
-        Ok(IsolationLevel::Si) => Ok(Isolated { view: at.view, sees_locks: true }),
-        Ok(IsolationLevel::Rc) => Ok(Isolated { view: at.view, sees_locks: false }),
+        Ok(IsolationLevel::Si) => Ok(Isolated { view: snapshot.view, sees_locks: true }),
+        Ok(IsolationLevel::Rc) => Ok(Isolated { view: snapshot.view, sees_locks: false }),
         Ok(IsolationLevel::RcCheckTs) => checks::unsupported("the isolation level RCCheckTS"),
         Err(_) => checks::unsupported(&format!("the isolation level {level}")),
     }
@@ -112,12 +115,17 @@ impl PointRead for GetRequest {
         }
     }
 
-    fn read(&self, _: &Core, at: &Opened<'_>, _: usize) -> Result<Step<GetResponse>, Failure> {
+    fn read(
+        &self,
+        _: &Scheduler,
+        snapshot: &RangeSnapshot<'_>,
+        _: usize,
+    ) -> Result<Step<GetResponse>, Failure> {
         checks::key(&self.key)?;
-        txn_key(at.range, &self.key)?;
-        at.check_read(self.ts())?;
+        txn_key(snapshot.range, &self.key)?;
+        snapshot.check_read(self.ts())?;
         let (view, options) =
-            (isolated(at, self.context())?, options(self.context(), self.need_commit_ts));
+            (isolated(snapshot, self.context())?, options(self.context(), self.need_commit_ts));
         let found = Reader::new(&view).get_version(&self.key, self.ts(), &options)?;
         let not_found = found.is_none();
         let (value, commit_ts) = found.unwrap_or_default();
@@ -144,22 +152,22 @@ impl PointRead for BatchGetRequest {
     }
 
     fn locked(outcome: &Result<BatchGetResponse, Failure>) -> Vec<Bytes> {
-        outcome.as_ref().map_or(Vec::new(), |answer| locked_pairs(&answer.pairs))
+        outcome.as_ref().map_or(Vec::new(), |response| locked_pairs(&response.pairs))
     }
 
     fn read(
         &self,
-        _: &Core,
-        at: &Opened<'_>,
+        _: &Scheduler,
+        snapshot: &RangeSnapshot<'_>,
         from: usize,
     ) -> Result<Step<BatchGetResponse>, Failure> {
         if from == 0 {
             checks::keys(&self.keys)?;
-            self.keys.iter().try_for_each(|key| txn_key(at.range, key))?;
-            at.check_read(self.ts())?;
+            self.keys.iter().try_for_each(|key| txn_key(snapshot.range, key))?;
+            snapshot.check_read(self.ts())?;
         }
         let (view, options) =
-            (isolated(at, self.context())?, options(self.context(), self.need_commit_ts));
+            (isolated(snapshot, self.context())?, options(self.context(), self.need_commit_ts));
         let reader = Reader::new(&view);
         let keys = &self.keys[from..self.keys.len().min(from + SMALL_BATCH_KEYS)];
         let (pairs, done) = match self.need_commit_ts {
@@ -170,14 +178,14 @@ impl PointRead for BatchGetRequest {
                 (items.into_iter().map(pair).collect(), done)
             }
         };
-        let answer = BatchGetResponse { pairs, ..Default::default() };
-        Ok(Step { answer, next: Some(from + done).filter(|next| *next < self.keys.len()) })
+        let response = BatchGetResponse { pairs, ..Default::default() };
+        Ok(Step { response, next: Some(from + done).filter(|next| *next < self.keys.len()) })
     }
 }
 
 /// Reads the rows that `request` asks for.
 async fn scan(
-    core: &Core,
+    scheduler: &Scheduler,
     target: &Target,
     request: &ScanRequest,
     allowance: &mut Allowance<'_>,
@@ -186,33 +194,33 @@ async fn scan(
     let ts = Timestamp(request.version);
     let (key_only, reverse) = (request.key_only, request.reverse);
     let keys = scanned(request.start_key.clone(), request.end_key.clone(), reverse);
-    let handle = core.read_at(target, Reading::Spans(&[KeySpan::of(&keys)]), ts).await?;
-    let at = core.open(target, &handle)?;
-    at.check_read(ts)?;
-    let mut view = isolated(&at, request.context())?;
+    let handle = scheduler.read_at(target, ReadSet::Spans(&[KeySpan::of(&keys)]), ts).await?;
+    let snapshot = scheduler.open(target, &handle)?;
+    snapshot.check_read(ts)?;
+    let mut view = isolated(&snapshot, request.context())?;
     // A sampled scan returns every n-th row, starting with the first.
     let sample = (request.sample_step as usize).max(1);
-    let mut walk = Walk::new(keys, reverse, (request.limit as usize).saturating_mul(sample));
+    let mut pages = PagedScan::new(keys, reverse, (request.limit as usize).saturating_mul(sample));
     let (mut pairs, mut count) = (Vec::new(), 0_usize);
     let mut steps = 0;
-    while let Some((rest, limit)) = walk.step() {
-        let span = txn_span(at.range, rest);
+    while let Some((rest, limit)) = pages.step() {
+        let span = txn_span(snapshot.range, rest);
         steps += 1;
         // Each step seeks the next lock, past all deleted ones. If there is none, one such search is enough.
         if steps == 2 && view.sees_locks {
-            view.sees_locks = !scan_locks(&at.view, &span, Timestamp::MAX, 1)?.is_empty();
+            view.sees_locks = !scan_locks(&snapshot.view, &span, Timestamp::MAX, 1)?.is_empty();
         }
         let scan = ScanOptions { ts, limit, key_only, reverse };
         let items = Reader::new(&view).scan_within(&span, &scan, &options, STEP_BYTES)?;
         let mut rows: Vec<KvPair> = items.into_iter().map(pair).collect();
-        walk.advance(&rows);
+        pages.advance(&rows);
         rows.retain(|row| {
             count += 1;
             row.error.is_some() || (count - 1).is_multiple_of(sample)
         });
         allowance.take(pairs_bytes(&rows), rows.len())?;
         pairs.extend(rows);
-        if walk.step().is_some() {
+        if pages.step().is_some() {
             allowance.next_step().await;
         }
     }
@@ -222,15 +230,15 @@ async fn scan(
 impl Read for ScanRequest {
     async fn collect(
         &self,
-        core: &Core,
+        scheduler: &Scheduler,
         allowance: &mut Allowance<'_>,
     ) -> Result<ScanResponse, Failure> {
-        let target = core.target(self.context())?;
-        let mut pairs = scan(core, &target, self, allowance).await?;
-        if core.outwait(&target.replica, &locked_pairs(&pairs)).await {
+        let target = scheduler.target(self.context())?;
+        let mut pairs = scan(scheduler, &target, self, allowance).await?;
+        if scheduler.wait_for_commits(&target.replica, &locked_pairs(&pairs)).await {
             drop(pairs);
             allowance.restart();
-            pairs = scan(core, &target, self, allowance).await?;
+            pairs = scan(scheduler, &target, self, allowance).await?;
         }
         let keys = || load::txn(pairs.iter().map(|pair| &pair.key));
         target.replica.load().count(pairs_bytes(&pairs), keys);
@@ -241,10 +249,10 @@ impl Read for ScanRequest {
 impl Read for ScanLockRequest {
     async fn collect(
         &self,
-        core: &Core,
+        scheduler: &Scheduler,
         allowance: &mut Allowance<'_>,
     ) -> Result<ScanLockResponse, Failure> {
-        let target = core.target(self.context())?;
+        let target = scheduler.target(self.context())?;
         let limit = match self.limit as usize {
             0 => LOCKS_MAX + 1,
             limit @ 1..=LOCKS_MAX => limit,
@@ -253,18 +261,19 @@ impl Read for ScanLockRequest {
         let max_ts = Timestamp(self.max_version);
         let keys = KeyRange { start: self.start_key.clone(), end: self.end_key.clone() };
         // A scan for all locks up to `max_ts` must also wait for in-flight commits up to that timestamp.
-        let handle = core.read_at(&target, Reading::Spans(&[KeySpan::of(&keys)]), max_ts).await?;
-        let at = core.open(&target, &handle)?;
-        let span = txn_span(at.range, &keys);
-        let locks = scan_locks(&at.view, &span, max_ts, limit)
+        let handle =
+            scheduler.read_at(&target, ReadSet::Spans(&[KeySpan::of(&keys)]), max_ts).await?;
+        let snapshot = scheduler.open(&target, &handle)?;
+        let span = txn_span(snapshot.range, &keys);
+        let locks = scan_locks(&snapshot.view, &span, max_ts, limit)
             .map_err(|error: MvccError| Failure::from(error))?;
         if locks.len() > LOCKS_MAX {
             return too_many_locks();
         }
         let locks = locks.into_iter().map(lock_info).collect();
-        let answer = ScanLockResponse { locks, ..Default::default() };
-        allowance.take(answer.weight(), answer.locks.len())?;
-        Ok(answer)
+        let response = ScanLockResponse { locks, ..Default::default() };
+        allowance.take(response.weight(), response.locks.len())?;
+        Ok(response)
     }
 }
 

@@ -19,8 +19,8 @@ use crate::request::call::{Call, Command};
 use crate::request::context::raw_key;
 use crate::request::failure::Failure;
 use crate::request::key_error::lock_info;
-use crate::request::response::{Answer, Slot};
-use crate::scheduler::Core;
+use crate::request::response::{ErrorField, KvResponse};
+use crate::scheduler::Scheduler;
 
 /// Rows that are scanned before the task yields.
 const STEP_ROWS: usize = 1024;
@@ -29,18 +29,18 @@ const STEPS_MAX: usize = 32;
 /// A step ends, and so does the response, once it has found this many bytes.
 const FOUND_BYTES: usize = 256 << 10;
 
-impl Answer for TracesResponse {
+impl KvResponse for TracesResponse {
     fn region_error(&mut self) -> &mut Option<Box<errorpb::Error>> {
         &mut self.region_error
     }
 
-    fn slot(&mut self) -> Slot<'_> {
-        Slot::Text(&mut self.error)
+    fn error_field(&mut self) -> ErrorField<'_> {
+        ErrorField::Text(&mut self.error)
     }
 }
 
 impl Call for TracesRequest {
-    type Answer = TracesResponse;
+    type Response = TracesResponse;
     const KIND: Kind = Kind::Traces;
 
     fn context(&self) -> Option<&Context> {
@@ -59,30 +59,30 @@ fn trace(found: cribwork_mvcc::Trace) -> Trace {
 }
 
 impl Command for TracesRequest {
-    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<TracesResponse, Failure> {
-        let target = core.target(self.context())?;
-        let handle = core.read(&target).await?;
-        let at = core.open(&target, &handle)?;
+    async fn run(self, scheduler: &Arc<Scheduler>, _: Dialect) -> Result<TracesResponse, Failure> {
+        let target = scheduler.target(self.context())?;
+        let handle = scheduler.read(&target).await?;
+        let snapshot = scheduler.open(&target, &handle)?;
         // `start` is a stored key, so it is compared with the bounds without encoding.
-        raw_key(at.range, &self.start)?;
+        raw_key(snapshot.range, &self.start)?;
         let start_ts = Timestamp(self.start_ts);
-        let asked = KeyRange { start: self.start, end: self.end };
-        let mut stored = asked.intersection(&at.range.span);
-        let mut answer = TracesResponse::default();
+        let requested = KeyRange { start: self.start, end: self.end };
+        let mut stored = requested.intersection(&snapshot.range.span);
+        let mut response = TracesResponse::default();
         for step in 1.. {
             let (rows_max, bytes_max) = (STEP_ROWS, FOUND_BYTES);
             let params = TracesParams { start_ts, stored: &stored, rows_max, bytes_max };
-            let outcome = traces(&at.view, &params)?;
-            answer.locks.extend(outcome.locks.into_iter().map(lock_info));
-            answer.records.extend(outcome.records.into_iter().map(trace));
+            let outcome = traces(&snapshot.view, &params)?;
+            response.locks.extend(outcome.locks.into_iter().map(lock_info));
+            response.records.extend(outcome.records.into_iter().map(trace));
             let Some(next) = outcome.next else { break };
-            if step == STEPS_MAX || answer.encoded_len() >= FOUND_BYTES {
-                answer.next = next;
+            if step == STEPS_MAX || response.encoded_len() >= FOUND_BYTES {
+                response.next = next;
                 break;
             }
             stored.start = next;
             yield_now().await;
         }
-        Ok(answer)
+        Ok(response)
     }
 }

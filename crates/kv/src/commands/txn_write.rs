@@ -22,15 +22,17 @@ use cribwork_rpc::dialect::Dialect;
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{Cf, KeyRange, RangeDescriptor, Timestamp, WriteBatch};
 
-use crate::commands::async_commit::{Wanted, commit_mode, earliest_commit, name_all_keys};
-use crate::concurrency::contention::{Clash, is_conflict};
+use crate::commands::async_commit::{
+    CommitOptions, commit_mode, earliest_commit, with_primary_listed,
+};
+use crate::concurrency::contention::{ConflictKind, is_conflict};
 use crate::concurrency::latches::slot;
 use crate::request::call::Command;
 use crate::request::checks;
 use crate::request::context::{txn_key, txn_span};
 use crate::request::failure::Failure;
 use crate::request::key_error::{key_error, lock_info};
-use crate::scheduler::{Core, Locking, When};
+use crate::scheduler::{Locking, Scheduler, Urgency};
 
 /// Latches on plain keys of transactions.
 pub fn txn_keys<'k>(keys: impl Iterator<Item = &'k Bytes>) -> Locking {
@@ -63,8 +65,8 @@ fn check_prewrite(request: &PrewriteRequest) -> Result<(), Failure> {
 /// `SKIP_PESSIMISTIC_CHECK` for every key of an optimistic one.
 fn key_checks(request: &PrewriteRequest) -> Result<Vec<KeyCheck>, Failure> {
     let count = request.mutations.len();
-    let goes_by_actions = has(Bug::OptimisticUnchecked) && !request.pessimistic_actions.is_empty();
-    if request.for_update_ts == 0 && !goes_by_actions {
+    let uses_actions = has(Bug::OptimisticUnchecked) && !request.pessimistic_actions.is_empty();
+    if request.for_update_ts == 0 && !uses_actions {
         return Ok(vec![KeyCheck::SinceStart; count]);
     }
     // The Rust client divides its mutations among ranges, but sends the whole list of actions to each.
@@ -148,20 +150,23 @@ fn pessimistic_error(error: &mut kvrpcpb::KeyError) {
     }
 }
 
-fn prewrite_answer(outcome: PrewriteOutcome, wanted: &Wanted) -> (WriteBatch, PrewriteResponse) {
-    let mut answer = PrewriteResponse::default();
+fn prewrite_response(
+    outcome: PrewriteOutcome,
+    options: &CommitOptions,
+) -> (WriteBatch, PrewriteResponse) {
+    let mut response = PrewriteResponse::default();
     match outcome {
         PrewriteOutcome::Done { batch, min_commit_ts, committed } => {
             match committed {
-                Some(commit_ts) if wanted.one_phase => answer.one_pc_commit_ts = commit_ts.get(),
-                Some(commit_ts) => answer.min_commit_ts = commit_ts.get(),
-                None => answer.min_commit_ts = min_commit_ts.get(),
+                Some(commit_ts) if options.one_phase => response.one_pc_commit_ts = commit_ts.get(),
+                Some(commit_ts) => response.min_commit_ts = commit_ts.get(),
+                None => response.min_commit_ts = min_commit_ts.get(),
             }
-            (batch, answer)
+            (batch, response)
         }
         PrewriteOutcome::Refused(errors) => {
-            answer.errors = errors.into_iter().map(key_error).collect();
-            (WriteBatch::new(), answer)
+            response.errors = errors.into_iter().map(key_error).collect();
+            (WriteBatch::new(), response)
         }
     }
 }
@@ -171,56 +176,60 @@ impl Command for PrewriteRequest {
         true
     }
 
-    async fn run(mut self, core: &Arc<Core>, _: Dialect) -> Result<PrewriteResponse, Failure> {
+    async fn run(
+        mut self,
+        scheduler: &Arc<Scheduler>,
+        _: Dialect,
+    ) -> Result<PrewriteResponse, Failure> {
         check_prewrite(&self)?;
-        let (context, wanted) = (self.context.take(), Wanted::of(&self));
+        let (context, options) = (self.context.take(), CommitOptions::of(&self));
         let mut params = prewrite_params(self)?;
-        core.check_written_ts(params.start_ts)?;
-        core.check_written_ts(params.min_commit_ts)?;
-        core.check_written_ts(params.for_update_ts)?;
-        params.lock_ttl_ms = core.capped_ttl_ms(params.start_ts, params.lock_ttl_ms);
+        scheduler.check_written_ts(params.start_ts)?;
+        scheduler.check_written_ts(params.min_commit_ts)?;
+        scheduler.check_written_ts(params.for_update_ts)?;
+        params.lock_ttl_ms = scheduler.capped_ttl_ms(params.start_ts, params.lock_ttl_ms);
         // An existence check is a read that may leave no lock, so it has to raise `max_ts`.
-        core.note_read(params.start_ts).await?;
+        scheduler.raise_max_ts(params.start_ts).await?;
         let keys = params.mutations.iter().map(|mutation| &mutation.key);
         let locking = match params.mode {
             CommitMode::TwoPhase => txn_keys(keys),
             CommitMode::Async { .. } | CommitMode::OnePhase => {
-                core.cover_reads(context.as_ref()).await?;
-                Locking::Deciding(keys.cloned().collect(), earliest_commit(&params))
+                scheduler.sync_max_ts(context.as_ref()).await?;
+                Locking::MemoryLocks(keys.cloned().collect(), earliest_commit(&params))
             }
         };
-        let brings_data =
+        let adds_data =
             params.mutations.iter().any(|it| matches!(it.op, PrewriteOp::Put | PrewriteOp::Insert));
         let mut commits = false;
-        let write = core.write(context.as_ref(), locking, |at| {
+        let write = scheduler.write(context.as_ref(), locking, |snapshot| {
             for mutation in &params.mutations {
-                txn_key(at.range, &mutation.key)?;
+                txn_key(snapshot.range, &mutation.key)?;
             }
-            at.check_prewrite(params.start_ts, &params.mode)?;
-            if brings_data {
-                core.check_room(at.range, context.as_ref())?;
+            snapshot.check_prewrite(params.start_ts, &params.mode)?;
+            if adds_data {
+                scheduler.check_room(snapshot.range, context.as_ref())?;
             }
-            wanted.settle(&mut params, at.commit_ts);
-            let outcome = prewrite_bounded(&at.view, &params, wanted.max_commit_ts)?;
+            options.apply(&mut params, snapshot.commit_ts);
+            let outcome = prewrite_bounded(&snapshot.view, &params, options.max_commit_ts)?;
             match &outcome {
                 PrewriteOutcome::Refused(errors) if errors.iter().any(is_conflict) => {
-                    core.metrics.clash(at.range.id, Clash::Write);
+                    scheduler.metrics.conflict(snapshot.range.id, ConflictKind::Write);
                 }
                 PrewriteOutcome::Done { batch, committed: Some(_), .. } => {
                     commits = !batch.is_empty();
                 }
                 _ => {}
             }
-            Ok(prewrite_answer(outcome, &wanted))
+            Ok(prewrite_response(outcome, &options))
         });
-        let mut answer = write.await?;
+        let mut response = write.await?;
         if params.for_update_ts != Timestamp::ZERO {
-            answer.errors.iter_mut().for_each(pessimistic_error);
+            response.errors.iter_mut().for_each(pessimistic_error);
         }
         if commits {
-            core.metrics.commits.inc();
+            scheduler.metrics.commits.inc();
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -229,27 +238,31 @@ impl Command for CommitRequest {
         true
     }
 
-    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<CommitResponse, Failure> {
+    async fn run(self, scheduler: &Arc<Scheduler>, _: Dialect) -> Result<CommitResponse, Failure> {
         checks::keys(&self.keys)?;
         let (start_ts, commit_ts) = (Timestamp(self.start_version), Timestamp(self.commit_version));
-        core.check_commit_ts(commit_ts).await?;
+        scheduler.check_commit_ts(commit_ts).await?;
         let mut wrote = false;
-        let write = core.write_when(self.context.as_ref(), txn_keys(self.keys.iter()), |at| {
-            all_inside(at.range, &self.keys)?;
-            let outcome = commit(&at.view, &self.keys, start_ts, commit_ts)
-                .map_err(|error| at.commit_failed(start_ts, error))?;
-            wrote = !outcome.batch.is_empty();
-            let commit_version = outcome.commit_ts.get();
-            let answer = CommitResponse { commit_version, ..Default::default() };
-            // Clients report success once the commit is decided, and commit the remaining keys in the background.
-            let when = if outcome.decides { When::Now } else { When::Soon };
-            Ok((outcome.batch, (answer, when)))
-        });
-        let answer = write.await?;
+        let write = scheduler.write_with_urgency(
+            self.context.as_ref(),
+            txn_keys(self.keys.iter()),
+            |snapshot| {
+                all_inside(snapshot.range, &self.keys)?;
+                let outcome = commit(&snapshot.view, &self.keys, start_ts, commit_ts)
+                    .map_err(|error| snapshot.commit_failed(start_ts, error))?;
+                wrote = !outcome.batch.is_empty();
+                let commit_version = outcome.commit_ts.get();
+                let response = CommitResponse { commit_version, ..Default::default() };
+                // Clients report success once the commit is decided, and commit the remaining keys in the background.
+                let urgency = if outcome.decides { Urgency::Immediate } else { Urgency::Deferred };
+                Ok((outcome.batch, (response, urgency)))
+            },
+        );
+        let response = write.await?;
         if wrote {
-            core.metrics.commits.inc();
+            scheduler.metrics.commits.inc();
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -258,15 +271,15 @@ impl Command for CleanupRequest {
         true
     }
 
-    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<CleanupResponse, Failure> {
+    async fn run(self, scheduler: &Arc<Scheduler>, _: Dialect) -> Result<CleanupResponse, Failure> {
         checks::key(&self.key)?;
         let (start_ts, now) = (Timestamp(self.start_version), Timestamp(self.current_ts));
-        core.check_written_ts(start_ts)?;
-        core.check_ts(now)?;
+        scheduler.check_written_ts(start_ts)?;
+        scheduler.check_ts(now)?;
         let locking = txn_keys(std::iter::once(&self.key));
-        let write = core.write(self.context.as_ref(), locking, |at| {
-            txn_key(at.range, &self.key)?;
-            let outcome = cleanup(&at.view, &self.key, start_ts, now)?;
+        let write = scheduler.write(self.context.as_ref(), locking, |snapshot| {
+            txn_key(snapshot.range, &self.key)?;
+            let outcome = cleanup(&snapshot.view, &self.key, start_ts, now)?;
             let commit_version = outcome.committed.unwrap_or_default().get();
             Ok((outcome.batch, CleanupResponse { commit_version, ..Default::default() }))
         });
@@ -279,15 +292,20 @@ impl Command for BatchRollbackRequest {
         true
     }
 
-    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<BatchRollbackResponse, Failure> {
+    async fn run(
+        self,
+        scheduler: &Arc<Scheduler>,
+        _: Dialect,
+    ) -> Result<BatchRollbackResponse, Failure> {
         checks::keys(&self.keys)?;
         let start_ts = Timestamp(self.start_version);
-        core.check_written_ts(start_ts)?;
-        let write = core.write(self.context.as_ref(), txn_keys(self.keys.iter()), |at| {
-            all_inside(at.range, &self.keys)?;
-            let batch = rollback(&at.view, &self.keys, start_ts)?;
-            Ok((batch, BatchRollbackResponse::default()))
-        });
+        scheduler.check_written_ts(start_ts)?;
+        let write =
+            scheduler.write(self.context.as_ref(), txn_keys(self.keys.iter()), |snapshot| {
+                all_inside(snapshot.range, &self.keys)?;
+                let batch = rollback(&snapshot.view, &self.keys, start_ts)?;
+                Ok((batch, BatchRollbackResponse::default()))
+            });
         write.await
     }
 }
@@ -311,21 +329,21 @@ fn action(outcome: &StatusOutcome, of_pessimistic: bool) -> i32 {
 }
 
 /// Builds the response. Clients understand exactly three states: committed, rolled back and alive.
-fn status_answer(
+fn status_response(
     outcome: StatusOutcome,
     of_pessimistic: bool,
 ) -> (WriteBatch, CheckTxnStatusResponse) {
     let action = action(&outcome, of_pessimistic);
-    let mut answer = CheckTxnStatusResponse { action, ..Default::default() };
+    let mut response = CheckTxnStatusResponse { action, ..Default::default() };
     match outcome.status {
-        TxnStatus::Committed { commit_ts } => answer.commit_version = commit_ts.get(),
+        TxnStatus::Committed { commit_ts } => response.commit_version = commit_ts.get(),
         TxnStatus::RolledBack => {}
         TxnStatus::Alive(lock) => {
-            answer.lock_ttl = lock.ttl_ms;
-            answer.lock_info = Some(lock_info(name_all_keys(*lock)));
+            response.lock_ttl = lock.ttl_ms;
+            response.lock_info = Some(lock_info(with_primary_listed(*lock)));
         }
     }
-    (outcome.batch, answer)
+    (outcome.batch, response)
 }
 
 impl Command for CheckTxnStatusRequest {
@@ -335,7 +353,7 @@ impl Command for CheckTxnStatusRequest {
 
     async fn run(
         self,
-        core: &Arc<Core>,
+        scheduler: &Arc<Scheduler>,
         dialect: Dialect,
     ) -> Result<CheckTxnStatusResponse, Failure> {
         checks::key(&self.primary_key)?;
@@ -354,24 +372,24 @@ impl Command for CheckTxnStatusRequest {
             force_sync_commit: self.force_sync_commit,
             verify_is_primary: self.verify_is_primary,
         };
-        core.check_written_ts(params.lock_ts)?;
-        core.check_ts(params.current_ts)?;
+        scheduler.check_written_ts(params.lock_ts)?;
+        scheduler.check_ts(params.current_ts)?;
         // A pushed lock commits above the caller's snapshot, so that snapshot counts as a read.
-        core.note_read(params.caller_start_ts).await?;
-        let write = core.write(self.context.as_ref(), locking, |at| {
-            txn_key(at.range, &params.primary)?;
+        scheduler.raise_max_ts(params.caller_start_ts).await?;
+        let write = scheduler.write(self.context.as_ref(), locking, |snapshot| {
+            txn_key(snapshot.range, &params.primary)?;
             // Only TiKV's clients say which kind of lock they are resolving.
             let outcome = match dialect.is_tikv() && !of_pessimistic {
-                true => check_final_primary(&at.view, &params)?,
-                false => check_txn_status(&at.view, &params)?,
+                true => check_final_primary(&snapshot.view, &params)?,
+                false => check_txn_status(&snapshot.view, &params)?,
             };
-            Ok(status_answer(outcome, of_pessimistic))
+            Ok(status_response(outcome, of_pessimistic))
         });
-        let answer = write.await?;
-        if let Some(lock) = &answer.lock_info {
-            core.finish_abandoned(lock);
+        let response = write.await?;
+        if let Some(lock) = &response.lock_info {
+            scheduler.recover_if_expired(lock);
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -380,14 +398,18 @@ impl Command for TxnHeartBeatRequest {
         true
     }
 
-    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<TxnHeartBeatResponse, Failure> {
+    async fn run(
+        self,
+        scheduler: &Arc<Scheduler>,
+        _: Dialect,
+    ) -> Result<TxnHeartBeatResponse, Failure> {
         checks::key(&self.primary_lock)?;
         let start_ts = Timestamp(self.start_version);
-        let ttl_ms = core.capped_ttl_ms(start_ts, self.advise_lock_ttl);
+        let ttl_ms = scheduler.capped_ttl_ms(start_ts, self.advise_lock_ttl);
         let locking = txn_keys(std::iter::once(&self.primary_lock));
-        let write = core.write(self.context.as_ref(), locking, |at| {
-            txn_key(at.range, &self.primary_lock)?;
-            let outcome = heartbeat(&at.view, &self.primary_lock, start_ts, ttl_ms)?;
+        let write = scheduler.write(self.context.as_ref(), locking, |snapshot| {
+            txn_key(snapshot.range, &self.primary_lock)?;
+            let outcome = heartbeat(&snapshot.view, &self.primary_lock, start_ts, ttl_ms)?;
             let lock_ttl = outcome.ttl_ms;
             Ok((outcome.batch, TxnHeartBeatResponse { lock_ttl, ..Default::default() }))
         });
@@ -400,15 +422,19 @@ impl Command for DeleteRangeRequest {
         true
     }
 
-    async fn run(self, core: &Arc<Core>, _: Dialect) -> Result<DeleteRangeResponse, Failure> {
+    async fn run(
+        self,
+        scheduler: &Arc<Scheduler>,
+        _: Dialect,
+    ) -> Result<DeleteRangeResponse, Failure> {
         checks::key(&self.start_key)?;
         checks::key(&self.end_key)?;
         let keys = KeyRange { start: self.start_key, end: self.end_key };
-        let write = core.write(self.context.as_ref(), Locking::Span, |at| {
+        let write = scheduler.write(self.context.as_ref(), Locking::Span, |snapshot| {
             // As in TiKV, `notify_only` deletes nothing.
             let batch = match self.notify_only {
                 true => WriteBatch::new(),
-                false => destroy_range(&at.view, &txn_span(at.range, &keys))?,
+                false => destroy_range(&snapshot.view, &txn_span(snapshot.range, &keys))?,
             };
             Ok((batch, DeleteRangeResponse::default()))
         });

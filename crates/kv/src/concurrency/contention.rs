@@ -16,7 +16,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 
 /// Number of ranges that are exported.
-const SHOWN: usize = 10;
+const EXPORTED: usize = 10;
 /// Number of ranges that are tracked. The one with the lowest weight is evicted.
 const RANGES_MAX: usize = 1024;
 /// Each conflict weighs this much more than the previous one.
@@ -26,7 +26,7 @@ const WEIGHT_MAX: f64 = 1e100;
 
 /// How two transactions conflicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Clash {
+pub(crate) enum ConflictKind {
     /// A prewrite or lock request found a newer commit.
     Write,
     /// A request waited for another transaction's lock.
@@ -37,7 +37,7 @@ pub(crate) enum Clash {
     Refresh,
 }
 
-impl Clash {
+impl ConflictKind {
     const NAMES: [&str; 4] = ["write_conflict", "lock_wait", "deadlock", "refresh_conflict"];
 }
 
@@ -65,7 +65,7 @@ struct Table {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
-    counts: [u64; Clash::NAMES.len()],
+    counts: [u64; ConflictKind::NAMES.len()],
     weight: f64,
 }
 
@@ -76,7 +76,7 @@ impl Default for Contention {
 }
 
 impl Contention {
-    pub(crate) fn note(&self, range: RangeId, clash: Clash) {
+    pub(crate) fn record(&self, range: RangeId, conflict: ConflictKind) {
         let Table { ranges, weight } = &mut *self.0.lock();
         if ranges.len() >= RANGES_MAX && !ranges.contains_key(&range) {
             let least = ranges.iter().min_by(|a, b| a.1.weight.total_cmp(&b.1.weight));
@@ -85,7 +85,7 @@ impl Contention {
             }
         }
         let tally = ranges.entry(range).or_default();
-        tally.counts[clash as usize] += 1;
+        tally.counts[conflict as usize] += 1;
         tally.weight += *weight;
         *weight *= GROWTH;
         if *weight > WEIGHT_MAX {
@@ -95,10 +95,10 @@ impl Contention {
     }
 
     /// The exported ranges, ordered by id.
-    fn shown(&self) -> Vec<(RangeId, Tally)> {
+    fn exported(&self) -> Vec<(RangeId, Tally)> {
         let mut all: Vec<_> = self.0.lock().ranges.iter().map(|(id, it)| (*id, *it)).collect();
         all.sort_by(|a, b| b.1.weight.total_cmp(&a.1.weight).then(a.0.cmp(&b.0)));
-        all.truncate(SHOWN);
+        all.truncate(EXPORTED);
         all.sort_by_key(|(range, _)| *range);
         all
     }
@@ -115,8 +115,8 @@ impl Collector for Contention {
         let help = "Conflicts between transactions, in the most contended ranges";
         let name = "cribwork_kv_contention";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-        for (range, tally) in self.shown() {
-            for (kind, count) in Clash::NAMES.into_iter().zip(tally.counts) {
+        for (range, tally) in self.exported() {
+            for (kind, count) in ConflictKind::NAMES.into_iter().zip(tally.counts) {
                 let labels = Labels { range: range.get(), kind };
                 ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
             }
@@ -140,32 +140,32 @@ mod tests {
 
     use super::*;
 
-    fn shown(contention: &Contention) -> Vec<u64> {
-        contention.shown().into_iter().map(|(range, _)| range.get()).collect()
+    fn exported(contention: &Contention) -> Vec<u64> {
+        contention.exported().into_iter().map(|(range, _)| range.get()).collect()
     }
 
     #[test]
-    fn few_of_many_ranges_are_told_of() {
+    fn only_the_most_contended_ranges_are_exported() {
         let contention = Contention::default();
-        for clash in 0..50_000 {
+        for conflict in 0..50_000 {
             // Half of the conflicts are in ten ranges, the others in a new range each.
-            let range = if clash % 2 == 0 { 1 + clash / 2 % 10 } else { 100 + clash };
-            contention.note(RangeId(range), Clash::Write);
+            let range = if conflict % 2 == 0 { 1 + conflict / 2 % 10 } else { 100 + conflict };
+            contention.record(RangeId(range), ConflictKind::Write);
         }
-        assert_eq!(shown(&contention), (1..=10).collect::<Vec<_>>());
+        assert_eq!(exported(&contention), (1..=10).collect::<Vec<_>>());
         assert!(contention.0.lock().ranges.len() <= RANGES_MAX);
     }
 
     #[test]
-    fn who_was_busy_makes_room_for_who_is() {
+    fn recent_conflicts_outweigh_old_ones() {
         let contention = Contention::default();
-        (0..1_000_000).for_each(|_| contention.note(RangeId(1), Clash::Wait));
-        assert_eq!(shown(&contention), [1]);
+        (0..1_000_000).for_each(|_| contention.record(RangeId(1), ConflictKind::Wait));
+        assert_eq!(exported(&contention), [1]);
         for range in 2..=11 {
-            (0..1000).for_each(|_| contention.note(RangeId(range), Clash::Wait));
+            (0..1000).for_each(|_| contention.record(RangeId(range), ConflictKind::Wait));
         }
-        assert_eq!(shown(&contention), (2..=11).collect::<Vec<_>>());
-        contention.note(RangeId(1), Clash::Deadlock);
+        assert_eq!(exported(&contention), (2..=11).collect::<Vec<_>>());
+        contention.record(RangeId(1), ConflictKind::Deadlock);
         assert_eq!(contention.counts(RangeId(1)), [0, 1_000_000, 1, 0], "counts do not decay");
     }
 
@@ -174,7 +174,7 @@ mod tests {
         let (contention, mut registry) =
             (std::sync::Arc::new(Contention::default()), Registry::default());
         registry.register_collector(Box::new(contention.clone()));
-        contention.note(RangeId(7), Clash::Deadlock);
+        contention.record(RangeId(7), ConflictKind::Deadlock);
         let mut text = String::new();
         encode(&mut text, &registry).unwrap();
         for line in [

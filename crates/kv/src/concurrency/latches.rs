@@ -51,7 +51,7 @@ pub(crate) struct Latches {
 }
 
 /// The slots that a command holds. Dropping it releases them.
-pub(crate) struct Held {
+pub(crate) struct HeldLatches {
     latches: Arc<Latches>,
     owner: u64,
     slots: Vec<u64>,
@@ -74,23 +74,23 @@ impl Latches {
     pub(crate) async fn acquire(
         self: &Arc<Self>,
         mut slots: Vec<u64>,
-        hurry: impl Fn() + Send,
-    ) -> Result<Held, TooManyWaiters> {
+        flush: impl Fn() + Send,
+    ) -> Result<HeldLatches, TooManyWaiters> {
         slots.sort_unstable();
         slots.dedup();
         let owner = self.next_owner.fetch_add(1, Ordering::Relaxed);
         let (latches, taken) = (self.clone(), Vec::with_capacity(slots.len()));
-        let mut held = Held { latches, owner, slots: taken, waited: false };
+        let mut held = HeldLatches { latches, owner, slots: taken, waited: false };
         for slot in slots {
-            let turn = self.enter(slot, owner)?;
+            let granted = self.enter(slot, owner)?;
             // Recorded before the wait, so that dropping this future also leaves the queue.
             held.slots.push(slot);
-            if let Some(turn) = turn {
+            if let Some(granted) = granted {
                 let _waiting = Waiting(&self.waiters);
                 held.waited = true;
-                hurry();
+                flush();
                 // The sender stays in the queue until it is used, or this owner leaves.
-                let _ = turn.await;
+                let _ = granted.await;
             }
         }
         Ok(held)
@@ -115,7 +115,7 @@ impl Latches {
     }
 
     /// True if `slot` has a waiter or a watcher.
-    fn is_wanted(&self, slot: u64) -> bool {
+    fn has_waiters(&self, slot: u64) -> bool {
         let shard = self.shard(slot).lock();
         shard.get(&slot).is_some_and(|it| !it.waiting.is_empty() || !it.watching.is_empty())
     }
@@ -140,9 +140,9 @@ impl Latches {
                     self.waiters.fetch_sub(1, Ordering::Relaxed);
                     return Err(TooManyWaiters);
                 }
-                let (sender, turn) = oneshot::channel();
+                let (sender, granted) = oneshot::channel();
                 taken.get_mut().waiting.push_back((owner, sender));
-                Ok(Some(turn))
+                Ok(Some(granted))
             }
         }
     }
@@ -158,29 +158,29 @@ impl Latches {
         }
         queue.watching.clear();
         match queue.waiting.pop_front() {
-            Some((next, turn)) => {
+            Some((next, granted)) => {
                 queue.owner = next;
                 // If the next waiter is being dropped right now, it leaves as the owner and passes the slot on.
-                let _ = turn.send(());
+                let _ = granted.send(());
             }
             None => drop(taken.remove()),
         }
     }
 }
 
-impl Held {
+impl HeldLatches {
     /// True if the command had to wait for a slot.
     pub(crate) fn waited(&self) -> bool {
         self.waited
     }
 
     /// True if any of the slots has a waiter or a watcher.
-    pub(crate) fn is_wanted(&self) -> bool {
-        self.slots.iter().any(|slot| self.latches.is_wanted(*slot))
+    pub(crate) fn has_waiters(&self) -> bool {
+        self.slots.iter().any(|slot| self.latches.has_waiters(*slot))
     }
 }
 
-impl Drop for Held {
+impl Drop for HeldLatches {
     fn drop(&mut self) {
         for slot in self.slots.drain(..) {
             self.latches.leave(slot, self.owner);

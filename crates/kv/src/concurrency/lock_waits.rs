@@ -40,59 +40,59 @@ use tokio::sync::oneshot;
 const WAITERS_MAX: usize = 4096;
 
 /// A transaction's start timestamp, and a sequence number that distinguishes repeated requests.
-type Place = (Timestamp, usize);
+type QueuePosition = (Timestamp, usize);
 
 /// A queued request.
-struct Claim {
+struct QueuedRequest {
     /// The lock that the request takes if it finds the key free.
     lock: LockInfo,
-    turn: oneshot::Sender<Turn>,
+    wake_up: oneshot::Sender<WakeUp>,
 }
 
 /// The oldest transaction first.
-type Queue = BTreeMap<Place, Claim>;
+type Queue = BTreeMap<QueuePosition, QueuedRequest>;
 
 /// By range and encoded key.
-type Lines = HashMap<RangeId, HashMap<Bytes, Line>>;
+type KeyQueues = HashMap<RangeId, HashMap<Bytes, KeyQueue>>;
 
 /// The requests that wait for one key.
 #[derive(Default)]
-struct Line {
+struct KeyQueue {
     /// Requests that found the key locked. No removal of that lock has been proposed.
     waiting: Queue,
     /// Requests that retry as soon as they are woken.
-    called: Queue,
+    ready: Queue,
     /// The request that is retrying now, and the lock that it wants.
-    turn: Option<(Place, LockInfo)>,
+    wake_up: Option<(QueuePosition, LockInfo)>,
 }
 
 /// The lock wait queues of a store. As an [`Observer`], it wakes a range's waiters when the range changes.
 #[derive(Default)]
 pub struct LockWaits {
-    lines: Mutex<Lines>,
+    queues: Mutex<KeyQueues>,
     /// Number of live waiters and wake-ups. Zero enables the fast paths.
     count: AtomicUsize,
     next: AtomicUsize,
 }
 
 /// Identifies a request in a queue.
-struct Spot {
+struct WaiterId {
     waits: Arc<LockWaits>,
     range: RangeId,
     key: Bytes,
-    place: Place,
+    position: QueuePosition,
 }
 
 /// A waiting request. Dropping it leaves the queue.
 pub(crate) struct Waiter {
-    spot: Spot,
-    turn: oneshot::Receiver<Turn>,
+    id: WaiterId,
+    wake_up: oneshot::Receiver<WakeUp>,
 }
 
 /// The right to retry a key whose lock was released. Dropping it wakes the next oldest request. It is empty if all
 /// waiters of a range were woken at once.
 #[derive(Default)]
-pub(crate) struct Turn(Option<Spot>);
+pub(crate) struct WakeUp(Option<WaiterId>);
 
 /// Held by a write that removes locks. Dropping it wakes the first waiter of each key.
 pub(crate) struct Release {
@@ -101,23 +101,23 @@ pub(crate) struct Release {
     keys: Vec<Bytes>,
 }
 
-impl Line {
+impl KeyQueue {
     /// The lock wanted by the retrying request or the next ready one, if its transaction is older than `start_ts`.
-    fn of_older(&self, start_ts: Timestamp) -> Option<&LockInfo> {
-        let looks = self.turn.iter().map(|(_, lock)| lock);
-        let next = self.called.values().next().map(|claim| &claim.lock);
-        looks.chain(next).find(|lock| lock.lock_version < start_ts)
+    fn older_request(&self, start_ts: Timestamp) -> Option<&LockInfo> {
+        let retrying = self.wake_up.iter().map(|(_, lock)| lock);
+        let next = self.ready.values().next().map(|request| &request.lock);
+        retrying.chain(next).find(|lock| lock.lock_version < start_ts)
     }
 
-    fn is_over(&self) -> bool {
-        self.waiting.is_empty() && self.called.is_empty() && self.turn.is_none()
+    fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.ready.is_empty() && self.wake_up.is_none()
     }
 }
 
 /// Removes the queue of a key that has no requests left.
-fn tidy(lines: &mut Lines, range: RangeId, key: &Bytes) {
-    let Entry::Occupied(mut keys) = lines.entry(range) else { return };
-    if keys.get().get(key).is_some_and(Line::is_over) {
+fn remove_if_empty(queues: &mut KeyQueues, range: RangeId, key: &Bytes) {
+    let Entry::Occupied(mut keys) = queues.entry(range) else { return };
+    if keys.get().get(key).is_some_and(KeyQueue::is_empty) {
         keys.get_mut().remove(key);
     }
     if keys.get().is_empty() {
@@ -128,21 +128,21 @@ fn tidy(lines: &mut Lines, range: RangeId, key: &Bytes) {
 impl LockWaits {
     /// Enqueues a request for `lock`, whose key was found locked. The caller holds the key's latch. Returns `None` if
     /// too many requests wait.
-    pub(crate) fn enter(self: &Arc<Self>, range: RangeId, lock: LockInfo) -> Option<Waiter> {
+    pub(crate) fn enqueue(self: &Arc<Self>, range: RangeId, lock: LockInfo) -> Option<Waiter> {
         if !self.admit() {
             return None;
         }
-        let (waiter, claim) = self.waiter(range, Bytes::from(key::encode(&lock.key)), lock);
-        let mut lines = self.lines.lock();
-        let line = lines.entry(range).or_default().entry(waiter.spot.key.clone()).or_default();
-        line.waiting.insert(waiter.spot.place, claim);
+        let (waiter, request) = self.waiter(range, Bytes::from(key::encode(&lock.key)), lock);
+        let mut queues = self.queues.lock();
+        let queue = queues.entry(range).or_default().entry(waiter.id.key.clone()).or_default();
+        queue.waiting.insert(waiter.id.position, request);
         Some(waiter)
     }
 
     /// Checks whether a request for `locks` must yield, although it found the keys free under their latches. It must if
     /// an older transaction has waited for one of the keys and has not retried yet. Returns the lock that the older one
     /// wants, and a waiter behind it unless too many requests wait.
-    pub(crate) fn give_way(
+    pub(crate) fn yield_to_older(
         self: &Arc<Self>,
         range: RangeId,
         locks: impl Iterator<Item = LockInfo>,
@@ -150,17 +150,17 @@ impl LockWaits {
         if self.count.load(Ordering::SeqCst) == 0 {
             return None;
         }
-        let mut lines = self.lines.lock();
-        let of_range = lines.get_mut(&range)?;
+        let mut queues = self.queues.lock();
+        let of_range = queues.get_mut(&range)?;
         for lock in locks {
             let key = Bytes::from(key::encode(&lock.key));
-            let Some(line) = of_range.get_mut(&key) else { continue };
-            let Some(older) = line.of_older(lock.lock_version).cloned() else { continue };
+            let Some(queue) = of_range.get_mut(&key) else { continue };
+            let Some(older) = queue.older_request(lock.lock_version).cloned() else { continue };
             if !self.admit() {
                 return Some((older, None));
             }
-            let (waiter, claim) = self.waiter(range, key, lock);
-            line.called.insert(waiter.spot.place, claim);
+            let (waiter, request) = self.waiter(range, key, lock);
+            queue.ready.insert(waiter.id.position, request);
             return Some((older, Some(waiter)));
         }
         None
@@ -176,11 +176,16 @@ impl LockWaits {
     }
 
     /// Creates an admitted waiter and its queue entry.
-    fn waiter(self: &Arc<Self>, range: RangeId, key: Bytes, lock: LockInfo) -> (Waiter, Claim) {
-        let place = (lock.lock_version, self.next.fetch_add(1, Ordering::Relaxed));
-        let (sender, turn) = oneshot::channel();
-        let spot = Spot { waits: self.clone(), range, key, place };
-        (Waiter { spot, turn }, Claim { lock, turn: sender })
+    fn waiter(
+        self: &Arc<Self>,
+        range: RangeId,
+        key: Bytes,
+        lock: LockInfo,
+    ) -> (Waiter, QueuedRequest) {
+        let position = (lock.lock_version, self.next.fetch_add(1, Ordering::Relaxed));
+        let (sender, wake_up) = oneshot::channel();
+        let id = WaiterId { waits: self.clone(), range, key, position };
+        (Waiter { id, wake_up }, QueuedRequest { lock, wake_up: sender })
     }
 
     /// Marks the waiters ready whose locks `batch`, a write to `range`, removes. Call this under the write's latches,
@@ -193,8 +198,8 @@ impl LockWaits {
         if self.count.load(Ordering::SeqCst) == 0 {
             return None;
         }
-        let mut lines = self.lines.lock();
-        let of_range = lines.get_mut(&range)?;
+        let mut queues = self.queues.lock();
+        let of_range = queues.get_mut(&range)?;
         let mut keys = Vec::new();
         for mutation in &batch.mutations {
             match mutation {
@@ -206,86 +211,89 @@ impl LockWaits {
             }
         }
         for key in &keys {
-            if let Some(line) = of_range.get_mut(key) {
-                line.called.append(&mut line.waiting);
+            if let Some(queue) = of_range.get_mut(key) {
+                queue.ready.append(&mut queue.waiting);
             }
         }
         (!keys.is_empty()).then(|| Release { waits: self.clone(), range, keys })
     }
 
     /// Wakes the oldest ready request, unless a request other than `ended` holds the key's wake-up.
-    fn pass_on(self: &Arc<Self>, range: RangeId, key: Bytes, ended: Option<Place>) {
-        let mut lines = self.lines.lock();
-        let line = lines.get_mut(&range).and_then(|keys| keys.get_mut(&key));
+    fn wake_next(self: &Arc<Self>, range: RangeId, key: Bytes, ended: Option<QueuePosition>) {
+        let mut queues = self.queues.lock();
+        let queue = queues.get_mut(&range).and_then(|keys| keys.get_mut(&key));
         // The queue may be a new one, if `wake_all` has emptied the old one.
-        let is_over = |line: &&mut Line| line.turn.as_ref().map(|(place, _)| *place) == ended;
-        let Some(line) = line.filter(is_over) else { return };
-        line.turn = None;
-        let Some((place, next)) = line.called.pop_first() else {
-            return tidy(&mut lines, range, &key);
+        let has_ended =
+            |queue: &&mut KeyQueue| queue.wake_up.as_ref().map(|(position, _)| *position) == ended;
+        let Some(queue) = queue.filter(has_ended) else { return };
+        queue.wake_up = None;
+        let Some((position, next)) = queue.ready.pop_first() else {
+            return remove_if_empty(&mut queues, range, &key);
         };
-        line.turn = Some((place, next.lock));
-        drop(lines);
+        queue.wake_up = Some((position, next.lock));
+        drop(queues);
         self.count.fetch_add(1, Ordering::SeqCst);
-        let turn = Turn(Some(Spot { waits: self.clone(), range, key, place }));
+        let wake_up = WakeUp(Some(WaiterId { waits: self.clone(), range, key, position }));
         // If the waiter is gone, the wake-up is dropped here, which wakes the next one.
-        drop(next.turn.send(turn));
+        drop(next.wake_up.send(wake_up));
     }
 
     /// Wakes all waiters of a range whose leader or bounds have changed.
-    fn disturb(&self, range: RangeId) {
+    fn wake_all(&self, range: RangeId) {
         if self.count.load(Ordering::SeqCst) == 0 {
             return;
         }
-        let lines = self.lines.lock().remove(&range).into_iter().flatten();
-        for (_, claim) in lines.flat_map(|(_, line)| line.waiting.into_iter().chain(line.called)) {
+        let queues = self.queues.lock().remove(&range).into_iter().flatten();
+        for (_, request) in
+            queues.flat_map(|(_, queue)| queue.waiting.into_iter().chain(queue.ready))
+        {
             // An error means that the waiter is gone.
-            drop(claim.turn.send(Turn::default()));
+            drop(request.wake_up.send(WakeUp::default()));
         }
     }
 }
 
 impl Observer for LockWaits {
     fn leader_changed(&self, range: RangeId, _: Option<ReplicaDescriptor>, _: u64, _: bool) {
-        self.disturb(range);
+        self.wake_all(range);
     }
 
     fn range_changed(&self, descriptor: Arc<RangeDescriptor>) {
-        self.disturb(descriptor.id);
+        self.wake_all(descriptor.id);
     }
 }
 
 impl Waiter {
     /// The range of the key.
     pub(crate) fn range(&self) -> RangeId {
-        self.spot.range
+        self.id.range
     }
 
     /// Waits until the request is woken.
-    pub(crate) async fn turn(mut self) -> Turn {
+    pub(crate) async fn wake_up(mut self) -> WakeUp {
         // The sender is dropped only after it was used.
-        (&mut self.turn).await.unwrap_or_default()
+        (&mut self.wake_up).await.unwrap_or_default()
     }
 }
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        let Spot { waits, range, key, place } = &self.spot;
+        let WaiterId { waits, range, key, position } = &self.id;
         waits.count.fetch_sub(1, Ordering::SeqCst);
-        let mut lines = waits.lines.lock();
-        if let Some(line) = lines.get_mut(range).and_then(|keys| keys.get_mut(key)) {
-            line.waiting.remove(place);
-            line.called.remove(place);
+        let mut queues = waits.queues.lock();
+        if let Some(queue) = queues.get_mut(range).and_then(|keys| keys.get_mut(key)) {
+            queue.waiting.remove(position);
+            queue.ready.remove(position);
         }
-        tidy(&mut lines, *range, key);
+        remove_if_empty(&mut queues, *range, key);
     }
 }
 
-impl Drop for Turn {
+impl Drop for WakeUp {
     fn drop(&mut self) {
-        if let Some(Spot { waits, range, key, place }) = self.0.take() {
+        if let Some(WaiterId { waits, range, key, position }) = self.0.take() {
             waits.count.fetch_sub(1, Ordering::SeqCst);
-            waits.pass_on(range, key, Some(place));
+            waits.wake_next(range, key, Some(position));
         }
     }
 }
@@ -293,7 +301,7 @@ impl Drop for Turn {
 impl Drop for Release {
     fn drop(&mut self) {
         for key in self.keys.drain(..) {
-            self.waits.pass_on(self.range, key, None);
+            self.waits.wake_next(self.range, key, None);
         }
     }
 }

@@ -33,40 +33,40 @@ use tokio::sync::oneshot;
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A Raft term and a range's epoch version: one leadership over fixed bounds.
-pub(crate) type Reign = (u64, u64);
+pub(crate) type TermVersion = (u64, u64);
 
 /// The highest read timestamp of a store, and the in-memory locks of its commits in flight.
 #[derive(Default)]
 pub(crate) struct MaxTs {
     newest: AtomicU64,
     /// For each range, the last term and version in which `newest` was synced.
-    covered: DashMap<RangeId, Reign>,
+    synced: DashMap<RangeId, TermVersion>,
     /// Number of live [`MemoryLock`] values.
     count: AtomicUsize,
     /// The locked keys, encoded.
-    deciding: Mutex<BTreeMap<Vec<u8>, Deciding>>,
+    locks: Mutex<BTreeMap<Vec<u8>, LockedKey>>,
 }
 
 /// A key whose commit is in flight.
-struct Deciding {
+struct LockedKey {
     commit_ts: Timestamp,
     /// Blocked reads. Dropping a sender wakes its read.
     readers: Vec<oneshot::Sender<()>>,
 }
 
 /// The in-memory lock on the keys of a commit in flight. Drop it when the proposal's outcome is known.
-pub(crate) struct Decision {
+pub(crate) struct MemoryLock {
     max_ts: Arc<MaxTs>,
     keys: Vec<Vec<u8>>,
     /// The earliest timestamp at which the transaction may commit.
     pub(crate) commit_ts: Timestamp,
     /// The term and version in which `commit_ts` is valid; `None` if the range is not synced.
-    pub(crate) reign: Option<Reign>,
+    pub(crate) term_version: Option<TermVersion>,
 }
 
 /// The keys that a snapshot read covers.
 #[derive(Clone, Copy)]
-pub(crate) enum Reading<'a> {
+pub(crate) enum ReadSet<'a> {
     /// Plain keys.
     Keys(&'a [Bytes]),
     /// Intervals of keys.
@@ -82,66 +82,66 @@ impl MaxTs {
     }
 
     /// True if `max_ts` is above the reads of the range's earlier leaders.
-    pub(crate) fn covers(&self, range: RangeId, reign: Reign) -> bool {
-        self.covered.get(&range).is_some_and(|covered| *covered == reign)
+    pub(crate) fn is_synced(&self, range: RangeId, term_version: TermVersion) -> bool {
+        self.synced.get(&range).is_some_and(|synced| *synced == term_version)
     }
 
     /// Syncs the range with `fresh`, a timestamp that was allocated after `term_version` began.
-    pub(crate) fn cover(&self, range: RangeId, reign: Reign, fresh: Timestamp) {
+    pub(crate) fn mark_synced(&self, range: RangeId, term_version: TermVersion, fresh: Timestamp) {
         self.raise(fresh);
-        self.covered.insert(range, reign);
+        self.synced.insert(range, term_version);
     }
 
     /// Forgets the sync state of ranges for which `keep` is false. This is always safe: `newest` stays, and a range
     /// that is not synced computes no commit timestamp until it has fetched a new timestamp.
     pub(crate) fn retain(&self, keep: impl Fn(RangeId) -> bool) {
-        self.covered.retain(|range, _| keep(*range));
+        self.synced.retain(|range, _| keep(*range));
     }
 
     /// Takes in-memory locks on `keys` (plain, latched), with a commit timestamp above `max_ts` and not below
     /// `at_least`.
-    pub(crate) fn decide(
+    pub(crate) fn lock_keys(
         self: &Arc<Self>,
         range: RangeId,
         keys: &[Bytes],
         at_least: Timestamp,
-    ) -> Decision {
+    ) -> MemoryLock {
         // Read before `newest`, so that `newest` includes the timestamp of that sync.
-        let reign = self.covered.get(&range).map(|reign| *reign);
+        let term_version = self.synced.get(&range).map(|term_version| *term_version);
         let keys: Vec<Vec<u8>> = keys.iter().map(|key| key::encode(key)).collect();
         self.count.fetch_add(1, Ordering::SeqCst);
-        let mut deciding = self.deciding.lock();
+        let mut locks = self.locks.lock();
         let newest = Timestamp(self.newest.load(Ordering::SeqCst));
         let newest = if has(Bug::CommitBelowReaders) { Timestamp::ZERO } else { newest };
         let commit_ts = newest.next().max(at_least);
         for key in &keys {
-            deciding.insert(key.clone(), Deciding { commit_ts, readers: Vec::new() });
+            locks.insert(key.clone(), LockedKey { commit_ts, readers: Vec::new() });
         }
-        drop(deciding);
-        Decision { max_ts: self.clone(), keys, commit_ts, reign }
+        drop(locks);
+        MemoryLock { max_ts: self.clone(), keys, commit_ts, term_version }
     }
 
     /// True if a read at `ts` would miss a commit in flight. A read at `Timestamp::MAX` is never blocked: for it, a
     /// commit happens when it is applied.
-    pub(crate) fn is_blocked(&self, reading: Reading<'_>, ts: Timestamp) -> bool {
-        self.blocker(reading, ts).is_some()
+    pub(crate) fn is_blocked(&self, read_set: ReadSet<'_>, ts: Timestamp) -> bool {
+        self.blocker(read_set, ts).is_some()
     }
 
-    fn blocker(&self, reading: Reading<'_>, ts: Timestamp) -> Option<oneshot::Receiver<()>> {
+    fn blocker(&self, read_set: ReadSet<'_>, ts: Timestamp) -> Option<oneshot::Receiver<()>> {
         let idle = self.count.load(Ordering::SeqCst) == 0;
         if idle || ts == Timestamp::MAX || has(Bug::ReadersPassCommits) {
             return None;
         }
-        let mut deciding = self.deciding.lock();
-        let blocking = match reading {
-            Reading::Keys(keys) => {
+        let mut locks = self.locks.lock();
+        let blocking = match read_set {
+            ReadSet::Keys(keys) => {
                 let mut encoded = keys.iter().map(|plain| key::encode(plain));
-                encoded.find(|key| deciding.get(key).is_some_and(|it| it.commit_ts <= ts))
+                encoded.find(|key| locks.get(key).is_some_and(|it| it.commit_ts <= ts))
             }
-            Reading::Spans(spans) => spans.iter().find_map(|span| first_in(&deciding, span, ts)),
+            ReadSet::Spans(spans) => spans.iter().find_map(|span| first_in(&locks, span, ts)),
         };
         let (reader, woken) = oneshot::channel();
-        deciding.get_mut(&blocking?)?.readers.push(reader);
+        locks.get_mut(&blocking?)?.readers.push(reader);
         Some(woken)
     }
 
@@ -149,16 +149,16 @@ impl MaxTs {
     pub(crate) async fn wait(
         &self,
         runtime: &dyn Runtime,
-        reading: Reading<'_>,
+        read_set: ReadSet<'_>,
         ts: Timestamp,
     ) -> bool {
         let waits = async {
-            while let Some(woken) = self.blocker(reading, ts) {
+            while let Some(woken) = self.blocker(read_set, ts) {
                 // The sender is dropped when the lock is released.
                 let _ = woken.await;
             }
         };
-        match self.is_blocked(reading, ts) {
+        match self.is_blocked(read_set, ts) {
             false => true,
             true => runtime.timeout(WAIT_MAX, waits).await.is_ok(),
         }
@@ -167,7 +167,7 @@ impl MaxTs {
 
 /// The first key in `span` with an in-memory lock at or below `ts`.
 fn first_in(
-    deciding: &BTreeMap<Vec<u8>, Deciding>,
+    locks: &BTreeMap<Vec<u8>, LockedKey>,
     span: &KeySpan,
     ts: Timestamp,
 ) -> Option<Vec<u8>> {
@@ -179,15 +179,15 @@ fn first_in(
         true => Bound::Unbounded,
         false => Bound::Excluded(&range.end[..]),
     };
-    let mut inside = deciding.range::<[u8], _>((Bound::Included(&range.start[..]), end));
+    let mut inside = locks.range::<[u8], _>((Bound::Included(&range.start[..]), end));
     inside.find(|(_, it)| it.commit_ts <= ts).map(|(key, _)| key.clone())
 }
 
-impl Drop for Decision {
+impl Drop for MemoryLock {
     fn drop(&mut self) {
-        let mut deciding = self.max_ts.deciding.lock();
+        let mut locks = self.max_ts.locks.lock();
         for key in &self.keys {
-            deciding.remove(key);
+            locks.remove(key);
         }
         self.max_ts.count.fetch_sub(1, Ordering::SeqCst);
     }
@@ -209,21 +209,21 @@ mod tests {
     }
 
     #[test]
-    fn commits_are_above_what_was_read_and_what_the_client_wants() {
+    fn commit_ts_is_above_max_ts_and_the_requested_minimum() {
         let max_ts = Arc::new(MaxTs::default());
         max_ts.raise(Timestamp(10));
         max_ts.raise(Timestamp(7));
         max_ts.raise(Timestamp::MAX);
-        assert_eq!(max_ts.decide(RANGE, &keys(&["a"]), Timestamp(3)).commit_ts, Timestamp(11));
-        assert_eq!(max_ts.decide(RANGE, &keys(&["a"]), Timestamp(30)).commit_ts, Timestamp(30));
+        assert_eq!(max_ts.lock_keys(RANGE, &keys(&["a"]), Timestamp(3)).commit_ts, Timestamp(11));
+        assert_eq!(max_ts.lock_keys(RANGE, &keys(&["a"]), Timestamp(30)).commit_ts, Timestamp(30));
     }
 
     #[test]
-    fn who_would_miss_a_commit_waits_for_it() {
+    fn an_in_memory_lock_blocks_reads_at_or_above_its_timestamp() {
         let max_ts = Arc::new(MaxTs::default());
-        let decision = max_ts.decide(RANGE, &keys(&["b", "d"]), Timestamp(20));
+        let memory_lock = max_ts.lock_keys(RANGE, &keys(&["b", "d"]), Timestamp(20));
         let blocks = |names: &[&'static str], ts| {
-            max_ts.is_blocked(Reading::Keys(&keys(names)), Timestamp(ts))
+            max_ts.is_blocked(ReadSet::Keys(&keys(names)), Timestamp(ts))
         };
         assert!(blocks(&["a", "d"], 20) && !blocks(&["a", "d"], 19) && !blocks(&["a", "c"], 99));
         assert!(!blocks(&["b"], u64::MAX), "a read at the maximum timestamp is never blocked");
@@ -234,36 +234,39 @@ mod tests {
             (span("c", ""), true),
             (span("e", ""), false),
         ] {
-            let blocked = max_ts.is_blocked(Reading::Spans(from_ref(&span)), Timestamp(20));
+            let blocked = max_ts.is_blocked(ReadSet::Spans(from_ref(&span)), Timestamp(20));
             assert_eq!(blocked, expected, "{span:?}");
         }
         let both = [span("e", ""), span("a", "c")];
-        assert!(max_ts.is_blocked(Reading::Spans(&both), Timestamp(20)));
+        assert!(max_ts.is_blocked(ReadSet::Spans(&both), Timestamp(20)));
         let all = keys(&["b", "d"]);
-        let woken = max_ts.blocker(Reading::Keys(&all), Timestamp(20)).unwrap();
-        drop(decision);
+        let woken = max_ts.blocker(ReadSet::Keys(&all), Timestamp(20)).unwrap();
+        drop(memory_lock);
         assert!(woken.now_or_never().is_some() && !blocks(&["b", "d"], 20));
     }
 
     #[test]
-    fn a_forgotten_range_has_to_be_covered_again_and_max_ts_does_not_fall() {
+    fn a_forgotten_range_has_to_be_synced_again_and_max_ts_does_not_fall() {
         let max_ts = Arc::new(MaxTs::default());
-        max_ts.cover(RANGE, (1, 1), Timestamp(50));
-        max_ts.cover(RangeId(2), (1, 1), Timestamp(40));
+        max_ts.mark_synced(RANGE, (1, 1), Timestamp(50));
+        max_ts.mark_synced(RangeId(2), (1, 1), Timestamp(40));
         max_ts.retain(|range| range != RANGE);
-        assert!(!max_ts.covers(RANGE, (1, 1)) && max_ts.covers(RangeId(2), (1, 1)));
-        let decision = max_ts.decide(RANGE, &keys(&["a"]), Timestamp::ZERO);
-        assert_eq!((decision.reign, decision.commit_ts), (None, Timestamp(51)));
+        assert!(!max_ts.is_synced(RANGE, (1, 1)) && max_ts.is_synced(RangeId(2), (1, 1)));
+        let memory_lock = max_ts.lock_keys(RANGE, &keys(&["a"]), Timestamp::ZERO);
+        assert_eq!((memory_lock.term_version, memory_lock.commit_ts), (None, Timestamp(51)));
     }
 
     #[test]
-    fn a_new_reign_is_covered_by_a_new_timestamp_only() {
+    fn a_new_term_or_version_needs_a_new_sync() {
         let max_ts = Arc::new(MaxTs::default());
-        assert!(!max_ts.covers(RANGE, (1, 1)));
-        max_ts.cover(RANGE, (1, 1), Timestamp(50));
-        assert!(max_ts.covers(RANGE, (1, 1)) && !max_ts.covers(RANGE, (2, 1)));
-        assert!(!max_ts.covers(RANGE, (1, 2)) && !max_ts.covers(RangeId(2), (1, 1)));
-        let decision = max_ts.decide(RANGE, &keys(&["a"]), Timestamp::ZERO);
-        assert_eq!((decision.reign, decision.commit_ts), (Some((1, 1)), Timestamp(51)));
+        assert!(!max_ts.is_synced(RANGE, (1, 1)));
+        max_ts.mark_synced(RANGE, (1, 1), Timestamp(50));
+        assert!(max_ts.is_synced(RANGE, (1, 1)) && !max_ts.is_synced(RANGE, (2, 1)));
+        assert!(!max_ts.is_synced(RANGE, (1, 2)) && !max_ts.is_synced(RangeId(2), (1, 1)));
+        let memory_lock = max_ts.lock_keys(RANGE, &keys(&["a"]), Timestamp::ZERO);
+        assert_eq!(
+            (memory_lock.term_version, memory_lock.commit_ts),
+            (Some((1, 1)), Timestamp(51))
+        );
     }
 }

@@ -13,8 +13,8 @@ use tonic::{Response, Status};
 
 use crate::metrics::Kind;
 use crate::request::failure::Failure;
-use crate::request::response::Answer;
-use crate::scheduler::{Core, Opened};
+use crate::request::response::KvResponse;
+use crate::scheduler::{RangeSnapshot, Scheduler};
 
 /// Sends a request to another store as a unary RPC.
 pub(crate) type Relay<R, A> = fn(TikvClient<Channel>, R) -> BoxFuture<Result<Response<A>, Status>>;
@@ -22,11 +22,11 @@ pub(crate) type Relay<R, A> = fn(TikvClient<Channel>, R) -> BoxFuture<Result<Res
 /// A request to one range.
 pub trait Call: Sized + Send + Sync + 'static {
     /// The response type.
-    type Answer: Answer;
+    type Response: KvResponse;
     /// The RPC, for metrics and error encoding.
     const KIND: Kind;
     /// For a write, the function that relays it to another store.
-    const RELAY: Option<Relay<Self, Self::Answer>> = None;
+    const RELAY: Option<Relay<Self, Self::Response>> = None;
     /// The store, range and replica that the request addresses.
     fn context(&self) -> Option<&Context>;
 
@@ -47,9 +47,9 @@ pub(crate) trait Command: Call {
     /// Executes the command.
     fn run(
         self,
-        core: &Arc<Core>,
+        scheduler: &Arc<Scheduler>,
         dialect: Dialect,
-    ) -> impl Future<Output = Result<Self::Answer, Failure>> + Send;
+    ) -> impl Future<Output = Result<Self::Response, Failure>> + Send;
 
     /// True if the command runs to completion even if its caller goes away. This holds for every command that may hold
     /// latches, because latches must not be released before the outcome of the proposal is known.
@@ -79,30 +79,30 @@ pub(crate) trait PointRead: Call {
     fn touched(&self) -> Option<LoadSample>;
 
     /// The plain keys that the read found locked.
-    fn locked(_: &Result<Self::Answer, Failure>) -> Vec<Bytes> {
+    fn locked(_: &Result<Self::Response, Failure>) -> Vec<Bytes> {
         Vec::new()
     }
 
     /// Reads one step: the keys from index `from` on, until all are read or they amount to a few hundred kilobytes.
     fn read(
         &self,
-        core: &Core,
-        at: &Opened<'_>,
+        scheduler: &Scheduler,
+        snapshot: &RangeSnapshot<'_>,
         from: usize,
-    ) -> Result<Step<Self::Answer>, Failure>;
+    ) -> Result<Step<Self::Response>, Failure>;
 }
 
 /// The part of a response that one step has read.
 pub(crate) struct Step<A> {
-    pub(crate) answer: A,
+    pub(crate) response: A,
     /// The index of the next key, unless all are read.
     pub(crate) next: Option<usize>,
 }
 
 impl<A> Step<A> {
     /// A step that holds the whole response.
-    pub(crate) fn all(answer: A) -> Self {
-        Self { answer, next: None }
+    pub(crate) fn all(response: A) -> Self {
+        Self { response, next: None }
     }
 }
 
@@ -124,11 +124,11 @@ fn span(span: &kvrpcpb::KeyRange) -> usize {
 }
 
 macro_rules! calls {
-    ($($kind:ident: $request:ident => $answer:ident $([$relay:ident])? $(= $weight:expr)?;)*) => {$(
+    ($($kind:ident: $request:ident => $response:ident $([$relay:ident])? $(= $weight:expr)?;)*) => {$(
         impl Call for kvrpcpb::$request {
-            type Answer = kvrpcpb::$answer;
+            type Response = kvrpcpb::$response;
             const KIND: Kind = Kind::$kind;
-            $(const RELAY: Option<Relay<Self, Self::Answer>> = Some(|mut client, request| {
+            $(const RELAY: Option<Relay<Self, Self::Response>> = Some(|mut client, request| {
                 Box::pin(async move { client.$relay(request).await })
             });)?
 

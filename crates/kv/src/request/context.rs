@@ -26,9 +26,9 @@ pub(crate) struct Target {
     /// The term that the request expects; zero accepts any.
     term: u64,
     /// Follower reads are allowed.
-    pub(crate) may_follow: bool,
+    pub(crate) follower_read: bool,
     /// Stale reads are allowed: a follower may skip ReadIndex at or below its closed timestamp.
-    pub(crate) may_be_stale: bool,
+    pub(crate) stale_read: bool,
 }
 
 impl Target {
@@ -60,11 +60,11 @@ impl Target {
             return Err(failure::mismatch_peer_id(peer.id, replica.replica_id().get()));
         }
         let epoch = context.region_epoch.map(RangeEpoch::from).unwrap_or_default();
-        let may_be_stale = context.stale_read || at_work(Quirk::ReadAnywhere);
+        let stale_read = context.stale_read || at_work(Quirk::ReadAnywhere);
         // An inconsistent replica serves no follower reads: it redirects the client to the leader.
-        let may_follow = (context.replica_read || may_be_stale) && !replica.differs();
-        let may_be_stale = may_be_stale && may_follow;
-        Ok(Self { replica, epoch, term: context.term, may_follow, may_be_stale })
+        let follower_read = (context.replica_read || stale_read) && !replica.differs();
+        let stale_read = stale_read && follower_read;
+        Ok(Self { replica, epoch, term: context.term, follower_read, stale_read })
     }
 
     /// Checks the request's term and epoch against those of a snapshot. Only the epoch's version is compared, because
@@ -112,7 +112,7 @@ impl Target {
 }
 
 /// The context for an internal request that is valid only while the range has the term and epoch of `handle`.
-pub fn as_read(handle: &ReadHandle, store: StoreId) -> Option<Context> {
+pub fn internal_context(handle: &ReadHandle, store: StoreId) -> Option<Context> {
     let range = &handle.descriptor;
     Some(Context {
         region_id: range.id.get(),

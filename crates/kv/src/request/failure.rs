@@ -72,7 +72,7 @@ impl Failure {
 
 /// The response would exceed `limit` bytes. It is refused and not truncated, because clients treat a short response as
 /// complete.
-pub(crate) fn answer_too_large(limit: usize, setting: Option<&str>) -> Failure {
+pub(crate) fn response_too_large(limit: usize, setting: Option<&str>) -> Failure {
     let or_raise = setting.map(|name| format!(", or raise {name}")).unwrap_or_default();
     Failure::Refused(format!("{ANSWER_TOO_LARGE}{limit} bytes: ask for fewer keys{or_raise}"))
 }
@@ -237,7 +237,7 @@ impl From<MvccError> for Failure {
     fn from(error: MvccError) -> Self {
         match error {
             MvccError::Key(error) => Failure::Key(Box::new(key_error(*error))),
-            MvccError::TooLarge { .. } => answer_too_large(MESSAGE_BYTES_MAX, None),
+            MvccError::TooLarge { .. } => response_too_large(MESSAGE_BYTES_MAX, None),
             error => {
                 tracing::error!(%error, code = error.code(), "cannot evaluate a command");
                 Failure::Internal(format!("{}: {error}", error.code()))

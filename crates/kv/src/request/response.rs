@@ -9,7 +9,7 @@ use crate::metrics::Kind;
 use crate::request::failure::{self, Failure};
 
 /// The field in which a response carries an error that is not a region error.
-pub(crate) enum Slot<'a> {
+pub(crate) enum ErrorField<'a> {
     /// An error string.
     Text(&'a mut String),
     /// One key error.
@@ -21,11 +21,11 @@ pub(crate) enum Slot<'a> {
 }
 
 /// The response to a KV request.
-pub(crate) trait Answer: prost::Message + Default + Send + 'static {
+pub(crate) trait KvResponse: prost::Message + Default + Send + 'static {
     /// The region error field.
     fn region_error(&mut self) -> &mut Option<Box<errorpb::Error>>;
     /// The field for all other errors.
-    fn slot(&mut self) -> Slot<'_>;
+    fn error_field(&mut self) -> ErrorField<'_>;
     /// Approximate bytes of the values in it. Responses are batched up to a size.
     fn weight(&self) -> usize {
         0
@@ -38,27 +38,27 @@ pub(crate) trait Answer: prost::Message + Default + Send + 'static {
 
     /// Builds a response that carries `failure` in its own error fields.
     fn of(failure: Failure) -> Self {
-        let mut answer = Self::default();
+        let mut response = Self::default();
         if let Failure::Region(error) = failure {
-            *answer.region_error() = Some(error);
-            return answer;
+            *response.region_error() = Some(error);
+            return response;
         }
-        match answer.slot() {
-            Slot::Text(text) => *text = failure.into_text(),
-            Slot::Key(slot) => *slot = Some(Box::new(failure.into_key_error())),
-            Slot::Keys(errors) => errors.push(failure.into_key_error()),
-            Slot::Pairs(pairs) => {
+        match response.error_field() {
+            ErrorField::Text(text) => *text = failure.into_text(),
+            ErrorField::Key(field) => *field = Some(Box::new(failure.into_key_error())),
+            ErrorField::Keys(errors) => errors.push(failure.into_key_error()),
+            ErrorField::Pairs(pairs) => {
                 let error = Some(Box::new(failure.into_key_error()));
                 pairs.push(kvrpcpb::KvPair { error, ..Default::default() });
             }
         }
-        answer
+        response
     }
 }
 
 /// True for RPCs whose error field client-go or client-java never reads. These clients would mistake a refusal in that
 /// field for an empty result, a rollback or a success.
-fn overlooks_errors(kind: Kind) -> bool {
+fn ignores_error_field(kind: Kind) -> bool {
     matches!(
         kind,
         Kind::RawBatchGet
@@ -77,12 +77,13 @@ fn overlooks_errors(kind: Kind) -> bool {
 /// command is unknown: they treat a key error as a definite failure, and a region error as "no effect". A raw command
 /// reports an unknown outcome in its error string instead, because clients retry a failed RPC, and a retried
 /// compare-and-swap would fail against its own write.
-pub(crate) fn failed<A: Answer>(
+pub(crate) fn failed<A: KvResponse>(
     kind: Kind,
     dialect: Dialect,
     failure: Failure,
 ) -> Result<A, Status> {
-    let is_transactional = matches!(A::default().slot(), Slot::Key(_) | Slot::Keys(_));
+    let is_transactional =
+        matches!(A::default().error_field(), ErrorField::Key(_) | ErrorField::Keys(_));
     let is_tikv = dialect.is_tikv();
     match failure {
         Failure::Region(_) => Ok(A::of(failure)),
@@ -93,15 +94,15 @@ pub(crate) fn failed<A: Answer>(
         Failure::Internal(why) if is_tikv && matches!(kind, Kind::Commit | Kind::Prewrite) => {
             Err(Status::internal(why))
         }
-        _ if is_tikv && overlooks_errors(kind) => Ok(A::of(failure::permanent(failure))),
+        _ if is_tikv && ignores_error_field(kind) => Ok(A::of(failure::permanent(failure))),
         _ => {
-            let mut answer = A::of(failure.clone());
+            let mut response = A::of(failure.clone());
             // client-java reads the errors of snapshot reads from the rows only. TiKV sets both too.
-            if is_tikv && let Some(rows) = answer.rows() {
+            if is_tikv && let Some(rows) = response.rows() {
                 let error = Some(Box::new(failure.into_key_error()));
                 rows.push(kvrpcpb::KvPair { error, ..Default::default() });
             }
-            Ok(answer)
+            Ok(response)
         }
     }
 }
@@ -109,7 +110,7 @@ pub(crate) fn failed<A: Answer>(
 /// As [`failed`], for a batch stream, where a command has no gRPC status of its own. `None` stands for a response
 /// without a command, which every version of client-go treats as a failed RPC. `cribwork-client` would treat that as a
 /// refusal, so it gets a key error that begins with [`failure::UNDETERMINED`].
-pub(crate) fn failed_in_batch<A: Answer>(
+pub(crate) fn failed_in_batch<A: KvResponse>(
     kind: Kind,
     dialect: Dialect,
     failure: Failure,
@@ -140,15 +141,15 @@ pub(crate) fn pairs_bytes(pairs: &[kvrpcpb::KvPair]) -> usize {
     pairs.iter().map(bytes).sum()
 }
 
-macro_rules! answers {
-    ($($slot:ident($field:ident): $($name:ident $([$rows:ident])? $(= $weight:expr)?),* ;)*) => {$($(
-        impl Answer for kvrpcpb::$name {
+macro_rules! responses {
+    ($($error_field:ident($field:ident): $($name:ident $([$rows:ident])? $(= $weight:expr)?),* ;)*) => {$($(
+        impl KvResponse for kvrpcpb::$name {
             fn region_error(&mut self) -> &mut Option<Box<errorpb::Error>> {
                 &mut self.region_error
             }
 
-            fn slot(&mut self) -> Slot<'_> {
-                Slot::$slot(&mut self.$field)
+            fn error_field(&mut self) -> ErrorField<'_> {
+                ErrorField::$error_field(&mut self.$field)
             }
 
             $(fn rows(&mut self) -> Option<&mut Vec<kvrpcpb::KvPair>> {
@@ -167,22 +168,22 @@ macro_rules! answers {
     )*)*};
 }
 
-answers! {
+responses! {
     Text(error):
-        RawGetResponse = |answer| answer.value.len(),
+        RawGetResponse = |response| response.value.len(),
         RawPutResponse,
         RawBatchPutResponse,
         RawDeleteResponse,
         RawBatchDeleteResponse,
         RawDeleteRangeResponse,
         RawGetKeyTtlResponse,
-        RawCasResponse = |answer| answer.previous_value.len(),
+        RawCasResponse = |response| response.previous_value.len(),
         RawChecksumResponse,
         RawCoprocessorResponse,
         DeleteRangeResponse,
         UnsafeDestroyRangeResponse;
     Key(error):
-        GetResponse = |answer| answer.value.len(),
+        GetResponse = |response| response.value.len(),
         BatchGetResponse[pairs],
         ScanResponse[pairs],
         CommitResponse,
@@ -191,7 +192,7 @@ answers! {
         CheckTxnStatusResponse,
         TxnHeartBeatResponse,
         CheckSecondaryLocksResponse,
-        ScanLockResponse = |answer| answer.locks.iter().map(|lock| 2 * lock.key.len() + 64).sum(),
+        ScanLockResponse = |response| response.locks.iter().map(|lock| 2 * lock.key.len() + 64).sum(),
         ResolveLockResponse,
         BufferBatchGetResponse,
         GcResponse;
@@ -214,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_of_slot_takes_an_error_and_a_region_error_stands_alone() {
+    fn every_error_field_takes_an_error_and_a_region_error_stands_alone() {
         let refused = || Failure::Refused("no".into());
         assert_eq!(kvrpcpb::RawPutResponse::of(refused()).error, "no");
         assert_eq!(kvrpcpb::GetResponse::of(refused()).error.unwrap().abort, "refused: no");
@@ -226,16 +227,16 @@ mod tests {
     }
 
     #[test]
-    fn locks_weigh_as_much_as_the_values_that_they_bring() {
+    fn a_lock_response_weighs_as_much_as_its_values() {
         let value = bytes::Bytes::from(vec![0; 1000]);
         let result =
             kvrpcpb::PessimisticLockKeyResult { value: value.clone(), ..Default::default() };
         let (values, results) = (vec![value; 5], vec![result; 5]);
-        for answer in [
+        for response in [
             kvrpcpb::PessimisticLockResponse { values, ..Default::default() },
             kvrpcpb::PessimisticLockResponse { results, ..Default::default() },
         ] {
-            assert!((5000..5100).contains(&answer.weight()), "{}", answer.weight());
+            assert!((5000..5100).contains(&response.weight()), "{}", response.weight());
         }
     }
 
@@ -269,14 +270,15 @@ mod tests {
 
     #[test]
     fn a_refusal_goes_where_tikv_clients_look() {
-        fn noticed<A: Answer>(kind: Kind) {
-            let mut answer: A = failed(kind, Dialect::Tikv, Failure::Refused("no".into())).unwrap();
-            let error = answer.region_error().take().unwrap();
+        fn noticed<A: KvResponse>(kind: Kind) {
+            let mut response: A =
+                failed(kind, Dialect::Tikv, Failure::Refused("no".into())).unwrap();
+            let error = response.region_error().take().unwrap();
             assert!(
                 error.raft_entry_too_large.is_some() && error.message == "refused: no",
                 "{kind:?}"
             );
-            assert_eq!(answer.encoded_len(), 0, "{kind:?} has no phantom row");
+            assert_eq!(response.encoded_len(), 0, "{kind:?} has no phantom row");
         }
         noticed::<kvrpcpb::RawScanResponse>(Kind::RawScan);
         noticed::<kvrpcpb::RawBatchScanResponse>(Kind::RawBatchScan);

@@ -19,7 +19,7 @@ use cribwork_types::{Runtime, RuntimeExt};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::request::failure::{Failure, answer_too_large, busy};
+use crate::request::failure::{Failure, busy, response_too_large};
 use crate::request::response::memory;
 use crate::{KvLimits, KvMetrics};
 
@@ -37,7 +37,7 @@ const CHECK_PERIOD: Duration = Duration::from_millis(250);
 pub(crate) const HEADROOM_BYTES: usize = 64 << 10;
 
 /// Memory for the responses of one node.
-pub(crate) struct AnswerBudget {
+pub(crate) struct ResponseBudget {
     limits: KvLimits,
     runtime: Arc<dyn Runtime>,
     /// Its gauge `answer_bytes` is the memory in use.
@@ -45,7 +45,7 @@ pub(crate) struct AnswerBudget {
     /// Reads that wait for memory.
     waiting: AtomicUsize,
     /// Held by the first waiting read. The lock is fair.
-    line: tokio::sync::Mutex<()>,
+    queue: tokio::sync::Mutex<()>,
     freed: Notify,
     /// Held by the long read that takes the next step.
     turn: tokio::sync::Mutex<()>,
@@ -65,7 +65,7 @@ struct Watch {
     stalled: Option<(u64, Duration)>,
 }
 
-impl AnswerBudget {
+impl ResponseBudget {
     pub(crate) fn new(
         limits: KvLimits,
         runtime: Arc<dyn Runtime>,
@@ -76,7 +76,7 @@ impl AnswerBudget {
             runtime,
             metrics,
             waiting: AtomicUsize::new(0),
-            line: tokio::sync::Mutex::default(),
+            queue: tokio::sync::Mutex::default(),
             freed: Notify::new(),
             turn: tokio::sync::Mutex::default(),
             recipients: Mutex::default(),
@@ -145,7 +145,7 @@ impl AnswerBudget {
         let _waiting = Waiting::begin(&self.waiting);
         let bytes = self.limits.answer_bytes_max;
         let reserve = async {
-            let _first = self.line.lock().await;
+            let _first = self.queue.lock().await;
             while self.used() + bytes > self.ceiling(bytes) {
                 self.disconnect_stalled();
                 let _ = self.runtime.timeout(CHECK_PERIOD, self.freed.notified()).await;
@@ -221,7 +221,7 @@ impl Drop for Waiting<'_> {
 
 /// The memory of one response while it is read.
 pub(crate) struct Allowance<'b> {
-    budget: &'b AnswerBudget,
+    budget: &'b ResponseBudget,
     dialect: Dialect,
     weight: usize,
     rows: usize,
@@ -240,11 +240,11 @@ impl Allowance<'_> {
         let size = memory(self.weight, self.rows);
         // `cribwork-client` decodes no larger message, and retries with a smaller request.
         if self.dialect == Dialect::Cribwork && self.weight > MESSAGE_BYTES_MAX - HEADROOM_BYTES {
-            return Err(answer_too_large(MESSAGE_BYTES_MAX, None));
+            return Err(response_too_large(MESSAGE_BYTES_MAX, None));
         }
         let limit = self.budget.limits.answer_bytes_max;
         if size > limit {
-            return Err(answer_too_large(limit, Some("limits.answer-bytes-max")));
+            return Err(response_too_large(limit, Some("limits.answer-bytes-max")));
         }
         let more = size.saturating_sub(self.held);
         if more > 0 && !self.budget.admits(size, more) {
@@ -290,7 +290,7 @@ pub(crate) type Disconnect = Box<dyn Fn() + Send + Sync>;
 /// The receiver of one response or stream.
 pub(crate) struct Recipient {
     id: u64,
-    budget: Arc<AnswerBudget>,
+    budget: Arc<ResponseBudget>,
     /// Bytes that are charged to it.
     held: AtomicUsize,
     /// Number of charges that were released, as a measure of progress.
@@ -365,18 +365,18 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     /// 64 MiB in total, and 32 MiB for one response.
-    fn budget() -> Arc<AnswerBudget> {
+    fn budget() -> Arc<ResponseBudget> {
         let limits = KvLimits {
             answer_bytes_max: 32 * MIB,
             answer_memory_max: 64 * MIB,
             ..Default::default()
         };
         let runtime = Arc::new(TokioRuntime::new(Handle::current()));
-        AnswerBudget::new(limits, runtime, KvMetrics::register(&mut Registry::default()))
+        ResponseBudget::new(limits, runtime, KvMetrics::register(&mut Registry::default()))
     }
 
     #[tokio::test]
-    async fn an_answer_over_its_limit_is_refused_by_name() {
+    async fn a_response_over_its_limit_is_refused_and_names_the_setting() {
         let budget = budget();
         let refusal = |dialect, weight, rows| {
             let mut allowance = budget.allowance(dialect);
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn large_answers_leave_room_for_small_ones() {
+    async fn large_responses_leave_room_for_small_ones() {
         let budget = budget();
         let _unsent = budget.recipient(Box::new(|| ())).charge(55 * MIB);
         let mut large = budget.allowance(Dialect::Tikv);
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_client_that_takes_nothing_is_disconnected() {
+    async fn only_a_client_that_reads_nothing_is_disconnected() {
         let budget = budget();
         let closed = Arc::new(Mutex::new(Vec::new()));
         let client = |name: &'static str| {

@@ -13,7 +13,7 @@ use cribwork_proto::kvrpcpb::{KeyError, KvPair};
 use cribwork_types::{Cf, RuntimeExt};
 
 use crate::concurrency::latches::slot;
-use crate::scheduler::Core;
+use crate::scheduler::Scheduler;
 
 /// Maximum wait. A write that takes longer may have lost its quorum.
 pub(crate) const WAIT_MAX: Duration = Duration::from_millis(100);
@@ -28,7 +28,7 @@ pub(crate) fn locked_pairs(pairs: &[KvPair]) -> Vec<Bytes> {
     locked_keys(pairs.iter().filter_map(|pair| pair.error.as_deref()))
 }
 
-impl Core {
+impl Scheduler {
     /// True if a write is in flight on any of `keys` (plain), so that a read that found them locked should wait.
     pub(crate) fn is_being_written(&self, keys: &[Bytes]) -> bool {
         keys.iter().any(|key| self.latches.is_held(slot(Cf::Lock, key)))
@@ -36,7 +36,7 @@ impl Core {
 
     /// Waits for the writes in flight on `keys` (plain), which were found locked. Returns false if there are none or
     /// the wait times out, because a second read would then find the same locks.
-    pub(crate) async fn outwait(&self, replica: &Arc<Replica>, keys: &[Bytes]) -> bool {
+    pub(crate) async fn wait_for_commits(&self, replica: &Arc<Replica>, keys: &[Bytes]) -> bool {
         let watch = |key: &Bytes| self.latches.watch(slot(Cf::Lock, key));
         let writes: Vec<_> = keys.iter().filter_map(watch).collect();
         if writes.is_empty() {

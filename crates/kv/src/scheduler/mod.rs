@@ -29,9 +29,9 @@ use cribwork_types::{
 use parking_lot::Mutex;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock, oneshot};
 
-use crate::concurrency::latches::{Held, Latches, slot};
+use crate::concurrency::latches::{HeldLatches, Latches, slot};
 use crate::concurrency::lock_waits::{LockWaits, Release};
-use crate::concurrency::max_ts::{Decision, MaxTs, Reading, Reign};
+use crate::concurrency::max_ts::{MaxTs, MemoryLock, ReadSet, TermVersion};
 use crate::concurrency::span_locks::SpanLocks;
 use crate::metrics::KvMetrics;
 use crate::parts::{KvLimits, KvParts, RangeOps};
@@ -41,8 +41,8 @@ use crate::request::context::Target;
 use crate::request::failure::{self, Failure};
 use crate::request::load;
 use crate::request::view::View;
-use crate::scheduler::budget::AnswerBudget;
-use crate::scheduler::read_index::Questions;
+use crate::scheduler::budget::ResponseBudget;
+use crate::scheduler::read_index::ReadIndexBatcher;
 
 /// How long the deletion of a span waits until no transactional write of its range is under way, and
 /// those for it.
@@ -60,7 +60,7 @@ const LOCK_LIFE_MAX: Duration = Duration::from_secs(3600);
 const SETTLE_PAUSE: Duration = Duration::from_millis(50);
 
 /// The state of the service.
-pub struct Core {
+pub struct Scheduler {
     pub(crate) store: StoreId,
     cluster: ClusterId,
     pub(crate) multi: MultiRaft,
@@ -73,19 +73,19 @@ pub struct Core {
     pub(crate) latches: Arc<Latches>,
     spans: SpanLocks,
     in_flight: InFlight,
-    pub(crate) answers: Arc<AnswerBudget>,
+    pub(crate) responses: Arc<ResponseBudget>,
     /// Raw values with an end that clients have written here.
     mortal_values: AtomicU64,
     /// Puts and deletions that were proposed here.
     pub written_rows: AtomicU64,
     pub(crate) max_ts: Arc<MaxTs>,
-    pub(crate) questions: Arc<Questions>,
+    pub(crate) questions: Arc<ReadIndexBatcher>,
     /// Transactions whose clients have died and that are being finished.
     pub(crate) finishing: Mutex<BTreeSet<Timestamp>>,
 }
 
 /// A snapshot that belongs to the range of a request.
-pub(crate) struct Opened<'h> {
+pub(crate) struct RangeSnapshot<'h> {
     pub(crate) view: View<'h>,
     pub(crate) range: &'h RangeDescriptor,
     /// Below this, versions may be missing.
@@ -111,7 +111,7 @@ pub enum Locking {
 
 /// When a write is proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum When {
+pub(crate) enum Urgency {
     /// At once: its client waits.
     Now,
     /// With others, or after a while: its client has all that it wants. Whoever waits for its latches hurries it.
@@ -120,29 +120,29 @@ pub(crate) enum When {
 
 /// What a write holds until its fate is known.
 #[derive(Default)]
-pub(crate) struct Hold {
+pub(crate) struct LatchGuard {
     /// Before the latches: behind them another thread may begin the next decision on these keys, which this one would
     /// take away with it.
-    _decision: Option<Decision>,
-    _keys: Option<Held>,
+    _decision: Option<MemoryLock>,
+    _keys: Option<HeldLatches>,
     _shared: Option<OwnedRwLockReadGuard<()>>,
     _exclusive: Option<OwnedRwLockWriteGuard<()>>,
     /// After the latches: whoever waits for a lock that is gone has to find them open.
     _release: Option<Release>,
 }
 
-impl Hold {
+impl LatchGuard {
     fn is_empty(&self) -> bool {
         self._keys.is_none() && self._shared.is_none() && self._exclusive.is_none()
     }
 
     /// True if somebody waits for it to be dropped.
-    fn is_wanted(&self) -> bool {
+    fn has_waiters(&self) -> bool {
         // Nobody gets in any more once somebody waits to be alone in the range.
         let is_full = |span: &OwnedRwLockReadGuard<()>| {
             OwnedRwLockReadGuard::rwlock(span).try_read().is_err()
         };
-        self._keys.as_ref().is_some_and(Held::is_wanted)
+        self._keys.as_ref().is_some_and(HeldLatches::has_waiters)
             || self._shared.as_ref().is_some_and(is_full)
     }
 
@@ -150,7 +150,9 @@ impl Hold {
     fn commit_ts(&self, token: WriteToken) -> Option<Timestamp> {
         match &self._decision {
             None => Some(Timestamp::ZERO),
-            Some(decision) if decision.reign == Some(reign(token)) => Some(decision.commit_ts),
+            Some(memory_lock) if memory_lock.term_version == Some(term_version(token)) => {
+                Some(memory_lock.commit_ts)
+            }
             Some(_) => None,
         }
     }
@@ -160,13 +162,13 @@ impl Hold {
 struct Evaluated<A> {
     target: Target,
     token: WriteToken,
-    hold: Hold,
+    hold: LatchGuard,
     /// What to write, which may be nothing, and what to answer then.
     outcome: Result<(WriteBatch, A), Failure>,
 }
 
 /// What a token was given under.
-fn reign(token: WriteToken) -> Reign {
+fn term_version(token: WriteToken) -> TermVersion {
     (token.term(), token.epoch().version)
 }
 
@@ -198,16 +200,20 @@ impl Drop for Place<'_> {
     }
 }
 
-impl Core {
+impl Scheduler {
     pub(crate) fn new(parts: KvParts) -> Arc<Self> {
         let (ranges, runtime) = (parts.ranges.clone(), parts.runtime.clone());
         Arc::new(Self {
-            answers: AnswerBudget::new(
+            responses: ResponseBudget::new(
                 parts.limits.clone(),
                 runtime.clone(),
                 parts.metrics.clone(),
             ),
-            questions: Questions::new(ranges, runtime, parts.metrics.index_questions.clone()),
+            questions: ReadIndexBatcher::new(
+                ranges,
+                runtime,
+                parts.metrics.index_questions.clone(),
+            ),
             latches: Latches::new(parts.limits.latch_waiters_max),
             store: parts.store,
             cluster: parts.cluster,
@@ -232,7 +238,7 @@ impl Core {
         self: &Arc<Self>,
         command: C,
         dialect: Dialect,
-    ) -> Result<C::Answer, Failure> {
+    ) -> Result<C::Response, Failure> {
         let started = self.runtime.now();
         let outcome = match self.check_in_flight() {
             Ok(()) => {
@@ -249,19 +255,19 @@ impl Core {
         outcome
     }
 
-    /// As [`Core::serve`], for callers who may go away at any time: a command that must finish goes on
+    /// As [`Scheduler::serve`], for callers who may go away at any time: a command that must finish goes on
     /// without them.
     pub async fn serve_detached<C: Command>(
         self: &Arc<Self>,
         command: C,
         dialect: Dialect,
-    ) -> Result<C::Answer, Failure> {
+    ) -> Result<C::Response, Failure> {
         if !command.must_finish() {
             return self.serve(command, dialect).await;
         }
         let (done, outcome) = oneshot::channel();
-        let core = self.clone();
-        let run = async move { drop(done.send(core.serve(command, dialect).await)) };
+        let scheduler = self.clone();
+        let run = async move { drop(done.send(scheduler.serve(command, dialect).await)) };
         self.runtime.spawn(Box::pin(run));
         let lost = |_| Failure::Undetermined("the node is shutting down".into());
         outcome.await.map_err(lost).flatten()
@@ -277,7 +283,7 @@ impl Core {
         }
         match bytes.load(Ordering::Relaxed) >= limits.bytes_in_flight_max {
             true => Err(self.busy("the commands under way hold too many bytes")),
-            false => self.answers.check_overdraft(),
+            false => self.responses.check_overdraft(),
         }
     }
 
@@ -290,7 +296,7 @@ impl Core {
         self.target_among(context, |range| self.multi.replica(range))
     }
 
-    /// As [`Core::target`], where the caller knows how to find replicas.
+    /// As [`Scheduler::target`], where the caller knows how to find replicas.
     pub(crate) fn target_among(
         &self,
         context: Option<&Context>,
@@ -323,11 +329,11 @@ impl Core {
         &self,
         target: &Target,
         handle: &'h ReadHandle,
-    ) -> Result<Opened<'h>, Failure> {
+    ) -> Result<RangeSnapshot<'h>, Failure> {
         target.check(&self.multi, handle.token.term(), &handle.descriptor)?;
         let (view, range) = (View(&*handle.snapshot), &*handle.descriptor);
         let (safe_point, commit_ts) = (handle.safe_point, Timestamp::ZERO);
-        Ok(Opened { view, range, safe_point, commit_ts })
+        Ok(RangeSnapshot { view, range, safe_point, commit_ts })
     }
 
     /// Refuses a timestamp that placement cannot have handed out. The newest of all stands for "no
@@ -343,7 +349,7 @@ impl Core {
         }
     }
 
-    /// As [`Core::check_ts`], for a timestamp that is written down: it has to be a point in time.
+    /// As [`Scheduler::check_ts`], for a timestamp that is written down: it has to be a point in time.
     pub(crate) fn check_written_ts(&self, ts: Timestamp) -> Result<(), Failure> {
         match ts {
             Timestamp::MAX => {
@@ -355,28 +361,28 @@ impl Core {
 
     /// A linearizable view for a request that reads raw values, or locks only.
     pub(crate) async fn read(&self, target: &Target) -> Result<ReadHandle, Failure> {
-        self.view(target, Reading::Keys(&[]), Timestamp::ZERO).await
+        self.view(target, ReadSet::Keys(&[]), Timestamp::ZERO).await
     }
 
     /// A linearizable view for a snapshot read at `ts`.
     pub(crate) async fn read_at(
         &self,
         target: &Target,
-        reading: Reading<'_>,
+        reading: ReadSet<'_>,
         ts: Timestamp,
     ) -> Result<ReadHandle, Failure> {
-        self.make_way(target.replica.range_id(), reading, ts).await?;
+        self.prepare_read(target.replica.range_id(), reading, ts).await?;
         self.view(target, reading, ts).await
     }
 
     /// Sees to it that a view taken from now on holds all commits at or below `ts` that there will ever be.
-    pub(crate) async fn make_way(
+    pub(crate) async fn prepare_read(
         &self,
         range: RangeId,
-        reading: Reading<'_>,
+        reading: ReadSet<'_>,
         ts: Timestamp,
     ) -> Result<(), Failure> {
-        self.note_read(ts).await?;
+        self.raise_max_ts(ts).await?;
         match self.max_ts.wait(&*self.runtime, reading, ts).await {
             true => Ok(()),
             // The commit has lost its majority, and so has this replica.
@@ -392,7 +398,7 @@ impl Core {
 
     /// Notes a read at `ts`, before its snapshot is taken: commits that are decided here are above it. One in the
     /// future would carry them along, out of sight of whoever begins before then.
-    pub async fn note_read(&self, ts: Timestamp) -> Result<(), Failure> {
+    pub async fn raise_max_ts(&self, ts: Timestamp) -> Result<(), Failure> {
         self.check_issued(ts).await?;
         self.max_ts.raise(ts);
         Ok(())
@@ -421,17 +427,17 @@ impl Core {
 
     /// Sees to it that commits that are decided here from now on are above what earlier leaders of the range have
     /// read.
-    pub(crate) async fn cover_reads(&self, context: Option<&Context>) -> Result<(), Failure> {
+    pub(crate) async fn sync_max_ts(&self, context: Option<&Context>) -> Result<(), Failure> {
         let target = self.target(context)?;
         let range = target.replica.range_id();
-        let reign = reign(target.replica.token().await?);
-        if !self.max_ts.covers(range, reign) {
+        let term_version = term_version(target.replica.token().await?);
+        if !self.max_ts.covers(range, term_version) {
             let fresh = match has(Bug::EarlierReadsForgotten) {
                 true => Timestamp::ZERO,
                 // Who asks again may find placement answering.
                 false => self.ranges.tso(1).await.map_err(|_| failure::not_leader(range, None))?,
             };
-            self.max_ts.cover(range, reign, fresh);
+            self.max_ts.cover(range, term_version, fresh);
         }
         Ok(())
     }
@@ -451,8 +457,8 @@ impl Core {
     }
 
     /// Takes what a write needs.
-    async fn hold(&self, range: RangeId, locking: Locking) -> Result<Hold, Failure> {
-        let mut hold = Hold::default();
+    async fn hold(&self, range: RangeId, locking: Locking) -> Result<LatchGuard, Failure> {
+        let mut hold = LatchGuard::default();
         let mut deciding = None;
         let span = || self.spans.of(range);
         let slots = match locking {
@@ -481,7 +487,7 @@ impl Core {
         }
         hold._keys = Some(held);
         hold._decision =
-            deciding.map(|(keys, at_least)| self.max_ts.decide(range, &keys, at_least));
+            deciding.map(|(keys, at_least)| self.max_ts.lock_keys(range, &keys, at_least));
         Ok(hold)
     }
 
@@ -538,63 +544,63 @@ impl Core {
         self: &Arc<Self>,
         context: Option<&Context>,
         locking: Locking,
-        evaluate: impl FnOnce(&Opened<'_>) -> Result<(WriteBatch, A), Failure> + Send,
+        evaluate: impl FnOnce(&RangeSnapshot<'_>) -> Result<(WriteBatch, A), Failure> + Send,
     ) -> Result<A, Failure> {
         let evaluated = self.evaluate(context, locking, evaluate).await?;
-        self.conclude(evaluated, When::Now).await
+        self.conclude(evaluated, Urgency::Now).await
     }
 
-    /// As [`Core::write`], where `evaluate` says when it is to be proposed.
-    pub(crate) async fn write_when<A>(
+    /// As [`Scheduler::write`], where `evaluate` says when it is to be proposed.
+    pub(crate) async fn write_with_urgency<A>(
         self: &Arc<Self>,
         context: Option<&Context>,
         locking: Locking,
-        evaluate: impl FnOnce(&Opened<'_>) -> Result<(WriteBatch, (A, When)), Failure> + Send,
+        evaluate: impl FnOnce(&RangeSnapshot<'_>) -> Result<(WriteBatch, (A, Urgency)), Failure> + Send,
     ) -> Result<A, Failure> {
         let evaluated = self.evaluate(context, locking, evaluate).await?;
-        let when = evaluated.outcome.as_ref().map_or(When::Now, |(_, (_, when))| *when);
-        self.conclude(evaluated, when).await.map(|(answer, _)| answer)
+        let when = evaluated.outcome.as_ref().map_or(Urgency::Now, |(_, (_, when))| *when);
+        self.conclude(evaluated, when).await.map(|(response, _)| response)
     }
 
     async fn conclude<A>(
         self: &Arc<Self>,
         evaluated: Evaluated<A>,
-        when: When,
+        when: Urgency,
     ) -> Result<A, Failure> {
         let Evaluated { target, token, hold, outcome } = evaluated;
         match outcome {
-            Ok((batch, answer)) if !batch.is_empty() => {
+            Ok((batch, response)) if !batch.is_empty() => {
                 self.propose(&target, token, batch, hold, when).await?;
-                Ok(answer)
+                Ok(response)
             }
             Err(failure @ Failure::Region(_)) => Err(failure),
             outcome => {
                 self.prove(&target, token).await?;
-                outcome.map(|(_, answer)| answer)
+                outcome.map(|(_, response)| response)
             }
         }
     }
 
-    /// As [`Core::write`], but answers before the write is replicated, and so before anybody knows that it will be.
+    /// As [`Scheduler::write`], but answers before the write is replicated, and so before anybody knows that it will be.
     /// For what its owner has checked before anything rests on it.
-    pub(crate) async fn write_behind<A>(
+    pub(crate) async fn write_pipelined<A>(
         self: &Arc<Self>,
         context: Option<&Context>,
         locking: Locking,
-        evaluate: impl FnOnce(&Opened<'_>) -> Result<(WriteBatch, A), Failure> + Send,
+        evaluate: impl FnOnce(&RangeSnapshot<'_>) -> Result<(WriteBatch, A), Failure> + Send,
     ) -> Result<A, Failure> {
         let Evaluated { target, token, hold, outcome } =
             self.evaluate(context, locking, evaluate).await?;
         if matches!(outcome, Err(Failure::Region(_))) {
-            return outcome.map(|(_, answer)| answer);
+            return outcome.map(|(_, response)| response);
         }
         self.prove(&target, token).await?;
-        let (batch, answer) = outcome?;
+        let (batch, response) = outcome?;
         if !batch.is_empty() {
-            let core = self.clone();
+            let scheduler = self.clone();
             let mut write = Box::pin(async move {
-                let _place = Place::take(&core.in_flight, batch.size_bytes());
-                core.propose(&target, token, batch, hold, When::Now).await
+                let _place = Place::take(&scheduler.in_flight, batch.size_bytes());
+                scheduler.propose(&target, token, batch, hold, Urgency::Now).await
             });
             // By then it is queued, or refused for want of room: that is no answer to get wrong.
             match futures::poll!(write.as_mut()) {
@@ -606,21 +612,21 @@ impl Core {
                 })),
             }
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn evaluate<A>(
         &self,
         context: Option<&Context>,
         locking: Locking,
-        evaluate: impl FnOnce(&Opened<'_>) -> Result<(WriteBatch, A), Failure> + Send,
+        evaluate: impl FnOnce(&RangeSnapshot<'_>) -> Result<(WriteBatch, A), Failure> + Send,
     ) -> Result<Evaluated<A>, Failure> {
         let target = self.target(context)?;
         let hold = self.hold(target.replica.range_id(), locking).await?;
         let handle = target.replica.evaluate().await?;
         let token = handle.token;
         let outcome = self.open(&target, &handle).and_then(|at| match hold.commit_ts(token) {
-            Some(commit_ts) => evaluate(&Opened { commit_ts, ..at }),
+            Some(commit_ts) => evaluate(&RangeSnapshot { commit_ts, ..at }),
             None => Err(failure::not_leader(target.replica.range_id(), None)),
         });
         // A snapshot holds back compaction: not for as long as a round takes.
@@ -646,7 +652,7 @@ impl Core {
         let batch = build(&range)?;
         match batch.is_empty() {
             true => self.prove(&target, token).await,
-            false => self.propose(&target, token, batch, hold, When::Now).await,
+            false => self.propose(&target, token, batch, hold, Urgency::Now).await,
         }
     }
 
@@ -655,8 +661,8 @@ impl Core {
         target: &Target,
         token: WriteToken,
         batch: WriteBatch,
-        mut hold: Hold,
-        when: When,
+        mut hold: LatchGuard,
+        when: Urgency,
     ) -> Result<(), Failure> {
         self.metrics.proposals.inc();
         self.written_rows.fetch_add(batch.mutations.len() as u64, Ordering::Relaxed);
@@ -665,10 +671,10 @@ impl Core {
         hold_up(Quirk::HeldWrite, &*self.runtime).await;
         let proposed = match when {
             // Nor does anybody wait for one of its locks to go.
-            When::Soon if hold._release.is_none() => {
-                target.replica.propose_lazily(&token, batch, || hold.is_wanted()).await
+            Urgency::Soon if hold._release.is_none() => {
+                target.replica.propose_lazily(&token, batch, || hold.has_waiters()).await
             }
-            When::Now | When::Soon => target.replica.propose(&token, batch).await,
+            Urgency::Now | Urgency::Soon => target.replica.propose(&token, batch).await,
         };
         match proposed {
             Ok(_) if has(Bug::FullAfterAll) => {
@@ -703,20 +709,20 @@ impl Core {
 }
 
 #[cfg(test)]
-impl Core {
+impl Scheduler {
     /// What the commands under way hold.
     pub(crate) fn bytes_in_flight(&self) -> usize {
         self.in_flight.bytes.load(Ordering::Relaxed)
     }
 
     /// Holds the raw latch of `key`, as a slow command would.
-    pub(crate) async fn latch_for_test(&self, key: &[u8]) -> Hold {
+    pub(crate) async fn latch_for_test(&self, key: &[u8]) -> LatchGuard {
         let slot = slot(Cf::Raw, key);
         self.hold(RangeId(0), Locking::RawKeys(vec![slot])).await.unwrap()
     }
 
     /// Keeps deletions of spans out of `range`, as a slow transactional write would.
-    pub(crate) async fn write_for_test(&self, range: RangeId) -> Hold {
+    pub(crate) async fn write_for_test(&self, range: RangeId) -> LatchGuard {
         self.hold(range, Locking::TxnKeys(Vec::new())).await.unwrap()
     }
 }
@@ -726,8 +732,13 @@ impl Core {
 /// The entry may still sit in the log of this leader, ahead of everything that it proposes later. So
 /// the fate is known once a later proposal of the same term has one, or once the term is over: a
 /// later leadership of this replica serves only once its whole log is applied.
-async fn settle(core: Arc<Core>, replica: Arc<Replica>, token: WriteToken, hold: Hold) {
-    let _place = Place::take(&core.in_flight, 0);
+async fn settle(
+    scheduler: Arc<Scheduler>,
+    replica: Arc<Replica>,
+    token: WriteToken,
+    hold: LatchGuard,
+) {
+    let _place = Place::take(&scheduler.in_flight, 0);
     loop {
         let decided = match replica.propose(&token, WriteBatch::new()).await {
             Ok(_) => true,
@@ -745,7 +756,7 @@ async fn settle(core: Arc<Core>, replica: Arc<Replica>, token: WriteToken, hold:
         if decided {
             break;
         }
-        core.runtime.sleep(SETTLE_PAUSE).await;
+        scheduler.runtime.sleep(SETTLE_PAUSE).await;
     }
     drop(hold);
 }

@@ -14,7 +14,7 @@ const STEP_ROWS: usize = 1024;
 pub(crate) const STEP_BYTES: usize = 256 << 10;
 
 /// The position of a scan.
-pub(crate) struct Walk {
+pub(crate) struct PagedScan {
     /// The rest of the interval, as plain keys.
     rest: KeyRange,
     reverse: bool,
@@ -22,7 +22,7 @@ pub(crate) struct Walk {
     left: usize,
 }
 
-impl Walk {
+impl PagedScan {
     /// A scan of at most `limit` rows of `keys`.
     pub(crate) fn new(keys: KeyRange, reverse: bool, limit: usize) -> Self {
         Self { rest: keys, reverse, left: limit }
@@ -60,7 +60,7 @@ pub(crate) fn after(key: &[u8]) -> Bytes {
 }
 
 /// Bytes of values that a response for `keys` keys may hold.
-pub(crate) fn value_room(keys: usize) -> usize {
+pub(crate) fn value_bytes_max(keys: usize) -> usize {
     (MESSAGE_BYTES_MAX - HEADROOM_BYTES).saturating_sub(keys * PAIR_BYTES)
 }
 
@@ -81,48 +81,51 @@ mod tests {
         all
     }
 
-    fn walk(reverse: bool, limit: usize) -> Vec<u32> {
+    fn pages(reverse: bool, limit: usize) -> Vec<u32> {
         let number = |key: &[u8]| u32::from_be_bytes(key[..4].try_into().unwrap());
-        let mut walk =
-            Walk::new(KeyRange::new(vec![0; 4], 5000_u32.to_be_bytes().to_vec()), reverse, limit);
+        let mut pages = PagedScan::new(
+            KeyRange::new(vec![0; 4], 5000_u32.to_be_bytes().to_vec()),
+            reverse,
+            limit,
+        );
         let mut seen = Vec::new();
-        while let Some((rest, count)) = walk.step() {
+        while let Some((rest, count)) = pages.step() {
             let start = number(&rest.start) + u32::from(rest.start.len() > 4);
             let found = rows(start..number(&rest.end), reverse, count);
-            walk.advance(&found);
+            pages.advance(&found);
             seen.extend(found.iter().map(|row| number(&row.key)));
         }
         seen
     }
 
     #[test]
-    fn steps_meet_every_row_once_in_order() {
-        assert!(walk(false, usize::MAX).into_iter().eq(0..5000));
-        assert!(walk(true, usize::MAX).into_iter().eq((0..5000).rev()));
-        assert!(walk(false, 1234).into_iter().eq(0..1234));
-        assert!(walk(true, 17).into_iter().eq((4983..5000).rev()));
-        assert!(walk(true, 0).is_empty());
+    fn steps_return_every_row_once_in_order() {
+        assert!(pages(false, usize::MAX).into_iter().eq(0..5000));
+        assert!(pages(true, usize::MAX).into_iter().eq((0..5000).rev()));
+        assert!(pages(false, 1234).into_iter().eq(0..1234));
+        assert!(pages(true, 17).into_iter().eq((4983..5000).rev()));
+        assert!(pages(true, 0).is_empty());
     }
 
     #[test]
-    fn a_reverse_walk_ends_at_the_empty_key() {
-        let mut walk = Walk::new(KeyRange::all(), true, 5000);
+    fn a_reverse_scan_ends_at_the_empty_key() {
+        let mut pages = PagedScan::new(KeyRange::all(), true, 5000);
         let empty = vec![KvPair::default(); STEP_ROWS];
-        walk.advance(&empty);
-        assert!(walk.step().is_none());
+        pages.advance(&empty);
+        assert!(pages.step().is_none());
     }
 
     #[test]
     fn a_step_that_ends_at_its_bytes_is_not_the_last() {
         let row =
             |bytes| KvPair { key: "k".into(), value: vec![0; bytes].into(), ..Default::default() };
-        let mut walk = Walk::new(KeyRange::all(), false, 100);
-        walk.advance(&[row(STEP_BYTES - 1)]);
+        let mut pages = PagedScan::new(KeyRange::all(), false, 100);
+        pages.advance(&[row(STEP_BYTES - 1)]);
         assert_eq!(
-            walk.step().map(|(rest, count)| (&rest.start[..], count)),
+            pages.step().map(|(rest, count)| (&rest.start[..], count)),
             Some((&b"k\0"[..], 99))
         );
-        walk.advance(&[row(STEP_BYTES - 2)]);
-        assert!(walk.step().is_none());
+        pages.advance(&[row(STEP_BYTES - 2)]);
+        assert!(pages.step().is_none());
     }
 }

@@ -29,48 +29,48 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::oneshot;
 
-use crate::concurrency::max_ts::Reading;
+use crate::concurrency::max_ts::ReadSet;
 use crate::parts::RangeOps;
 use crate::request::context::Target;
 use crate::request::failure::{self, Failure};
-use crate::scheduler::Core;
-use crate::scheduler::closed_ts::Settled;
+use crate::scheduler::Scheduler;
+use crate::scheduler::closed_ts::ClosedTs;
 use crate::scheduler::paged_scan::after;
 
 /// How long a follower tries to serve a read. Less than the timeout of clients.
-const READ_LIMIT: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of one ReadIndex request. A leader that needs longer has lost its quorum or its leadership.
-const ANSWER_LIMIT: Duration = Duration::from_millis(500);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause after a failed ReadIndex request.
-const RETRY: Duration = Duration::from_millis(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Maximum intervals in one ReadIndex request. More are replaced by one interval that covers them all.
 const SPANS_MAX: usize = 256;
 
-impl Core {
+impl Scheduler {
     /// A linearizable snapshot for a read of `read_set` at `ts` (empty and zero for unversioned data). The leader
     /// serves it directly; a follower serves it after ReadIndex, if the request allows follower reads.
-    pub(crate) async fn view(
+    pub(crate) async fn linearizable_snapshot(
         &self,
         target: &Target,
-        reading: Reading<'_>,
+        read_set: ReadSet<'_>,
         ts: Timestamp,
     ) -> Result<ReadHandle, Failure> {
-        if let Some(handle) = self.recall(target, ts).await {
+        if let Some(handle) = self.stale_snapshot(target, ts).await {
             return Ok(handle);
         }
-        let deadline = self.runtime.now() + READ_LIMIT;
+        let deadline = self.runtime.now() + READ_TIMEOUT;
         loop {
             let leader = match target.replica.read().await {
-                Err(RaftError::NotLeader { leader: Some(leader), .. }) if target.may_follow => {
+                Err(RaftError::NotLeader { leader: Some(leader), .. }) if target.follower_read => {
                     leader
                 }
-                Err(RaftError::NotLeader { .. }) if target.may_be_stale => {
-                    return Err(self.not_settled(target));
+                Err(RaftError::NotLeader { .. }) if target.stale_read => {
+                    return Err(self.stale_read_error(target));
                 }
                 outcome => return Ok(outcome?),
             };
             let range = target.replica.range_id();
-            let outcome = match self.questions.ask(range, leader, reading, ts).await {
+            let outcome = match self.read_indexes.read_index(range, leader, read_set, ts).await {
                 Ok(index) => {
                     let left = deadline.saturating_sub(self.runtime.now());
                     target.replica.read_behind(index, left).await.map_err(Failure::from)
@@ -83,10 +83,10 @@ impl Core {
                     return Ok(handle);
                 }
                 // The client retries a stale read at the leader.
-                Err(_) if target.may_be_stale => return Err(self.not_settled(target)),
+                Err(_) if target.stale_read => return Err(self.stale_read_error(target)),
                 Err(failure) if self.runtime.now() >= deadline => return Err(failure),
                 // A leadership transfer, split or merge is in progress.
-                Err(_) => self.runtime.sleep(RETRY).await,
+                Err(_) => self.runtime.sleep(RETRY_PAUSE).await,
             }
         }
     }
@@ -101,7 +101,7 @@ impl Core {
         };
         let span = |keys: WireRange| KeySpan::of(&KeyRange::new(keys.start_key, keys.end_key));
         let spans: Vec<KeySpan> = request.ranges.into_iter().map(span).collect();
-        self.make_way(target.replica.range_id(), Reading::Spans(&spans), ts).await?;
+        self.prepare_read(target.replica.range_id(), ReadSet::Spans(&spans), ts).await?;
         target.replica.read().await?;
         // Every write that was acknowledged before the leadership check began is applied here.
         Ok(target.replica.applied_index())
@@ -109,7 +109,7 @@ impl Core {
 }
 
 /// The reads of one range that share a ReadIndex request.
-pub(crate) struct Question {
+pub(crate) struct ReadIndexBatch {
     pub(crate) leader: ReplicaDescriptor,
     /// The highest read timestamp.
     pub(crate) ts: Timestamp,
@@ -119,78 +119,79 @@ pub(crate) struct Question {
 }
 
 /// Sends the ReadIndex requests of this store's followers, and keeps their closed timestamps.
-pub(crate) struct Questions {
+pub(crate) struct ReadIndexBatcher {
     pub(crate) ranges: Arc<dyn RangeOps>,
     pub(crate) runtime: Arc<dyn Runtime>,
-    asked: Counter,
+    requests_sent: Counter,
     /// The ranges with a request in flight, and the next batch of each.
-    under_way: Mutex<HashMap<RangeId, Option<Question>>>,
+    in_flight: Mutex<HashMap<RangeId, Option<ReadIndexBatch>>>,
     /// The closed timestamps of the ranges that have received stale reads.
-    pub(crate) settled: Mutex<HashMap<RangeId, Settled>>,
+    pub(crate) closed: Mutex<HashMap<RangeId, ClosedTs>>,
 }
 
-impl Questions {
+impl ReadIndexBatcher {
     pub(crate) fn new(
         ranges: Arc<dyn RangeOps>,
         runtime: Arc<dyn Runtime>,
-        asked: Counter,
+        requests_sent: Counter,
     ) -> Arc<Self> {
-        let (under_way, settled) = Default::default();
-        Arc::new(Self { ranges, runtime, asked, under_way, settled })
+        let (in_flight, closed) = Default::default();
+        Arc::new(Self { ranges, runtime, requests_sent, in_flight, closed })
     }
 
     /// Returns the index that a replica of `range` must apply to serve a read that begins now.
-    async fn ask(
+    async fn read_index(
         self: &Arc<Self>,
         range: RangeId,
         leader: ReplicaDescriptor,
-        reading: Reading<'_>,
+        read_set: ReadSet<'_>,
         ts: Timestamp,
     ) -> Result<u64, Failure> {
-        let (reader, answer) = oneshot::channel();
-        let mut question = Question { leader, ts, spans: spans(reading), readers: vec![reader] };
-        let first = match self.under_way.lock().entry(range) {
+        let (reader, result) = oneshot::channel();
+        let mut batch =
+            ReadIndexBatch { leader, ts, spans: spans(read_set), readers: vec![reader] };
+        let first = match self.in_flight.lock().entry(range) {
             Entry::Vacant(none) => {
                 none.insert(None);
-                Some(question)
+                Some(batch)
             }
             Entry::Occupied(mut next) => {
                 if let Some(earlier) = next.get_mut().take() {
-                    question.join(earlier);
+                    batch.join(earlier);
                 }
-                next.insert(Some(question));
+                next.insert(Some(batch));
                 None
             }
         };
         if let Some(first) = first {
-            self.runtime.spawn(Box::pin(self.clone().work(range, first)));
+            self.runtime.spawn(Box::pin(self.clone().run(range, first)));
         }
         let stopped = || failure::read_index_not_ready(range, "the node is stopping".to_owned());
-        answer.await.unwrap_or_else(|_| Err(stopped()))
+        result.await.unwrap_or_else(|_| Err(stopped()))
     }
 
     /// Sends one batch after the other until no read is left.
-    async fn work(self: Arc<Self>, range: RangeId, first: Question) {
+    async fn run(self: Arc<Self>, range: RangeId, first: ReadIndexBatch) {
         let mut next = Some(first);
-        while let Some(mut question) = next {
-            let readers = std::mem::take(&mut question.readers);
-            let answer = self.put(range, question).await;
+        while let Some(mut batch) = next {
+            let readers = std::mem::take(&mut batch.readers);
+            let response = self.send(range, batch).await;
             for reader in readers {
                 // An error means that the reader has left.
-                let _ = reader.send(answer.clone());
+                let _ = reader.send(response.clone());
             }
-            let mut under_way = self.under_way.lock();
-            next = under_way.get_mut(&range).and_then(Option::take);
+            let mut in_flight = self.in_flight.lock();
+            next = in_flight.get_mut(&range).and_then(Option::take);
             if next.is_none() {
-                under_way.remove(&range);
+                in_flight.remove(&range);
             }
         }
     }
 
     /// Sends one ReadIndex request.
-    pub(crate) async fn put(&self, range: RangeId, question: Question) -> Result<u64, Failure> {
-        self.asked.inc();
-        let Question { leader, ts, spans, .. } = question;
+    pub(crate) async fn send(&self, range: RangeId, batch: ReadIndexBatch) -> Result<u64, Failure> {
+        self.requests_sent.inc();
+        let ReadIndexBatch { leader, ts, spans, .. } = batch;
         let context =
             Context { region_id: range.get(), peer: Some(leader.into()), ..Context::default() };
         let wire = |keys: KeyRange| WireRange { start_key: keys.start, end_key: keys.end };
@@ -199,10 +200,10 @@ impl Questions {
             start_ts: ts.get(),
             ranges: bounded(spans).into_iter().map(wire).collect(),
         };
-        let asking = self.ranges.read_index(leader.store, request);
-        let why = match self.runtime.timeout(ANSWER_LIMIT, asking).await {
-            Ok(Ok(answer)) => match answer.region_error {
-                None => return Ok(answer.read_index),
+        let call = self.ranges.read_index(leader.store, request);
+        let why = match self.runtime.timeout(READ_INDEX_TIMEOUT, call).await {
+            Ok(Ok(response)) => match response.region_error {
+                None => return Ok(response.read_index),
                 Some(error) => error.message,
             },
             Ok(Err(error)) => error.to_string(),
@@ -212,9 +213,9 @@ impl Questions {
     }
 }
 
-impl Question {
+impl ReadIndexBatch {
     /// Adds the reads of `earlier` to this batch.
-    fn join(&mut self, earlier: Question) {
+    fn join(&mut self, earlier: ReadIndexBatch) {
         // A read at `Timestamp::MAX` neither raises `max_ts` nor waits for locks, so the other timestamp applies.
         self.ts = match (self.ts, earlier.ts) {
             (Timestamp::MAX, ts) | (ts, Timestamp::MAX) => ts,
@@ -239,16 +240,16 @@ fn bounded(spans: Vec<KeyRange>) -> Vec<KeyRange> {
 }
 
 /// The read set as intervals of plain keys.
-fn spans(reading: Reading<'_>) -> Vec<KeyRange> {
+fn spans(read_set: ReadSet<'_>) -> Vec<KeyRange> {
     let plain = |bound: &Bytes| key::decode(bound).map(Bytes::from).unwrap_or_default();
     let interval = |span: &KeySpan| {
         let KeyRange { start, end } = span.encoded();
         KeyRange { start: plain(start), end: plain(end) }
     };
-    match reading {
-        Reading::Keys(keys) => {
+    match read_set {
+        ReadSet::Keys(keys) => {
             keys.iter().map(|key| KeyRange { start: key.clone(), end: after(key) }).collect()
         }
-        Reading::Spans(spans) => spans.iter().map(interval).collect(),
+        ReadSet::Spans(spans) => spans.iter().map(interval).collect(),
     }
 }

@@ -17,7 +17,7 @@ use cribwork_types::{ReplicaDescriptor, RuntimeExt};
 
 use crate::request::call::Command;
 use crate::request::failure::Failure;
-use crate::scheduler::Core;
+use crate::scheduler::Scheduler;
 
 /// `Context.request_source` of a relayed write. The leader responds to it by TiKV's rules, and does not relay it again.
 const RELAYED: &str = "cribwork-relay";
@@ -29,7 +29,7 @@ pub(crate) fn is_relayed(context: Option<&Context>) -> bool {
     context.is_some_and(|context| context.request_source == RELAYED)
 }
 
-impl Core {
+impl Scheduler {
     /// The leader, if the request is client-go's retry at a follower that knows a live one.
     pub(crate) fn ignored_leader(
         &self,
@@ -46,7 +46,7 @@ impl Core {
         self: &Arc<Self>,
         leader: ReplicaDescriptor,
         mut command: C,
-    ) -> Result<C::Answer, Failure> {
+    ) -> Result<C::Response, Failure> {
         let Some(send) = C::RELAY else {
             if let Some(context) = command.context_mut() {
                 context.replica_read = true;
@@ -62,7 +62,7 @@ impl Core {
         self.metrics.relayed_writes.inc();
         let call = send(client.max_decoding_message_size(MESSAGE_BYTES_MAX), command);
         let why = match self.runtime.timeout(RELAY_LIMIT, call).await {
-            Ok(Ok(answer)) => return Ok(answer.into_inner()),
+            Ok(Ok(response)) => return Ok(response.into_inner()),
             Ok(Err(status)) => status.message().to_owned(),
             Err(timed_out) => timed_out.to_string(),
         };

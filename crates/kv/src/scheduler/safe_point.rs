@@ -9,9 +9,9 @@ use cribwork_types::limits::RECORD_GONE;
 use cribwork_types::seeded::{Bug, has};
 
 use crate::request::failure::Failure;
-use crate::scheduler::Opened;
+use crate::scheduler::RangeSnapshot;
 
-impl Opened<'_> {
+impl RangeSnapshot<'_> {
     fn too_old(&self, start_ts: Timestamp) -> Failure {
         let safe_point = self.safe_point;
         MvccError::from(KeyError::TooOld { start_ts, safe_point }).into()

@@ -39,22 +39,22 @@ fn get(node: &Node, key: &'static str, version: u64) -> GetRequest {
 }
 
 #[tokio::test]
-async fn one_phase_is_above_all_reads_and_repeats_itself() {
+async fn one_phase_commit_is_above_all_reads_and_idempotent() {
     let node = Node::single().await;
     assert!(node.call(get(&node, "a", ts(2000))).await.not_found);
     let one = PrewriteRequest { try_one_pc: true, ..prewrite(&node, 10, &["a", "b"], &["b"]) };
-    let answer = node.call(one.clone()).await;
-    assert_eq!((answer.one_pc_commit_ts, answer.min_commit_ts), (ts(2000) + 1, 0));
+    let response = node.call(one.clone()).await;
+    assert_eq!((response.one_pc_commit_ts, response.min_commit_ts), (ts(2000) + 1, 0));
     assert!(node.call(get(&node, "a", ts(2000))).await.not_found, "a snapshot does not change");
     assert_eq!(node.call(get(&node, "b", ts(2000) + 1)).await.value, "b");
     assert!(node.call(get(&node, "a", ts(3000))).await.error.is_none());
-    assert_eq!(node.call(one).await, answer);
-    assert_eq!(node.service.core.metrics.commits.get(), 1, "the repetition wrote nothing");
+    assert_eq!(node.call(one).await, response);
+    assert_eq!(node.service.scheduler.metrics.commits.get(), 1, "the repetition wrote nothing");
 }
 
 #[tokio::test]
 async fn the_first_commit_of_a_leader_is_above_what_others_have_read() {
-    let (nodes, _wire) = Node::three(Duration::from_secs(5)).await;
+    let (nodes, _network) = Node::three(Duration::from_secs(5)).await;
     let one = |node: &Node, start, key: &'static str| PrewriteRequest {
         try_one_pc: true,
         primary_lock: key.into(),
@@ -62,10 +62,10 @@ async fn the_first_commit_of_a_leader_is_above_what_others_have_read() {
     };
     let first = nodes[0].call(one(&nodes[0], 10, "a")).await.one_pc_commit_ts;
     assert_eq!(first, TIMESTAMPS.get() + 2);
-    nodes[0].hand_over(LOW, 2).await;
+    nodes[0].transfer_leader(LOW, 2).await;
     let second = eventually("a leader that serves", async || {
-        let answer = nodes[1].call(one(&nodes[1], 11, "b")).await;
-        answer.region_error.is_none().then_some(answer.one_pc_commit_ts)
+        let response = nodes[1].call(one(&nodes[1], 11, "b")).await;
+        response.region_error.is_none().then_some(response.one_pc_commit_ts)
     })
     .await;
     assert_eq!(second, TIMESTAMPS.get() + 3, "a new timestamp was taken");
@@ -146,8 +146,8 @@ async fn a_check_may_still_end_an_async_commit_whose_named_keys_are_here() {
         };
         let request =
             PrewriteRequest { use_async_commit: true, max_commit_ts: ts(5000), ..request };
-        let answer = node.call(request).await;
-        assert!(answer.errors.is_empty() && answer.min_commit_ts > 0, "{answer:?}");
+        let response = node.call(request).await;
+        assert!(response.errors.is_empty() && response.min_commit_ts > 0, "{response:?}");
         assert_eq!(node.call(rollback).await, BatchRollbackResponse::default());
         assert!(node.call(get(&node, "a", u64::MAX)).await.not_found);
     }

@@ -104,8 +104,8 @@ async fn a_checked_key_gets_no_lock_and_does_not_move_the_commit() {
     let node = Node::single().await;
     for read_at_ms in [3000, 5000] {
         read(&node, "y", read_at_ms).await;
-        let answer = node.call_as_tikv(async_prewrite(&node, Op::CheckNotExists, "z")).await;
-        assert_eq!((answer.errors, answer.min_commit_ts), (vec![], ts(2000) + 1));
+        let response = node.call_as_tikv(async_prewrite(&node, Op::CheckNotExists, "z")).await;
+        assert_eq!((response.errors, response.min_commit_ts), (vec![], ts(2000) + 1));
         assert_eq!(locks(&node, "z").await, []);
     }
 }
@@ -187,7 +187,7 @@ fn lock(
 }
 
 #[tokio::test]
-async fn fair_locking_gets_the_answers_of_tikv() {
+async fn fair_locking_gets_the_responses_of_tikv() {
     let node = Node::single().await;
     for (key, op) in [("a", Op::Put), ("b", Op::Del)] {
         assert_eq!(node.call_as_tikv(prewrite(&node, 10, op, key)).await.errors, []);
@@ -198,10 +198,10 @@ async fn fair_locking_gets_the_answers_of_tikv() {
         ..lock(&node, start_ms, key, key)
     };
     let failure = async |request| {
-        let mut answer: PessimisticLockResponse =
+        let mut response: PessimisticLockResponse =
             node.call_as_tikv::<PessimisticLockRequest>(request).await;
-        assert_eq!(answer.results[0].r#type(), PessimisticLockKeyResultType::LockResultFailed);
-        answer.errors.remove(0)
+        assert_eq!(response.results[0].r#type(), PessimisticLockKeyResultType::LockResultFailed);
+        response.errors.remove(0)
     };
     let deleted = PessimisticLockRequest {
         lock_only_if_exists: true,
@@ -291,15 +291,15 @@ async fn read_committed_ignores_locks() {
 }
 
 #[tokio::test]
-async fn a_split_is_done_whole_or_asked_for_again() {
-    let (nodes, wire) = Node::three(std::time::Duration::from_secs(5)).await;
+async fn a_partial_split_makes_client_go_retry() {
+    let (nodes, network) = Node::three(std::time::Duration::from_secs(5)).await;
     let split = |keys: &[&'static str]| SplitRegionRequest {
         context: nodes[0].context(LOW),
         split_keys: keys.iter().map(|key| (*key).into()).collect(),
         is_raw_kv: true,
         ..Default::default()
     };
-    *wire.unsplittable.lock() = cribwork_types::key::encode(b"b").into();
+    *network.unsplittable.lock() = cribwork_types::key::encode(b"b").into();
     let is_partial = async || {
         let error = nodes[0].call_as_tikv(split(&["b", "c"])).await.region_error;
         error.expect("one split is missing").epoch_not_match
@@ -310,7 +310,7 @@ async fn a_split_is_done_whole_or_asked_for_again() {
 }
 
 #[tokio::test]
-async fn a_scan_of_several_steps_meets_a_lock_at_its_end() {
+async fn a_scan_of_several_steps_finds_a_lock_at_its_end() {
     let node = Node::single().await;
     for key in ["a", "b", "c", "d"] {
         let mut put = prewrite(&node, 10, Op::Put, key);

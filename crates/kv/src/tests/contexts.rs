@@ -15,9 +15,9 @@ async fn get(node: &Node, context: Option<Context>, key: &'static str) -> RawGet
 async fn get_error(node: &Node, change: impl FnOnce(&mut Context)) -> errorpb::Error {
     let mut context = node.context(LOW).unwrap();
     change(&mut context);
-    let answer = get(node, Some(context), "a").await;
-    assert!(answer.error.is_empty() && !answer.not_found);
-    *answer.region_error.unwrap()
+    let response = get(node, Some(context), "a").await;
+    assert!(response.error.is_empty() && !response.not_found);
+    *response.region_error.unwrap()
 }
 
 #[tokio::test]
@@ -65,7 +65,7 @@ async fn each_check_has_its_error_in_tikvs_order() {
 }
 
 #[tokio::test]
-async fn what_is_missing_finds_nothing() {
+async fn missing_context_fields_get_region_errors() {
     let node = Node::single().await;
     let error = get_error(&node, |context| context.peer = None).await;
     assert_eq!(error.store_not_match.unwrap().request_store_id, 0);
@@ -82,7 +82,7 @@ async fn what_is_missing_finds_nothing() {
 
 #[tokio::test]
 async fn a_follower_names_the_leader() {
-    let (nodes, _wire) = Node::three(std::time::Duration::from_secs(3)).await;
+    let (nodes, _network) = Node::three(std::time::Duration::from_secs(3)).await;
     let put = RawPutRequest {
         context: nodes[0].context(LOW),
         key: "a".into(),
@@ -106,8 +106,8 @@ async fn other_versions_and_clusters_are_refused_by_name() {
         let mut context = node.context(LOW).unwrap();
         context.api_version = change.api_version;
         context.cluster_id = change.cluster_id;
-        let answer = get(&node, Some(context), "a").await;
-        assert!(answer.error.contains(word), "{}", answer.error);
+        let response = get(&node, Some(context), "a").await;
+        assert!(response.error.contains(word), "{}", response.error);
     }
     let mut context = node.context(LOW).unwrap();
     context.cluster_id = CLUSTER.get();
@@ -115,7 +115,7 @@ async fn other_versions_and_clusters_are_refused_by_name() {
 }
 
 #[tokio::test]
-async fn a_split_tells_old_clients_what_took_the_ranges_place() {
+async fn epoch_not_match_lists_the_ranges_after_a_split() {
     let node = Node::single().await;
     let old = node.context(LOW);
     let split = SplitRegionRequest {
@@ -124,18 +124,18 @@ async fn a_split_tells_old_clients_what_took_the_ranges_place() {
         split_keys: vec!["f".into(), "c".into(), "f".into()],
         ..Default::default()
     };
-    let answer = node.call(split).await;
-    assert!(answer.region_error.is_none() && answer.errors.is_empty(), "{answer:?}");
-    let bounds: Vec<_> = answer.regions.iter().map(|it| &it.start_key[..]).collect();
+    let response = node.call(split).await;
+    assert!(response.region_error.is_none() && response.errors.is_empty(), "{response:?}");
+    let bounds: Vec<_> = response.regions.iter().map(|it| &it.start_key[..]).collect();
     assert_eq!(bounds, [&b""[..], &key::encode(b"c")[..], &key::encode(b"f")[..]]);
-    assert_eq!(answer.regions[0].id, LOW.get());
-    assert_eq!(answer.right.as_ref(), answer.regions.last());
+    assert_eq!(response.regions[0].id, LOW.get());
+    assert_eq!(response.right.as_ref(), response.regions.last());
 
     let stale = get(&node, old, "a").await.region_error.unwrap();
     let current = stale.epoch_not_match.unwrap().current_regions;
-    assert_eq!(current, answer.regions);
+    assert_eq!(current, response.regions);
     // Every one of them serves, and splitting where there is a bound changes nothing.
-    for (region, key) in answer.regions.iter().zip(["b", "d", "g"]) {
+    for (region, key) in response.regions.iter().zip(["b", "d", "g"]) {
         assert!(get(&node, node.context(region.id.into()), key).await.not_found);
     }
     let again = SplitRegionRequest {
@@ -154,25 +154,25 @@ async fn a_split_tells_old_clients_what_took_the_ranges_place() {
 
 /// Completed splits stay, so the response is not an error, which would mean that nothing has happened.
 #[tokio::test]
-async fn a_split_that_gets_stuck_names_what_is_made() {
-    let (nodes, wire) = Node::three(std::time::Duration::from_secs(3)).await;
+async fn a_partial_split_returns_the_ranges_that_it_created() {
+    let (nodes, network) = Node::three(std::time::Duration::from_secs(3)).await;
     let node = &nodes[0];
     let split = |keys: &[&'static str]| SplitRegionRequest {
         context: node.context(LOW),
         split_keys: keys.iter().map(|key| Bytes::from(*key)).collect(),
         ..Default::default()
     };
-    *wire.unsplittable.lock() = key::encode(b"c").into();
-    let answer = node.call(split(&["b", "c", "f"])).await;
-    assert!(answer.region_error.is_none() && answer.errors.is_empty(), "{answer:?}");
-    let bounds: Vec<_> = answer.regions.iter().map(|it| &it.start_key[..]).collect();
+    *network.unsplittable.lock() = key::encode(b"c").into();
+    let response = node.call(split(&["b", "c", "f"])).await;
+    assert!(response.region_error.is_none() && response.errors.is_empty(), "{response:?}");
+    let bounds: Vec<_> = response.regions.iter().map(|it| &it.start_key[..]).collect();
     assert_eq!(bounds, [&b""[..], &key::encode(b"f")[..]]);
-    assert_eq!(answer.regions[0].id, LOW.get());
+    assert_eq!(response.regions[0].id, LOW.get());
 
     let before = node.multi.replica(LOW).unwrap().descriptor();
-    let answer = node.call(split(&["b", "c"])).await;
-    assert!(answer.region_error.is_some() && answer.regions.is_empty(), "{answer:?}");
+    let response = node.call(split(&["b", "c"])).await;
+    assert!(response.region_error.is_some() && response.regions.is_empty(), "{response:?}");
     assert_eq!(node.multi.replica(LOW).unwrap().descriptor(), before);
-    wire.unsplittable.lock().clear();
+    network.unsplittable.lock().clear();
     assert_eq!(node.call(split(&["b", "c"])).await.regions.len(), 3);
 }

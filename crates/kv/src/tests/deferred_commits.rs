@@ -42,9 +42,9 @@ fn commit(node: &Node, start: u64, key: &'static str) -> CommitRequest {
 
 /// Runs a commit until it is pending.
 async fn waiting(node: &Node, request: CommitRequest) -> BoxFuture<CommitResponse> {
-    let core = node.service.core.clone();
+    let scheduler = node.service.scheduler.clone();
     let mut commit: BoxFuture<CommitResponse> =
-        Box::pin(async move { core.serve(request, Dialect::Cribwork).await.unwrap() });
+        Box::pin(async move { scheduler.serve(request, Dialect::Cribwork).await.unwrap() });
     assert!(futures::poll!(commit.as_mut()).is_pending());
     commit
 }
@@ -64,19 +64,19 @@ async fn soon<T>(work: impl Future<Output = T>) -> T {
 }
 
 /// Runs `other` concurrently with the commit, and returns its result once both have completed.
-async fn beside<T>(commit: BoxFuture<CommitResponse>, other: impl Future<Output = T>) -> T {
-    let (committed, answer) = soon(futures::future::join(commit, other)).await;
+async fn concurrently<T>(commit: BoxFuture<CommitResponse>, other: impl Future<Output = T>) -> T {
+    let (committed, response) = soon(futures::future::join(commit, other)).await;
     assert_eq!(committed.error, None);
-    answer
+    response
 }
 
 /// Retries if the commit took longer than a read waits for it, as it may on a busy machine.
-async fn patiently<T>(ask: impl AsyncFn() -> T, is_done: impl Fn(&T) -> bool) -> T {
+async fn with_retries<T>(ask: impl AsyncFn() -> T, is_done: impl Fn(&T) -> bool) -> T {
     loop {
         let begun = Instant::now();
-        let answer = ask().await;
-        if is_done(&answer) || begun.elapsed() < WAIT_MAX {
-            return answer;
+        let response = ask().await;
+        if is_done(&response) || begun.elapsed() < WAIT_MAX {
+            return response;
         }
     }
 }
@@ -89,7 +89,7 @@ async fn read(node: &Node, way: usize, key: &'static str) -> Bytes {
     match way {
         0 => node.call(get).await.value,
         1 => match node.service.execute(Cmd::Get(get)).await {
-            Reply::Get(answer) => answer.value,
+            Reply::Get(response) => response.value,
             other => panic!("{other:?}"),
         },
         2 => {
@@ -106,34 +106,34 @@ async fn read(node: &Node, way: usize, key: &'static str) -> Bytes {
 }
 
 #[tokio::test]
-async fn who_reads_a_key_that_is_being_committed_does_not_meet_its_lock() {
-    let node = Node::single_in_no_haste().await;
+async fn a_read_waits_for_the_in_flight_commit_of_its_key() {
+    let node = Node::single_without_flush_timer().await;
     for (way, key) in ["a", "b", "c", "d"].into_iter().enumerate() {
         let commit = waiting_secondary(&node, 10, key).await;
         let is_there = |value: &Bytes| !value.is_empty();
-        let value = patiently(async || read(&node, way, key).await, is_there);
-        assert_eq!(beside(commit, value).await, key, "way {way}");
+        let value = with_retries(async || read(&node, way, key).await, is_there);
+        assert_eq!(concurrently(commit, value).await, key, "way {way}");
     }
     let commit = waiting_secondary(&node, 10, "e").await;
     let spans = vec![ReadSpan { start: "e".into(), end: "f".into(), from: ts(5) }];
     let refresh = RefreshRequest { context: node.context(LOW), start_ts: 1, to: ts(30), spans };
-    let is_changed = |answer: &RefreshResponse| answer.errors[0].conflict.is_some();
-    let answer = patiently(async || node.call(refresh.clone()).await, is_changed);
-    let answer = beside(commit, answer).await;
-    assert!(is_changed(&answer), "{answer:?}");
+    let is_changed = |response: &RefreshResponse| response.errors[0].conflict.is_some();
+    let response = with_retries(async || node.call(refresh.clone()).await, is_changed);
+    let response = concurrently(commit, response).await;
+    assert!(is_changed(&response), "{response:?}");
 }
 
 #[tokio::test]
-async fn the_commit_that_decides_waits_for_nobody() {
-    let node = Node::single_in_no_haste().await;
+async fn the_commit_of_the_primary_is_not_deferred() {
+    let node = Node::single_without_flush_timer().await;
     assert_eq!(node.call(prewrite(&node, 10, "a", "a")).await.errors, []);
-    let answer = soon(node.call(commit(&node, 10, "a"))).await;
-    assert_eq!((answer.error, answer.commit_version), (None, ts(11)));
+    let response = soon(node.call(commit(&node, 10, "a"))).await;
+    assert_eq!((response.error, response.commit_version), (None, ts(11)));
 }
 
 #[tokio::test]
-async fn an_async_commit_goes_with_the_next_write() {
-    let node = Node::single_in_no_haste().await;
+async fn the_commit_of_an_async_commit_joins_the_next_proposal() {
+    let node = Node::single_without_flush_timer().await;
     let secondaries = vec!["z".into()];
     let part =
         PrewriteRequest { use_async_commit: true, secondaries, ..prewrite(&node, 10, "a", "a") };
@@ -141,28 +141,28 @@ async fn an_async_commit_goes_with_the_next_write() {
     assert!(commit_version > 0);
     let request = CommitRequest { commit_version, ..commit(&node, 10, "a") };
     let commit = waiting(&node, request).await;
-    let next = beside(commit, node.call(prewrite(&node, 20, "b", "b"))).await;
+    let next = concurrently(commit, node.call(prewrite(&node, 20, "b", "b"))).await;
     assert_eq!(next.errors, []);
 }
 
 #[tokio::test]
-async fn who_wants_to_write_the_key_has_it_committed_at_once() {
-    let node = Node::single_in_no_haste().await;
+async fn a_write_of_the_key_flushes_its_deferred_commit() {
+    let node = Node::single_without_flush_timer().await;
     let commit = waiting_secondary(&node, 10, "a").await;
-    let next = beside(commit, node.call(prewrite(&node, 20, "a", "a"))).await;
+    let next = concurrently(commit, node.call(prewrite(&node, 20, "a", "a"))).await;
     assert_eq!(next.errors, []);
 }
 
 /// On a hot key, other commands already wait when the commit gets the latch.
 #[tokio::test]
-async fn who_has_come_before_the_commit_was_queued_is_not_overlooked() {
-    let node = Node::single_in_no_haste().await;
+async fn a_commit_with_a_latch_waiter_is_not_deferred() {
+    let node = Node::single_without_flush_timer().await;
     assert_eq!(node.call(prewrite(&node, 10, "a", "z")).await.errors, []);
-    let core = &node.service.core;
-    let held = core.latches.acquire(vec![slot(Cf::Lock, b"a")], || ()).await.unwrap();
-    let mut commit = pin!(core.serve(commit(&node, 10, "a"), Dialect::Cribwork));
+    let scheduler = &node.service.scheduler;
+    let held = scheduler.latches.acquire(vec![slot(Cf::Lock, b"a")], || ()).await.unwrap();
+    let mut commit = pin!(scheduler.serve(commit(&node, 10, "a"), Dialect::Cribwork));
     assert!(futures::poll!(commit.as_mut()).is_pending());
-    let mut next = pin!(core.serve(prewrite(&node, 20, "a", "a"), Dialect::Cribwork));
+    let mut next = pin!(scheduler.serve(prewrite(&node, 20, "a", "a"), Dialect::Cribwork));
     assert!(futures::poll!(next.as_mut()).is_pending());
     drop(held);
     let (commit, next) = soon(futures::future::join(commit, next)).await;
@@ -170,8 +170,8 @@ async fn who_has_come_before_the_commit_was_queued_is_not_overlooked() {
 }
 
 #[tokio::test]
-async fn who_waits_for_the_lock_has_it_removed_at_once() {
-    let node = Node::single_in_no_haste().await;
+async fn a_commit_with_a_lock_waiter_is_not_deferred() {
+    let node = Node::single_without_flush_timer().await;
     assert_eq!(node.call(prewrite(&node, 10, "a", "z")).await.errors, []);
     let op = Op::PessimisticLock.into();
     let lock = PessimisticLockRequest {
@@ -185,7 +185,7 @@ async fn who_waits_for_the_lock_has_it_removed_at_once() {
     };
     let mut locked = pin!(node.call(lock));
     assert!(futures::poll!(locked.as_mut()).is_pending());
-    let begun = async || (node.service.core.metrics.lock_waits.get() > 0).then_some(());
+    let begun = async || (node.service.scheduler.metrics.lock_waits.get() > 0).then_some(());
     eventually("a request that waits", begun).await;
     assert_eq!(soon(node.call(commit(&node, 10, "a"))).await.error, None);
     assert_eq!(locked.await.errors, []);
@@ -193,17 +193,17 @@ async fn who_waits_for_the_lock_has_it_removed_at_once() {
 
 /// `DeleteRange` waits for the span lock, so the latches show no waiter.
 #[tokio::test]
-async fn who_deletes_an_interval_does_not_wait_for_commits_that_are_yet_to_be_queued() {
-    let node = Node::single_in_no_haste().await;
+async fn a_commit_is_not_deferred_while_delete_range_waits() {
+    let node = Node::single_without_flush_timer().await;
     assert_eq!(node.call(prewrite(&node, 10, "a", "z")).await.errors, []);
-    let core = &node.service.core;
-    let held = core.latches.acquire(vec![slot(Cf::Lock, b"a")], || ()).await.unwrap();
+    let scheduler = &node.service.scheduler;
+    let held = scheduler.latches.acquire(vec![slot(Cf::Lock, b"a")], || ()).await.unwrap();
     let commit = waiting(&node, commit(&node, 10, "a")).await;
     let (start_key, end_key) = ("b".into(), "c".into());
     let delete =
         DeleteRangeRequest { context: node.context(LOW), start_key, end_key, notify_only: false };
-    let mut deletion = pin!(core.serve(delete, Dialect::Cribwork));
+    let mut deletion = pin!(scheduler.serve(delete, Dialect::Cribwork));
     assert!(futures::poll!(deletion.as_mut()).is_pending());
     drop(held);
-    assert_eq!(beside(commit, deletion).await.unwrap(), DeleteRangeResponse::default());
+    assert_eq!(concurrently(commit, deletion).await.unwrap(), DeleteRangeResponse::default());
 }

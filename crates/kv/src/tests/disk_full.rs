@@ -39,13 +39,13 @@ fn refused(error: Option<Box<errorpb::Error>>) {
 }
 
 #[tokio::test]
-async fn new_data_is_refused_and_everything_else_goes_on() {
+async fn a_full_disk_refuses_only_new_data() {
     let node = Node::single().await;
     let usual = DiskFullOpt::NotAllowedOnFull;
     assert_eq!(node.call(put(&node, usual)).await, RawPutResponse::default());
     for (key, start) in [("a", 10), ("b", 11), ("c", 12)] {
-        let answer = node.call(prewrite(&node, Op::Put, key, ts(start))).await;
-        assert_eq!(answer, PrewriteResponse::default());
+        let response = node.call(prewrite(&node, Op::Put, key, ts(start))).await;
+        assert_eq!(response, PrewriteResponse::default());
     }
 
     node.multi.set_room(Room::Reserve);
@@ -70,8 +70,8 @@ async fn new_data_is_refused_and_everything_else_goes_on() {
     let resolve =
         ResolveLockRequest { context: context(), start_version: ts(12), ..Default::default() };
     assert_eq!(node.call(resolve).await, ResolveLockResponse::default());
-    let answer = node.call(prewrite(&node, Op::Del, "a", ts(30))).await;
-    assert_eq!(answer, PrewriteResponse::default(), "a transaction that only deletes");
+    let response = node.call(prewrite(&node, Op::Del, "a", ts(30))).await;
+    assert_eq!(response, PrewriteResponse::default(), "a transaction that only deletes");
     let get = RawGetRequest { context: context(), key: "k".into(), ..Default::default() };
     assert_eq!(node.call(get).await.value, "v");
     let delete = RawDeleteRequest { context: context(), key: "k".into(), ..Default::default() };

@@ -31,10 +31,10 @@ async fn put(node: &Node, value: &str) -> RawPutResponse {
 /// Reads "a" from the replica on `node`.
 async fn read(node: &Node) -> Result<String, errorpb::Error> {
     let request = RawGetRequest { context: anywhere(node), key: "a".into(), ..Default::default() };
-    let answer = node.call(request).await;
-    assert!(answer.error.is_empty(), "{answer:?}");
-    match answer.region_error {
-        None => Ok(String::from_utf8(answer.value.into()).unwrap()),
+    let response = node.call(request).await;
+    assert!(response.error.is_empty(), "{response:?}");
+    match response.region_error {
+        None => Ok(String::from_utf8(response.value.into()).unwrap()),
         Some(error) => Err(*error),
     }
 }
@@ -55,18 +55,18 @@ async fn commit(node: &Node, start: u64, value: &'static str) -> u64 {
         try_one_pc: true,
         ..Default::default()
     };
-    let answer = node.call(request).await;
-    assert!(answer.errors.is_empty() && answer.region_error.is_none(), "{answer:?}");
-    answer.one_pc_commit_ts
+    let response = node.call(request).await;
+    assert!(response.errors.is_empty() && response.region_error.is_none(), "{response:?}");
+    response.one_pc_commit_ts
 }
 
-async fn three() -> (Vec<Node>, std::sync::Arc<crate::testing::Wire>) {
+async fn three() -> (Vec<Node>, std::sync::Arc<crate::testing::Network>) {
     Node::three(Duration::from_secs(5)).await
 }
 
 #[tokio::test]
-async fn every_replica_shows_what_was_answered_for() {
-    let (nodes, _wire) = three().await;
+async fn every_replica_returns_acknowledged_writes() {
+    let (nodes, _network) = three().await;
     for round in 0..50 {
         let value = round.to_string();
         assert_eq!(put(&nodes[0], &value).await, RawPutResponse::default());
@@ -78,37 +78,37 @@ async fn every_replica_shows_what_was_answered_for() {
     let (context, start_key) = (anywhere(follower), "a".into());
     let scan = RawScanRequest { context, start_key, limit: 10, ..Default::default() };
     assert_eq!(follower.call(scan).await.kvs.len(), 1);
-    assert_eq!(follower.service.core.metrics.follower_reads.get(), 51);
+    assert_eq!(follower.service.scheduler.metrics.follower_reads.get(), 51);
 }
 
 #[tokio::test]
-async fn a_follower_that_lags_shows_nothing_old() {
-    let (nodes, wire) = three().await;
+async fn a_lagging_follower_returns_no_stale_value() {
+    let (nodes, network) = three().await;
     put(&nodes[0], "old").await;
     assert_eq!(read(&nodes[1]).await, Ok("old".to_owned()));
-    wire.lagging.store(2, Ordering::SeqCst);
+    network.lagging.store(2, Ordering::SeqCst);
     put(&nodes[0], "new").await;
     let error = read(&nodes[1]).await.unwrap_err();
     assert!(error.read_index_not_ready.is_some(), "{error:?}");
-    wire.lagging.store(0, Ordering::SeqCst);
+    network.lagging.store(0, Ordering::SeqCst);
     let found = eventually("what was missed", async || read(&nodes[1]).await.ok()).await;
     assert_eq!(found, "new");
 }
 
 #[tokio::test]
-async fn a_leader_that_was_deposed_says_nothing() {
-    let (nodes, wire) = three().await;
+async fn a_deposed_leader_refuses_read_index() {
+    let (nodes, network) = three().await;
     put(&nodes[0], "old").await;
-    wire.apart.store(1, Ordering::SeqCst);
+    network.partitioned.store(1, Ordering::SeqCst);
     eventually("another leader", async || {
-        let answer = put(&nodes[1], "new").await;
+        let response = put(&nodes[1], "new").await;
         let other = put(&nodes[2], "new").await;
-        (answer.region_error.is_none() || other.region_error.is_none()).then_some(())
+        (response.region_error.is_none() || other.region_error.is_none()).then_some(())
     })
     .await;
     let request = ReadIndexRequest { context: nodes[0].context(LOW), ..Default::default() };
-    let answer = nodes[0].service.read_index(Request::new(request)).await.unwrap().into_inner();
-    assert!(answer.region_error.unwrap().not_leader.is_some());
+    let response = nodes[0].service.read_index(Request::new(request)).await.unwrap().into_inner();
+    assert!(response.region_error.unwrap().not_leader.is_some());
     for node in &nodes[1..] {
         assert_eq!(read(node).await, Ok("new".to_owned()));
     }
@@ -116,7 +116,7 @@ async fn a_leader_that_was_deposed_says_nothing() {
 
 #[tokio::test]
 async fn commits_are_above_what_followers_have_read() {
-    let (nodes, _wire) = three().await;
+    let (nodes, _network) = three().await;
     assert!(nodes[1].call(get(&nodes[1], ts(2000))).await.not_found);
     assert_eq!(commit(&nodes[0], 10, "x").await, ts(2000) + 1);
     assert!(nodes[1].call(get(&nodes[1], ts(2000))).await.not_found, "a snapshot does not change");
@@ -132,40 +132,40 @@ async fn commits_are_above_what_followers_have_read() {
 }
 
 #[tokio::test]
-async fn a_follower_waits_for_commits_that_its_leader_decides() {
-    let (nodes, _wire) = three().await;
+async fn a_follower_read_waits_for_the_leaders_in_memory_locks() {
+    let (nodes, _network) = three().await;
     put(&nodes[0], "any").await;
-    let (leader, follower) = (&nodes[0].service.core, &nodes[1]);
+    let (leader, follower) = (&nodes[0].service.scheduler, &nodes[1]);
     let at = |key: &'static str| {
         let (context, version) = (anywhere(follower), ts(2000));
         follower.call(GetRequest { context, key: key.into(), version, ..Default::default() })
     };
-    let decision = leader.max_ts.decide(LOW, &["b".into()], Timestamp(ts(1500)));
+    let memory_lock = leader.max_ts.lock_keys(LOW, &["b".into()], Timestamp(ts(1500)));
     assert!(at("a").await.not_found, "another key");
     let mut blocked = pin!(at("b"));
     let soon = Duration::from_millis(100);
     assert!(leader.runtime.timeout(soon, blocked.as_mut()).await.is_err());
-    drop(decision);
+    drop(memory_lock);
     assert!(blocked.await.not_found);
 }
 
 #[tokio::test]
-async fn readers_share_questions() {
-    let (nodes, _wire) = three().await;
+async fn follower_reads_share_read_index_requests() {
+    let (nodes, _network) = three().await;
     put(&nodes[0], "x").await;
     assert_eq!(read(&nodes[1]).await, Ok("x".to_owned()));
-    let asked = &nodes[1].service.core.metrics.index_questions;
-    let before = asked.get();
+    let sent = &nodes[1].service.scheduler.metrics.index_questions;
+    let before = sent.get();
     for found in futures::future::join_all((0..100).map(|_| read(&nodes[1]))).await {
         assert_eq!(found, Ok("x".to_owned()));
     }
-    let questions = asked.get() - before;
-    assert!(questions < 10, "{questions} ReadIndex requests for a hundred reads");
+    let requests = sent.get() - before;
+    assert!(requests < 10, "{requests} ReadIndex requests for a hundred reads");
 }
 
 #[tokio::test]
-async fn a_split_is_seen_by_who_knows_of_it_and_named_to_who_does_not() {
-    let (nodes, _wire) = three().await;
+async fn a_follower_read_checks_its_epoch_after_catching_up() {
+    let (nodes, _network) = three().await;
     put(&nodes[0], "x").await;
     let (follower, old) = (&nodes[1], anywhere(&nodes[1]).unwrap());
     let split = SplitRegionRequest {
@@ -194,31 +194,31 @@ async fn safe_ts(node: &Node, start_key: Bytes) -> u64 {
 }
 
 #[tokio::test]
-async fn a_settled_snapshot_needs_no_leader() {
-    let (nodes, wire) = three().await;
+async fn a_read_below_the_closed_timestamp_needs_no_leader() {
+    let (nodes, network) = three().await;
     let follower = &nodes[1];
     let all = Bytes::new;
     let new = safe_ts(follower, all()).await;
     assert!(new > TIMESTAMPS.get() && safe_ts(follower, all()).await > new, "no stale reads yet");
     let committed = commit(&nodes[0], 10, "x").await;
-    let settled = eventually("a stable closed timestamp above the commit", async || {
+    let closed = eventually("a stable closed timestamp above the commit", async || {
         assert_eq!(follower.call(stale(follower, committed)).await.value, "x");
-        let settled = safe_ts(follower, all()).await;
-        let stays = safe_ts(follower, all()).await == settled;
-        (stays && settled >= committed).then_some(settled)
+        let closed = safe_ts(follower, all()).await;
+        let stays = safe_ts(follower, all()).await == closed;
+        (stays && closed >= committed).then_some(closed)
     })
     .await;
     let high = follower.multi.replica(HIGH).unwrap().descriptor().span.start.clone();
-    assert!(safe_ts(follower, high).await > settled, "that range has no stale reads");
-    wire.cut(true);
+    assert!(safe_ts(follower, high).await > closed, "that range has no stale reads");
+    network.cut(true);
     assert_eq!(follower.call(stale(follower, committed)).await.value, "x");
     let newer = follower.call(stale(follower, committed + ts(1))).await.region_error.unwrap();
     assert_eq!(newer.data_is_not_ready.unwrap().safe_ts, safe_ts(follower, all()).await);
 }
 
 #[tokio::test]
-async fn who_asks_a_replica_that_differs_is_sent_to_its_leader() {
-    let (nodes, _wire) = three().await;
+async fn an_inconsistent_replica_redirects_reads_to_the_leader() {
+    let (nodes, _network) = three().await;
     let committed = commit(&nodes[0], 10, "x").await;
     let follower = &nodes[1];
     eventually("a stale read that needs no ReadIndex", async || {

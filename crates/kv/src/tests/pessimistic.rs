@@ -9,7 +9,7 @@ use cribwork_types::limits::{ANSWER_TOO_LARGE, VALUE_BYTES_MAX};
 use cribwork_types::{Cf, RangeId, Timestamp, WriteBatch, key};
 
 use crate::concurrency::key_hash::key_hash;
-use crate::testing::{EVERYBODY, HIGH, LOW, Node, eventually};
+use crate::testing::{ALL_STORES, HIGH, LOW, Node, eventually};
 
 fn ts(physical_ms: u64) -> u64 {
     physical_ms << 18
@@ -38,7 +38,7 @@ fn range_of(key: &str) -> RangeId {
     if key < "m" { LOW } else { HIGH }
 }
 
-fn let_go(node: &Node, start: u64, key: &'static str) -> PessimisticRollbackRequest {
+fn release_lock(node: &Node, start: u64, key: &'static str) -> PessimisticRollbackRequest {
     PessimisticRollbackRequest {
         context: node.context(range_of(key)),
         start_version: ts(start),
@@ -48,8 +48,8 @@ fn let_go(node: &Node, start: u64, key: &'static str) -> PessimisticRollbackRequ
 }
 
 async fn take(node: &Node, start: u64, key: &'static str) {
-    let answer = node.call(lock(node, start, start, &[key])).await;
-    assert_eq!(answer.errors, []);
+    let response = node.call(lock(node, start, start, &[key])).await;
+    assert_eq!(response.errors, []);
 }
 
 /// Locks, prewrites and commits one key as the Rust client does.
@@ -77,17 +77,17 @@ async fn write(node: &Node, start: u64, as_of: u64, key: &'static str, value: &'
 
 /// Returns once `count` waits have begun on this node.
 async fn waits(node: &Node, count: u64) {
-    let begun = async || (node.service.core.metrics.lock_waits.get() >= count).then_some(());
+    let begun = async || (node.service.scheduler.metrics.lock_waits.get() >= count).then_some(());
     eventually("a request that waits", begun).await;
 }
 
 #[tokio::test]
-async fn a_lock_tells_the_newest_value_and_lasts_until_the_commit() {
+async fn a_lock_returns_the_newest_value_and_lasts_until_the_commit() {
     let node = Node::single().await;
     write(&node, 10, 11, "a", "1").await;
-    let answer = node.call(lock(&node, 20, 21, &["a", "b"])).await;
-    assert_eq!(answer.values, ["1", ""]);
-    assert_eq!(answer.not_founds, [false, true]);
+    let response = node.call(lock(&node, 20, 21, &["a", "b"])).await;
+    assert_eq!(response.values, ["1", ""]);
+    assert_eq!(response.not_founds, [false, true]);
     let none = PessimisticLockRequest { return_values: false, ..lock(&node, 20, 21, &["a"]) };
     assert_eq!(node.call(none).await, PessimisticLockResponse::default(), "lists are empty");
     let now = PessimisticLockRequest { wait_timeout: -1, ..lock(&node, 22, 22, &["b"]) };
@@ -101,12 +101,12 @@ async fn a_lock_tells_the_newest_value_and_lasts_until_the_commit() {
     write(&node, 20, 21, "a", "2").await;
     let late = node.call(lock(&node, 19, 21, &["a"])).await.errors[0].conflict.clone().unwrap();
     assert_eq!(late.reason, write_conflict::Reason::PessimisticRetry as i32);
-    assert_eq!(node.service.core.metrics.contention.counts(LOW), [1, 1, 0, 0]);
+    assert_eq!(node.service.scheduler.metrics.contention.counts(LOW), [1, 1, 0, 0]);
     assert_eq!(node.call(lock(&node, 19, 23, &["a"])).await.values, ["2"]);
 }
 
 #[tokio::test]
-async fn locks_whose_values_are_too_much_for_one_answer_are_not_taken() {
+async fn locks_whose_values_exceed_one_response_are_not_taken() {
     let node = Node::single().await;
     let large: &'static str = "x".repeat(VALUE_BYTES_MAX).leak();
     let keys = ["a", "b", "c"];
@@ -125,14 +125,14 @@ async fn locks_whose_values_are_too_much_for_one_answer_are_not_taken() {
     }
     // The keys are still free.
     let now = PessimisticLockRequest { wait_timeout: -1, ..lock(&node, 21, 21, &keys[..2]) };
-    let answer = node.call(now).await;
-    assert!(answer.errors.is_empty() && answer.values.len() == 2);
+    let response = node.call(now).await;
+    assert!(response.errors.is_empty() && response.values.len() == 2);
     let without = PessimisticLockRequest { return_values: false, ..lock(&node, 21, 21, &keys) };
     assert_eq!(node.call(without).await, PessimisticLockResponse::default());
 }
 
 #[tokio::test]
-async fn a_lock_may_leave_out_what_does_not_exist_or_tell_of_nothing_else() {
+async fn a_lock_request_may_skip_absent_keys_or_return_only_existence() {
     let node = Node::single().await;
     write(&node, 10, 11, "a", "1").await;
     let only =
@@ -158,7 +158,7 @@ async fn a_lock_may_leave_out_what_does_not_exist_or_tell_of_nothing_else() {
 }
 
 #[tokio::test]
-async fn a_forced_lock_tells_of_the_commit_that_it_met_and_a_prewrite_says_which_lock_it_means() {
+async fn a_forced_lock_reports_the_newer_commit_and_a_prewrite_identifies_its_lock() {
     let node = Node::single().await;
     write(&node, 10, 11, "a", "1").await;
     let forced = |start: u64, key: &'static str| PessimisticLockRequest {
@@ -177,8 +177,8 @@ async fn a_forced_lock_tells_of_the_commit_that_it_met_and_a_prewrite_says_which
         r#type: PessimisticLockKeyResultType::LockResultNormal.into(),
         ..Default::default()
     };
-    let answer = PessimisticLockResponse { results: vec![free], ..Default::default() };
-    assert_eq!(node.call(forced(9, "b")).await, answer);
+    let response = PessimisticLockResponse { results: vec![free], ..Default::default() };
+    assert_eq!(node.call(forced(9, "b")).await, response);
     let prewrite = |index: u32, expected_for_update_ts: u64| PrewriteRequest {
         context: node.context(LOW),
         mutations: vec![Mutation { key: "a".into(), value: "2".into(), ..Default::default() }],
@@ -197,48 +197,48 @@ async fn a_forced_lock_tells_of_the_commit_that_it_met_and_a_prewrite_says_which
 }
 
 /// Locks and unlocks a key. Returns when the lock was granted.
-async fn take_and_let_go(node: &Node, start: u64) -> Instant {
-    let answer = node.call(lock(node, start, 99, &["a"])).await;
-    assert_eq!(answer.errors, []);
+async fn lock_and_release(node: &Node, start: u64) -> Instant {
+    let response = node.call(lock(node, start, 99, &["a"])).await;
+    assert_eq!(response.errors, []);
     let at = Instant::now();
-    assert_eq!(node.call(let_go(node, start, "a")).await.errors, []);
+    assert_eq!(node.call(release_lock(node, start, "a")).await.errors, []);
     at
 }
 
 #[tokio::test]
-async fn locks_are_handed_on_to_the_oldest_first() {
+async fn locks_are_granted_to_the_oldest_waiter_first() {
     let node = Node::single().await;
     take(&node, 10, "a").await;
-    let ask = async |start| take_and_let_go(&node, start).await;
+    let ask = async |start| lock_and_release(&node, start).await;
     let release = async {
         waits(&node, 3).await;
-        assert_eq!(node.call(let_go(&node, 10, "a")).await.errors, []);
+        assert_eq!(node.call(release_lock(&node, 10, "a")).await.errors, []);
     };
     let (third, first, second, ()) = tokio::join!(ask(30), ask(11), ask(20), release);
     assert!(first < second && second < third);
 }
 
 #[tokio::test]
-async fn who_comes_while_a_lock_is_let_go_does_not_overtake_those_who_wait() {
+async fn a_request_during_a_release_does_not_overtake_waiters() {
     let node = Node::single().await;
     take(&node, 10, "a").await;
     let newcomer = async {
         waits(&node, 1).await;
         // Both begin before the release is replicated, so that the new request gets the latch next.
-        let release = node.call(let_go(&node, 10, "a"));
-        tokio::join!(release, take_and_let_go(&node, 12)).1
+        let release = node.call(release_lock(&node, 10, "a"));
+        tokio::join!(release, lock_and_release(&node, 12)).1
     };
-    let (first, second) = tokio::join!(take_and_let_go(&node, 11), newcomer);
+    let (first, second) = tokio::join!(lock_and_release(&node, 11), newcomer);
     assert!(first < second);
 }
 
 #[tokio::test]
-async fn who_does_not_wait_for_locks_does_not_overtake_those_who_do() {
+async fn a_no_wait_request_does_not_overtake_waiters() {
     let node = Node::single().await;
     take(&node, 10, "a").await;
     let newcomer = async {
         waits(&node, 1).await;
-        let release = node.call(let_go(&node, 10, "a"));
+        let release = node.call(release_lock(&node, 10, "a"));
         let keys = ["a", "b"];
         let now = PessimisticLockRequest { wait_timeout: -1, ..lock(&node, 12, 99, &keys) };
         tokio::join!(release, node.call(now)).1
@@ -249,9 +249,9 @@ async fn who_does_not_wait_for_locks_does_not_overtake_those_who_do() {
 }
 
 #[tokio::test]
-async fn who_does_not_wait_is_told_at_once_who_is_next() {
+async fn a_no_wait_request_gets_the_lock_of_the_next_waiter_as_its_error() {
     let node = Node::single().await;
-    let line = &node.service.core.lock_waits;
+    let queues = &node.service.scheduler.lock_waits;
     let older = cribwork_mvcc::LockInfo {
         primary: "p".into(),
         lock_version: Timestamp(ts(11)),
@@ -264,11 +264,11 @@ async fn who_does_not_wait_is_told_at_once_who_is_next() {
         min_commit_ts: Timestamp::ZERO,
         secondaries: Vec::new(),
     };
-    let waiter = line.enter(LOW, older);
+    let waiter = queues.enqueue(LOW, older);
     // The lock that the older request waited for is gone, and it has yet to retry.
     let mut removal = WriteBatch::new();
     removal.delete(Cf::Lock, key::encode(b"a"));
-    let release = line.released(LOW, &removal);
+    let release = queues.released(LOW, &removal);
     let now = PessimisticLockRequest { wait_timeout: -1, ..lock(&node, 12, 12, &["b", "a"]) };
     let refused = node.call(now.clone()).await;
     let named = refused.errors[0].locked.as_ref().expect("a lock");
@@ -280,35 +280,35 @@ async fn who_does_not_wait_is_told_at_once_who_is_next() {
 /// After a lost lock, the client would lock the key again and overwrite what was committed since its read.
 #[tokio::test]
 async fn a_lock_that_is_not_forced_is_never_granted_by_the_leader_alone() {
-    let (nodes, wire) = Node::three(Duration::from_millis(250)).await;
+    let (nodes, network) = Node::three(Duration::from_millis(250)).await;
     let node = &nodes[0];
     eventually("a first lock", async || {
-        let answer = node.call(lock(node, 9, 9, &["b"])).await;
-        (answer.region_error.is_none() && answer.errors.is_empty()).then_some(())
+        let response = node.call(lock(node, 9, 9, &["b"])).await;
+        (response.region_error.is_none() && response.errors.is_empty()).then_some(())
     })
     .await;
-    wire.lagging.store(EVERYBODY, Ordering::SeqCst);
-    let answer = node.call(lock(node, 10, 10, &["a"])).await;
-    assert!(answer.region_error.is_some() || !answer.errors.is_empty(), "{answer:?}");
+    network.lagging.store(ALL_STORES, Ordering::SeqCst);
+    let response = node.call(lock(node, 10, 10, &["a"])).await;
+    assert!(response.region_error.is_some() || !response.errors.is_empty(), "{response:?}");
 }
 
 #[tokio::test]
-async fn a_free_key_is_locked_before_others_know_and_a_lost_lock_is_found_out() {
-    let (nodes, wire) = Node::three(Duration::from_secs(5)).await;
+async fn a_pipelined_lock_precedes_replication_and_prewrite_detects_its_loss() {
+    let (nodes, network) = Node::three(Duration::from_secs(5)).await;
     let node = &nodes[0];
     take(node, 9, "b").await;
-    wire.lagging.store(EVERYBODY, Ordering::SeqCst);
+    network.lagging.store(ALL_STORES, Ordering::SeqCst);
     let wake_up_mode = PessimisticLockWakeUpMode::WakeUpModeForceLock.into();
     let forced = PessimisticLockRequest { wake_up_mode, ..lock(node, 10, 10, &["a"]) };
     assert_eq!(node.call(forced).await.errors, []);
     // Only the leader's log has the lock, so it is lost with the leader.
-    wire.apart.store(1, Ordering::SeqCst);
-    wire.lagging.store(0, Ordering::SeqCst);
+    network.partitioned.store(1, Ordering::SeqCst);
+    network.lagging.store(0, Ordering::SeqCst);
     let leader = eventually("another leader", async || {
         for node in &nodes[1..] {
-            let answer = node.call(lock(node, 11, 11, &["a"])).await;
-            if answer.region_error.is_none() {
-                assert_eq!(answer.errors, []);
+            let response = node.call(lock(node, 11, 11, &["a"])).await;
+            if response.region_error.is_none() {
+                assert_eq!(response.errors, []);
                 return Some(node);
             }
         }
@@ -325,14 +325,14 @@ async fn a_free_key_is_locked_before_others_know_and_a_lost_lock_is_found_out() 
         pessimistic_actions: vec![PessimisticAction::DoPessimisticCheck.into()],
         ..Default::default()
     };
-    let answer = leader.call(prewrite).await;
-    assert_eq!((answer.region_error, answer.errors.len()), (None, 1));
-    assert!(answer.errors[0].abort.contains("lock"), "{:?}", answer.errors);
+    let response = leader.call(prewrite).await;
+    assert_eq!((response.region_error, response.errors.len()), (None, 1));
+    assert!(response.errors[0].abort.contains("lock"), "{:?}", response.errors);
 }
 
 /// client-go caches any other action as the status of the whole transaction.
 #[tokio::test]
-async fn what_a_pessimistic_lock_learns_of_its_primary_holds_for_no_other_lock() {
+async fn the_status_for_a_pessimistic_lock_applies_to_no_other_lock() {
     let node = Node::single().await;
     let short = PessimisticLockRequest { lock_ttl: 1, ..lock(&node, 10, 10, &["a"]) };
     assert_eq!(node.call(short).await.errors, []);
@@ -359,7 +359,7 @@ async fn what_a_pessimistic_lock_learns_of_its_primary_holds_for_no_other_lock()
 }
 
 #[tokio::test]
-async fn a_commit_tells_all_who_wait_to_look_again() {
+async fn a_commit_wakes_all_waiters() {
     let node = Node::single().await;
     take(&node, 10, "a").await;
     let commit = async {
@@ -368,8 +368,8 @@ async fn a_commit_tells_all_who_wait_to_look_again() {
     };
     let ask = async |start: u64| node.call(lock(&node, start, 12, &["a"])).await;
     let (one, two, ()) = tokio::join!(ask(11), ask(12), commit);
-    for answer in [one, two] {
-        let conflict = answer.errors[0].conflict.as_ref().expect("a conflict");
+    for response in [one, two] {
+        let conflict = response.errors[0].conflict.as_ref().expect("a conflict");
         assert_eq!(conflict.conflict_commit_ts, ts(13));
     }
 }
@@ -391,9 +391,9 @@ async fn cross(younger_waits_first: bool) -> PessimisticLockResponse {
         if !younger_waits_first {
             waits(&node, 1).await;
         }
-        let answer = node.call(lock(&node, 11, 12, &["a"])).await;
-        assert_eq!(node.call(let_go(&node, 11, "z")).await.errors, []);
-        answer
+        let response = node.call(lock(&node, 11, 12, &["a"])).await;
+        assert_eq!(node.call(release_lock(&node, 11, "z")).await.errors, []);
+        response
     };
     let (waited, refused) = tokio::join!(older, younger);
     assert_eq!(waited.errors, []);
@@ -402,7 +402,7 @@ async fn cross(younger_waits_first: bool) -> PessimisticLockResponse {
 }
 
 #[tokio::test]
-async fn of_two_that_wait_for_each_other_the_younger_is_refused_at_once() {
+async fn a_deadlock_aborts_the_younger_transaction_at_once() {
     for younger_waits_first in [false, true] {
         let refused = cross(younger_waits_first).await;
         let deadlock = refused.errors[0].deadlock.as_ref().expect("a deadlock");
@@ -418,8 +418,8 @@ async fn of_two_that_wait_for_each_other_the_younger_is_refused_at_once() {
 }
 
 #[tokio::test]
-async fn a_range_that_is_split_or_led_elsewhere_sends_away_who_waits() {
-    let (nodes, _wire) = Node::three(Duration::from_secs(5)).await;
+async fn a_split_or_leader_change_fails_waiters_with_a_region_error() {
+    let (nodes, _network) = Node::three(Duration::from_secs(5)).await;
     let node = &nodes[0];
     take(node, 10, "a").await;
     take(node, 10, "z").await;
@@ -433,21 +433,21 @@ async fn a_range_that_is_split_or_led_elsewhere_sends_away_who_waits() {
         assert_eq!(node.call(ask).await.region_error, None);
     };
     let started = Instant::now();
-    let (answer, ()) = tokio::join!(node.call(lock(node, 11, 12, &["a"])), split);
-    assert!(answer.region_error.expect("an old route").epoch_not_match.is_some());
+    let (response, ()) = tokio::join!(node.call(lock(node, 11, 12, &["a"])), split);
+    assert!(response.region_error.expect("an old route").epoch_not_match.is_some());
     let transfer = async {
         waits(node, 2).await;
-        node.hand_over(HIGH, 2).await;
+        node.transfer_leader(HIGH, 2).await;
     };
-    let (answer, ()) = tokio::join!(node.call(lock(node, 11, 12, &["z"])), transfer);
-    assert!(answer.region_error.expect("another leader").not_leader.is_some());
+    let (response, ()) = tokio::join!(node.call(lock(node, 11, 12, &["z"])), transfer);
+    assert!(response.region_error.expect("another leader").not_leader.is_some());
     assert!(started.elapsed() < Duration::from_millis(1900), "not by a timeout");
     // The lock is replicated.
     let new = &nodes[1];
     let ask = PessimisticLockRequest { wait_timeout: -1, ..lock(new, 11, 12, &["z"]) };
-    let answer = eventually("a new leader", async || {
-        Some(new.call(ask.clone()).await).filter(|answer| answer.region_error.is_none())
+    let response = eventually("a new leader", async || {
+        Some(new.call(ask.clone()).await).filter(|response| response.region_error.is_none())
     })
     .await;
-    assert_eq!(answer.errors[0].locked.as_ref().unwrap().lock_version, ts(10));
+    assert_eq!(response.errors[0].locked.as_ref().unwrap().lock_version, ts(10));
 }

@@ -22,9 +22,9 @@ async fn put(node: &Node, key: &'static str, value: &'static str, ttl: u64) {
 async fn get(node: &Node, key: &'static str) -> Option<String> {
     let request =
         RawGetRequest { context: node.context(LOW), key: key.into(), ..Default::default() };
-    let answer = node.call(request).await;
-    assert!(answer.region_error.is_none() && answer.error.is_empty());
-    (!answer.not_found).then(|| String::from_utf8(answer.value.to_vec()).unwrap())
+    let response = node.call(request).await;
+    assert!(response.region_error.is_none() && response.error.is_empty());
+    (!response.not_found).then(|| String::from_utf8(response.value.to_vec()).unwrap())
 }
 
 fn scan(node: &Node, start: &'static str, end: &'static str, reverse: bool) -> RawScanRequest {
@@ -39,14 +39,14 @@ fn scan(node: &Node, start: &'static str, end: &'static str, reverse: bool) -> R
 }
 
 async fn scanned(node: &Node, request: RawScanRequest) -> Vec<String> {
-    let answer = node.call(request).await;
-    assert!(answer.region_error.is_none());
+    let response = node.call(request).await;
+    assert!(response.region_error.is_none());
     let text = |pair: &KvPair| String::from_utf8_lossy(&pair.key).into_owned();
-    answer.kvs.iter().map(text).collect()
+    response.kvs.iter().map(text).collect()
 }
 
 #[tokio::test]
-async fn values_come_and_go() {
+async fn values_are_put_read_and_deleted() {
     let node = Node::single().await;
     put(&node, "a", "1", 0).await;
     put(&node, "b", "", 0).await;
@@ -110,7 +110,7 @@ async fn batches_deletes_and_scans_are_clipped_to_the_range() {
 }
 
 #[tokio::test]
-async fn a_long_scan_comes_whole_in_either_direction() {
+async fn a_long_scan_is_complete_in_either_direction() {
     let node = Node::single().await;
     let pairs: Vec<_> = (0..3000_u32)
         .map(|number| KvPair { key: format!("{number:05}").into(), ..Default::default() })
@@ -125,15 +125,15 @@ async fn a_long_scan_comes_whole_in_either_direction() {
 }
 
 #[tokio::test]
-async fn time_runs_out_by_the_hybrid_clock() {
+async fn values_expire_by_the_hybrid_clock() {
     let node = Node::single().await;
     put(&node, "a", "1", 100).await;
     put(&node, "b", "2", 0).await;
     let ttl = async |key: &'static str| {
         let context = node.context(LOW);
         let request = RawGetKeyTtlRequest { context, key: key.into(), ..Default::default() };
-        let answer = node.call(request).await;
-        (!answer.not_found).then_some(answer.ttl)
+        let response = node.call(request).await;
+        (!response.not_found).then_some(response.ttl)
     };
     assert!(matches!(ttl("a").await, Some(90..=100)));
     assert_eq!(ttl("b").await, Some(0), "no time to live");
@@ -145,7 +145,7 @@ async fn time_runs_out_by_the_hybrid_clock() {
 }
 
 #[tokio::test]
-async fn compare_and_swap_tells_what_was_there() {
+async fn compare_and_swap_returns_the_previous_value() {
     let node = Node::single().await;
     let swap = async |from: Option<&'static str>, to: &'static str| {
         let request = RawCasRequest {
@@ -156,10 +156,10 @@ async fn compare_and_swap_tells_what_was_there() {
             previous_value: from.unwrap_or_default().into(),
             ..Default::default()
         };
-        let answer = node.call(request).await;
-        assert!(answer.error.is_empty() && answer.region_error.is_none());
-        let before = (!answer.previous_not_exist).then_some(answer.previous_value);
-        (answer.succeed, before)
+        let response = node.call(request).await;
+        assert!(response.error.is_empty() && response.region_error.is_none());
+        let before = (!response.previous_not_exist).then_some(response.previous_value);
+        (response.succeed, before)
     };
     assert_eq!(swap(Some("1"), "2").await, (false, None));
     assert_eq!(swap(None, "1").await, (true, None));
@@ -261,11 +261,11 @@ async fn limits_are_named() {
 }
 
 #[tokio::test]
-async fn what_is_missing_says_so() {
+async fn unsupported_rpcs_and_keys_outside_the_range_are_errors() {
     let node = Node::single().await;
     let copr = RawCoprocessorRequest::default();
-    let answer = node.service.raw_coprocessor(Request::new(copr)).await.unwrap();
-    assert!(answer.into_inner().error.contains("RawCoprocessor"));
+    let response = node.service.raw_coprocessor(Request::new(copr)).await.unwrap();
+    assert!(response.into_inner().error.contains("RawCoprocessor"));
     let gc = node.service.kv_gc(Request::new(GcRequest::default())).await.unwrap_err();
     assert_eq!(gc.code(), Code::Unimplemented);
     let range =

@@ -64,14 +64,14 @@ async fn refresh(node: &Node, to: u64, spans: Vec<ReadSpan>) -> RefreshResponse 
 }
 
 /// The commit timestamp of the conflict, if there is one.
-fn conflict(answer: &RefreshResponse) -> Option<u64> {
-    assert_eq!(answer.region_error, None);
-    let conflict = answer.errors.first()?.conflict.as_ref().expect("a conflict");
+fn conflict(response: &RefreshResponse) -> Option<u64> {
+    assert_eq!(response.region_error, None);
+    let conflict = response.errors.first()?.conflict.as_ref().expect("a conflict");
     Some(conflict.conflict_commit_ts)
 }
 
 #[tokio::test]
-async fn a_change_is_what_others_have_committed_since() {
+async fn a_later_commit_by_another_transaction_is_a_conflict() {
     let node = Node::single().await;
     write(&node, ts(10), ts(20), &["b"]).await;
     write(&node, ts(11), ts(21), &["x"]).await;
@@ -86,20 +86,20 @@ async fn a_change_is_what_others_have_committed_since() {
         (ts(30), between("x", "", ts(5)), Some(ts(21))),
         (ts(30), between("y", "", ts(5)), None),
     ] {
-        let answer = refresh(&node, to, vec![span.clone()]).await;
-        assert_eq!(conflict(&answer), changed, "{span:?} to {to}");
+        let response = refresh(&node, to, vec![span.clone()]).await;
+        assert_eq!(conflict(&response), changed, "{span:?} to {to}");
     }
     let many = vec![key("a", ts(5)), between("c", "m", ts(5)), key("b", ts(5))];
     let mut many = request(&node, ts(30), many);
     assert_eq!(conflict(&node.call(many.clone()).await), Some(ts(20)));
     many.start_ts = ts(10);
     assert_eq!(node.call(many).await, RefreshResponse::default(), "its own write");
-    let counted = |range| node.service.core.metrics.contention.counts(range);
+    let counted = |range| node.service.scheduler.metrics.contention.counts(range);
     assert_eq!((counted(LOW), counted(HIGH)), ([0, 0, 0, 4], [0, 0, 0, 1]), "counted by range");
 }
 
 #[tokio::test]
-async fn a_lock_is_in_the_way_until_it_cannot_commit_in_time() {
+async fn a_lock_blocks_a_refresh_until_it_is_pushed() {
     let node = Node::single().await;
     assert_eq!(node.call(prewrite(&node, ts(30), &["b"])).await.errors, []);
     let mut asked = request(&node, ts(40), vec![between("a", "c", ts(20)), key("b", ts(20))]);
@@ -131,7 +131,7 @@ async fn a_lock_is_in_the_way_until_it_cannot_commit_in_time() {
 }
 
 #[tokio::test]
-async fn commits_that_prewrites_decide_later_are_above_it() {
+async fn later_async_commits_are_above_a_refresh() {
     let node = Node::single().await;
     let to = ts(2000);
     let asked = request(&node, to, vec![key("a", ts(5)), between("b", "d", ts(5))]);
@@ -149,9 +149,10 @@ async fn commits_that_prewrites_decide_later_are_above_it() {
 }
 
 #[tokio::test]
-async fn a_commit_that_is_being_decided_is_waited_for() {
+async fn a_refresh_waits_for_in_memory_locks() {
     let node = Node::single().await;
-    let decision = node.service.core.max_ts.decide(LOW, &["b".into()], Timestamp(ts(100)));
+    let memory_lock =
+        node.service.scheduler.max_ts.lock_keys(LOW, &["b".into()], Timestamp(ts(100)));
     // Other keys and earlier timestamps do not wait.
     let elsewhere = vec![key("a", ts(5)), between("b\0", "m", ts(5))];
     assert_eq!(refresh(&node, ts(200), elsewhere).await, RefreshResponse::default());
@@ -162,31 +163,31 @@ async fn a_commit_that_is_being_decided_is_waited_for() {
     assert!(futures::poll!(single.as_mut()).is_pending());
     assert!(futures::poll!(span.as_mut()).is_pending());
     write(&node, ts(90), ts(100), &["b"]).await;
-    drop(decision);
+    drop(memory_lock);
     assert_eq!(conflict(&single.await), Some(ts(100)));
     assert_eq!(conflict(&span.await), Some(ts(100)));
 }
 
 #[tokio::test]
-async fn it_holds_against_the_next_leader() {
-    let (nodes, _wire) = Node::three(Duration::from_secs(5)).await;
-    let to = nodes[0].service.core.ranges.tso(1).await.unwrap();
+async fn a_refresh_holds_across_a_leader_change() {
+    let (nodes, _network) = Node::three(Duration::from_secs(5)).await;
+    let to = nodes[0].service.scheduler.ranges.tso(1).await.unwrap();
     assert!(to > TIMESTAMPS);
     let asked = refresh(&nodes[0], to.get(), vec![key("a", ts(5))]).await;
     assert_eq!(asked, RefreshResponse::default());
     let follower = refresh(&nodes[1], to.get(), vec![key("a", ts(5))]).await;
     assert!(follower.region_error.unwrap().not_leader.is_some(), "only the leader refreshes");
-    nodes[0].hand_over(LOW, 2).await;
+    nodes[0].transfer_leader(LOW, 2).await;
     let committed = eventually("a leader that serves", async || {
         let one = PrewriteRequest { try_one_pc: true, ..prewrite(&nodes[1], ts(10), &["a"]) };
-        let answer = nodes[1].call(one).await;
-        answer.region_error.is_none().then_some(answer.one_pc_commit_ts)
+        let response = nodes[1].call(one).await;
+        response.region_error.is_none().then_some(response.one_pc_commit_ts)
     });
     assert!(committed.await > to.get());
 }
 
 #[tokio::test]
-async fn versions_that_may_be_gone_are_not_missed() {
+async fn a_refresh_from_below_the_safe_point_is_refused() {
     let node = Node::single().await;
     let replica = node.multi.replica(LOW).unwrap();
     let token = replica.token().await.unwrap();
@@ -198,7 +199,7 @@ async fn versions_that_may_be_gone_are_not_missed() {
 }
 
 #[tokio::test]
-async fn many_keys_are_looked_at_to_the_last() {
+async fn a_refresh_of_many_keys_checks_them_all() {
     let node = Node::single().await;
     let keys: Vec<&'static str> = (0..600).map(|number| &*format!("k{number:04}").leak()).collect();
     let single = |from| keys.iter().map(|name| key(name, from)).collect::<Vec<_>>();
@@ -216,7 +217,7 @@ async fn many_keys_are_looked_at_to_the_last() {
 }
 
 #[tokio::test]
-async fn a_question_that_does_not_fit_gets_no_answer() {
+async fn an_invalid_refresh_is_refused() {
     let node = Node::single().await;
     let outside = async |spans: Vec<ReadSpan>| {
         let error = refresh(&node, ts(30), spans).await.region_error.unwrap();
@@ -232,8 +233,8 @@ async fn a_question_that_does_not_fit_gets_no_answer() {
         (ts(30), vec![key("a", ts(31))], "cannot be refreshed"),
         (ts(30), vec![key("a", ts(5)); 65_537], "65537"),
     ] {
-        let answer = refresh(&node, to, spans).await;
-        assert!(answer.errors[0].abort.contains(word), "{:?}", answer.errors);
+        let response = refresh(&node, to, spans).await;
+        assert!(response.errors[0].abort.contains(word), "{:?}", response.errors);
     }
     let split = SplitRegionRequest {
         context: node.context(LOW),

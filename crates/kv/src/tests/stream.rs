@@ -18,13 +18,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::KvLimits;
-use crate::testing::{EVERYBODY, LOW, Node, eventually};
+use crate::testing::{ALL_STORES, LOW, Node, eventually};
 
-type Answers = BoxStream<'static, Result<BatchCommandsResponse, Status>>;
+type Responses = BoxStream<'static, Result<BatchCommandsResponse, Status>>;
 
 struct Client {
     requests: mpsc::Sender<Result<BatchCommandsRequest, Status>>,
-    answers: Answers,
+    responses: Responses,
 }
 
 impl Client {
@@ -34,9 +34,10 @@ impl Client {
 
     fn speaking(node: &Node, dialect: Dialect) -> Self {
         let (requests, input) = mpsc::channel(4);
-        let answers = node.service.pump(ReceiverStream::new(input), dialect, Box::new(|| ()));
-        let answers = ReceiverStream::new(answers).map(|next| next.map(|(message, _)| message));
-        Self { requests, answers: answers.boxed() }
+        let responses =
+            node.service.spawn_stream(ReceiverStream::new(input), dialect, Box::new(|| ()));
+        let responses = ReceiverStream::new(responses).map(|next| next.map(|(message, _)| message));
+        Self { requests, responses: responses.boxed() }
     }
 
     async fn send(&self, cmds: Vec<(u64, Option<Cmd>)>) {
@@ -47,9 +48,9 @@ impl Client {
 
     /// The request ids and responses of the next message.
     async fn next(&mut self) -> Vec<(u64, Option<Reply>)> {
-        let message = self.answers.next().await.unwrap().unwrap();
+        let message = self.responses.next().await.unwrap().unwrap();
         assert_eq!(message.responses.len(), message.request_ids.len());
-        let replies = message.responses.into_iter().map(|response| response.cmd);
+        let replies = message.responses.into_iter().map(|it| it.cmd);
         message.request_ids.into_iter().zip(replies).collect()
     }
 
@@ -75,7 +76,7 @@ fn get(node: &Node, key: &str) -> Option<Cmd> {
 }
 
 #[tokio::test]
-async fn answers_find_their_questions() {
+async fn responses_carry_the_ids_of_their_requests() {
     let node = Node::single().await;
     let mut client = Client::connect(&node);
     client.send((0..100).map(|id| (id, put(&node, &format!("k{id}"), false))).collect()).await;
@@ -83,39 +84,39 @@ async fn answers_find_their_questions() {
         assert_eq!(reply, Some(Reply::RawPut(RawPutResponse::default())), "{id}");
     }
     client.send((0..100).map(|id| (id, get(&node, &format!("k{id}")))).collect()).await;
-    let answers = client.next().await;
-    assert_eq!(answers.len(), 100, "the reads of one message share one response message");
-    for (id, reply) in answers {
-        let Some(Reply::RawGet(answer)) = reply else { panic!("{reply:?}") };
-        assert_eq!(answer.value, format!("k{id}"));
+    let responses = client.next().await;
+    assert_eq!(responses.len(), 100, "the reads of one message share one response message");
+    for (id, reply) in responses {
+        let Some(Reply::RawGet(response)) = reply else { panic!("{reply:?}") };
+        assert_eq!(response.value, format!("k{id}"));
     }
 }
 
 #[tokio::test]
-async fn probes_unknown_and_missing_commands_are_answered() {
+async fn probes_and_unknown_or_unsupported_commands_get_responses() {
     let node = Node::single().await;
     let mut client = Client::connect(&node);
     let probe = Cmd::Empty(BatchCommandsEmptyRequest { test_id: 9, delay_time: 0 });
     let missing = Cmd::Gc(GcRequest::default());
     client.send(vec![(1, Some(probe)), (2, None), (3, Some(missing))]).await;
-    let answers = client.collect(3).await;
-    assert!(matches!(&answers[0], (1, Some(Reply::Empty(echo))) if echo.test_id == 9));
-    assert_eq!(answers[1], (2, None));
-    let (3, Some(Reply::Gc(answer))) = &answers[2] else { panic!("{answers:?}") };
-    assert!(answer.error.as_ref().unwrap().abort.contains("KvGC"));
+    let responses = client.collect(3).await;
+    assert!(matches!(&responses[0], (1, Some(Reply::Empty(echo))) if echo.test_id == 9));
+    assert_eq!(responses[1], (2, None));
+    let (3, Some(Reply::Gc(response))) = &responses[2] else { panic!("{responses:?}") };
+    assert!(response.error.as_ref().unwrap().abort.contains("KvGC"));
     let uneven = BatchCommandsRequest { request_ids: vec![1], ..Default::default() };
     client.requests.send(Ok(uneven)).await.unwrap();
     assert_eq!(
-        client.answers.next().await.unwrap().unwrap_err().code(),
+        client.responses.next().await.unwrap().unwrap_err().code(),
         tonic::Code::InvalidArgument
     );
-    assert!(client.answers.next().await.is_none());
+    assert!(client.responses.next().await.is_none());
 }
 
 #[tokio::test]
-async fn a_command_that_waits_holds_up_no_other_and_outlives_its_client() {
+async fn a_waiting_command_blocks_no_other_and_outlives_its_client() {
     let node = Node::single().await;
-    let held = node.service.core.latch_for_test(b"slow").await;
+    let held = node.service.scheduler.latch_for_test(b"slow").await;
     let mut client = Client::connect(&node);
     client
         .send(vec![
@@ -136,22 +137,22 @@ async fn a_command_that_waits_holds_up_no_other_and_outlives_its_client() {
             tokio::task::yield_now().await;
         }
     };
-    let runtime = &node.service.core.runtime;
+    let runtime = &node.service.scheduler.runtime;
     runtime.timeout(Duration::from_secs(10), written).await.unwrap();
 }
 
 #[tokio::test]
-async fn bounds_are_answered_by_busy() {
+async fn requests_over_a_limit_get_server_is_busy() {
     let limits = KvLimits { stream_commands_max: 2, latch_waiters_max: 1, ..Default::default() };
     let node = Node::single_with(limits).await;
-    let held = node.service.core.latch_for_test(b"slow").await;
+    let held = node.service.scheduler.latch_for_test(b"slow").await;
     let mut client = Client::connect(&node);
     client.send((1..=3).map(|id| (id, put(&node, "slow", true))).collect()).await;
     // One may wait for the latch, one more may run, and a third may not.
     let busy = client.collect(2).await;
     for (id, reply) in busy {
-        let Some(Reply::RawPut(answer)) = reply else { panic!("{reply:?}") };
-        let error = answer.region_error.unwrap().server_is_busy.unwrap();
+        let Some(Reply::RawPut(response)) = reply else { panic!("{reply:?}") };
+        let error = response.region_error.unwrap().server_is_busy.unwrap();
         assert!((2..=3).contains(&id) && error.backoff_ms == 100, "{error:?}");
     }
     drop(held);
@@ -169,63 +170,63 @@ fn large_put(node: &Node, value_bytes: usize) -> RawPutRequest {
 }
 
 #[tokio::test]
-async fn commands_under_way_hold_no_more_than_is_allowed() {
+async fn bytes_in_flight_are_limited() {
     const MIB: usize = 1 << 20;
     let limits = KvLimits { bytes_in_flight_max: 4 * MIB, ..Default::default() };
     let node = Node::single_with(limits).await;
-    let core = &node.service.core;
+    let scheduler = &node.service.scheduler;
     let largest = node.call(large_put(&node, VALUE_BYTES_MAX)).await;
-    assert_eq!((largest, core.bytes_in_flight()), (RawPutResponse::default(), 0));
+    assert_eq!((largest, scheduler.bytes_in_flight()), (RawPutResponse::default(), 0));
 
-    let held = core.latch_for_test(b"large").await;
+    let held = scheduler.latch_for_test(b"large").await;
     let mut client = Client::connect(&node);
     let puts = (1..=10).map(|id| (id, Some(Cmd::RawPut(large_put(&node, MIB)))));
     client.send(puts.collect()).await;
     for (id, reply) in client.collect(6).await {
-        let Some(Reply::RawPut(answer)) = reply else { panic!("{reply:?}") };
-        assert!(answer.region_error.unwrap().server_is_busy.is_some(), "{id}");
+        let Some(Reply::RawPut(response)) = reply else { panic!("{reply:?}") };
+        assert!(response.region_error.unwrap().server_is_busy.is_some(), "{id}");
     }
-    assert_eq!(core.metrics.busy.get(), 6);
+    assert_eq!(scheduler.metrics.busy.get(), 6);
     drop(held);
     for (id, reply) in client.collect(4).await {
         assert_eq!(reply, Some(Reply::RawPut(RawPutResponse::default())), "{id}");
     }
-    assert_eq!(core.bytes_in_flight(), 0);
+    assert_eq!(scheduler.bytes_in_flight(), 0);
 }
 
 #[tokio::test]
-async fn what_a_cancelled_command_held_is_free_again() {
+async fn a_cancelled_command_releases_its_permit() {
     let node = Node::single().await;
-    let core = &node.service.core;
-    let held = core.latch_for_test(b"large").await;
-    let mut dropped = Box::pin(core.serve(large_put(&node, 1000), Dialect::Cribwork));
+    let scheduler = &node.service.scheduler;
+    let held = scheduler.latch_for_test(b"large").await;
+    let mut dropped = Box::pin(scheduler.serve(large_put(&node, 1000), Dialect::Cribwork));
     assert!(futures::poll!(dropped.as_mut()).is_pending());
-    assert_eq!(core.bytes_in_flight(), 1000 + "large".len());
+    assert_eq!(scheduler.bytes_in_flight(), 1000 + "large".len());
     drop(dropped);
-    assert_eq!(core.bytes_in_flight(), 0);
+    assert_eq!(scheduler.bytes_in_flight(), 0);
     // A command that outlives its caller holds its permit until it completes.
-    let mut left = Box::pin(core.serve_detached(large_put(&node, 1000), Dialect::Cribwork));
+    let mut left = Box::pin(scheduler.serve_detached(large_put(&node, 1000), Dialect::Cribwork));
     assert!(futures::poll!(left.as_mut()).is_pending());
     drop(left);
-    eventually("it waits", async || (core.bytes_in_flight() > 0).then_some(())).await;
+    eventually("it waits", async || (scheduler.bytes_in_flight() > 0).then_some(())).await;
     drop(held);
-    eventually("its end", async || (core.bytes_in_flight() == 0).then_some(())).await;
+    eventually("its end", async || (scheduler.bytes_in_flight() == 0).then_some(())).await;
 }
 
 #[tokio::test]
 async fn commands_run_in_process() {
     let node = Node::single().await;
-    let answer = node.service.execute(put(&node, "a", true).unwrap()).await;
-    assert_eq!(answer, Reply::RawPut(RawPutResponse::default()));
-    let Reply::RawGet(answer) = node.service.execute(get(&node, "a").unwrap()).await else {
+    let response = node.service.execute(put(&node, "a", true).unwrap()).await;
+    assert_eq!(response, Reply::RawPut(RawPutResponse::default()));
+    let Reply::RawGet(response) = node.service.execute(get(&node, "a").unwrap()).await else {
         panic!("unexpected response")
     };
-    assert_eq!(answer.value, "a");
+    assert_eq!(response.value, "a");
 }
 
 #[tokio::test]
 async fn client_go_gets_no_key_error_for_a_commit_whose_outcome_is_unknown() {
-    let (nodes, wire) = Node::three(Duration::from_millis(250)).await;
+    let (nodes, network) = Node::three(Duration::from_millis(250)).await;
     let (node, context) = (&nodes[0], nodes[0].context(LOW));
     let prewrite = PrewriteRequest {
         context: context.clone(),
@@ -237,27 +238,27 @@ async fn client_go_gets_no_key_error_for_a_commit_whose_outcome_is_unknown() {
     let is_locked = async || node.call(prewrite.clone()).await == PrewriteResponse::default();
     eventually("a lock", async || is_locked().await.then_some(())).await;
     // The followers keep the leader's lease alive, but receive no entries.
-    wire.lagging.store(EVERYBODY, std::sync::atomic::Ordering::SeqCst);
+    network.lagging.store(ALL_STORES, std::sync::atomic::Ordering::SeqCst);
     let mut client = Client::speaking(node, Dialect::Tikv);
     let commit =
         CommitRequest { context, start_version: 10, keys: vec!["k".into()], commit_version: 11 };
     client.send(vec![(1, Some(Cmd::Commit(commit)))]).await;
     assert_eq!(client.next().await, [(1, None)]);
-    assert_eq!(node.service.core.metrics.undetermined.get(), 1);
+    assert_eq!(node.service.scheduler.metrics.undetermined.get(), 1);
 }
 
 #[tokio::test]
-async fn a_failed_input_ends_the_stream_with_its_status_after_the_answers() {
+async fn a_failed_input_ends_the_stream_with_its_status_after_the_responses() {
     let node = Node::single().await;
     let mut client = Client::connect(&node);
     client.send(vec![(1, put(&node, "a", false))]).await;
     client.requests.send(Err(Status::out_of_range("too large"))).await.unwrap();
     assert_eq!(client.next().await, [(1, Some(Reply::RawPut(RawPutResponse::default())))]);
-    assert_eq!(client.answers.next().await.unwrap().unwrap_err().message(), "too large");
+    assert_eq!(client.responses.next().await.unwrap().unwrap_err().message(), "too large");
 }
 
 #[tokio::test]
-async fn large_scans_take_turns_within_the_answer_budget() {
+async fn large_scans_take_turns_within_the_response_budget() {
     const MIB: usize = 1 << 20;
     let limits =
         KvLimits { answer_bytes_max: 24 * MIB, answer_memory_max: 48 * MIB, ..Default::default() };
@@ -278,16 +279,18 @@ async fn large_scans_take_turns_within_the_answer_budget() {
             (0..).zip([&scan, &batch].repeat(3)).map(|(id, cmd)| (id, Some(cmd.clone()))).collect(),
         )
         .await;
-    let core = &node.service.core;
-    eventually("reads that wait", async || (core.metrics.answer_waits.get() > 0).then_some(()))
-        .await;
+    let scheduler = &node.service.scheduler;
+    eventually("reads that wait", async || {
+        (scheduler.metrics.answer_waits.get() > 0).then_some(())
+    })
+    .await;
     let Some(Cmd::RawGet(point)) = get(&node, "absent") else { unreachable!() };
     assert!(node.call(point).await.not_found, "a point read does not wait");
     for _ in 0..6 {
-        assert!(core.answers.used() <= 48 * MIB);
+        assert!(scheduler.responses.used() <= 48 * MIB);
         let rows = match client.next().await.remove(0).1 {
-            Some(Reply::RawScan(answer)) => answer.kvs,
-            Some(Reply::RawBatchGet(answer)) => answer.pairs,
+            Some(Reply::RawScan(response)) => response.kvs,
+            Some(Reply::RawBatchGet(response)) => response.pairs,
             _ => panic!("unexpected response"),
         };
         assert!(
@@ -295,7 +298,7 @@ async fn large_scans_take_turns_within_the_answer_budget() {
                 && rows.iter().all(|row| row.value.len() == MIB)
         );
     }
-    assert_eq!(core.answers.used(), 0);
+    assert_eq!(scheduler.responses.used(), 0);
 
     let Reply::RawScan(ours) = node.service.execute(scan).await else {
         panic!("unexpected response")

@@ -39,10 +39,10 @@ fn get(node: &Node, key: &'static str, version: u64) -> GetRequest {
 }
 
 async fn write(node: &Node, key: &'static str, value: &'static str, start: u64, end: u64) {
-    let answer = node.call(prewrite(node, start, vec![mutation(Op::Put, key, value)])).await;
-    assert_eq!(answer, PrewriteResponse::default());
-    let answer = node.call(commit(node, start, end, &[key])).await;
-    assert_eq!(answer, CommitResponse { commit_version: end, ..Default::default() });
+    let response = node.call(prewrite(node, start, vec![mutation(Op::Put, key, value)])).await;
+    assert_eq!(response, PrewriteResponse::default());
+    let response = node.call(commit(node, start, end, &[key])).await;
+    assert_eq!(response, CommitResponse { commit_version: end, ..Default::default() });
 }
 
 #[tokio::test]
@@ -174,7 +174,7 @@ fn status(node: &Node, lock_ts: u64, current_ts: u64) -> CheckTxnStatusRequest {
 }
 
 #[tokio::test]
-async fn a_transactions_status_has_three_shapes() {
+async fn a_transaction_is_alive_committed_or_rolled_back() {
     let node = Node::single().await;
     let missing = node.call(status(&node, ts(10), ts(10))).await;
     assert!(missing.error.unwrap().txn_not_found.is_some());
@@ -235,17 +235,17 @@ async fn a_deleted_span_is_gone_with_its_locks() {
     };
     assert_eq!(node.call(delete.clone()).await, DeleteRangeResponse::default());
     for (key, gone) in [("a", true), ("b", true), ("c", false)] {
-        let answer = node.call(get(&node, key, ts(40))).await;
-        assert!(answer.error.is_none() && answer.not_found == gone, "{key}");
+        let response = node.call(get(&node, key, ts(40))).await;
+        assert!(response.error.is_none() && response.not_found == gone, "{key}");
     }
-    let proposals = &node.service.core.metrics.proposals;
+    let proposals = &node.service.scheduler.metrics.proposals;
     let before = proposals.get();
     assert_eq!(node.call(delete).await, DeleteRangeResponse::default());
     assert_eq!(proposals.get(), before, "nothing is left to delete");
 }
 
 #[tokio::test]
-async fn features_that_are_missing_name_themselves() {
+async fn unsupported_features_are_named_in_the_error() {
     let node = Node::single().await;
     let base = prewrite(&node, ts(10), vec![mutation(Op::Put, "a", "1")]);
     let with = |change: fn(&mut PrewriteRequest)| {
@@ -264,8 +264,8 @@ async fn features_that_are_missing_name_themselves() {
         (with(|it| it.mutations.push(it.mutations[0].clone())), "twice"),
         (with(|it| it.context.as_mut().unwrap().api_version = 2), "api_version"),
     ] {
-        let answer = node.call(request).await;
-        assert!(answer.errors[0].abort.contains(word), "{answer:?}");
+        let response = node.call(request).await;
+        assert!(response.errors[0].abort.contains(word), "{response:?}");
     }
     let mut read = get(&node, "a", ts(20));
     read.context.as_mut().unwrap().isolation_level = IsolationLevel::RcCheckTs.into();
@@ -276,7 +276,7 @@ async fn features_that_are_missing_name_themselves() {
 }
 
 #[tokio::test]
-async fn reads_say_where_a_value_was_committed_if_they_are_asked() {
+async fn reads_return_the_commit_timestamp_on_request() {
     let node = Node::single().await;
     write(&node, "a", "1", ts(10), ts(20)).await;
     write(&node, "b", "2", ts(11), ts(21)).await;
@@ -302,7 +302,7 @@ async fn reads_say_where_a_value_was_committed_if_they_are_asked() {
 }
 
 #[tokio::test]
-async fn a_sample_is_one_row_of_so_many() {
+async fn a_sampled_scan_returns_every_nth_row() {
     let node = Node::single().await;
     for (number, key) in ["a", "b", "c", "d", "e", "f", "g"].into_iter().enumerate() {
         write(&node, key, key, ts(10 + number as u64), ts(20 + number as u64)).await;
@@ -323,7 +323,7 @@ async fn a_sample_is_one_row_of_so_many() {
 }
 
 #[tokio::test]
-async fn an_answer_that_would_be_too_large_is_refused_and_not_cut_short() {
+async fn an_oversized_response_is_refused_and_not_truncated() {
     let node = Node::single().await;
     let large: &'static str = "x".repeat(VALUE_BYTES_MAX).leak();
     for (key, start) in [("a", 10), ("b", 12), ("c", 14)] {

@@ -12,7 +12,7 @@ fn request(node: &Node) -> TracesRequest {
 }
 
 #[tokio::test]
-async fn everything_is_told_once_in_answers_of_bounded_size() {
+async fn every_record_is_listed_once_in_responses_of_bounded_size() {
     let node = Node::single().await;
     let keys: Vec<Vec<u8>> =
         (0..60).map(|number| [vec![b'a', number], vec![0; 8000]].concat()).collect();
@@ -34,26 +34,26 @@ async fn everything_is_told_once_in_answers_of_bounded_size() {
     };
     assert_eq!(node.call(commit).await.error, None);
 
-    let (mut asked, mut found, mut answers) = (request(&node), Vec::new(), 0);
+    let (mut asked, mut found, mut responses) = (request(&node), Vec::new(), 0);
     loop {
-        let answer = node.call(asked.clone()).await;
-        assert_eq!((&answer.region_error, &answer.error[..]), (&None, ""));
-        assert!(answer.records.iter().all(|it| it.op() == Op::Put && it.commit_ts == START + 5));
-        assert!(answer.locks.iter().all(|it| it.lock_version == START && it.lock_ttl == 3000));
-        found.extend(answer.records.into_iter().map(|it| it.key));
-        found.extend(answer.locks.into_iter().map(|it| it.key));
-        answers += 1;
-        if answer.next.is_empty() {
+        let response = node.call(asked.clone()).await;
+        assert_eq!((&response.region_error, &response.error[..]), (&None, ""));
+        assert!(response.records.iter().all(|it| it.op() == Op::Put && it.commit_ts == START + 5));
+        assert!(response.locks.iter().all(|it| it.lock_version == START && it.lock_ttl == 3000));
+        found.extend(response.records.into_iter().map(|it| it.key));
+        found.extend(response.locks.into_iter().map(|it| it.key));
+        responses += 1;
+        if response.next.is_empty() {
             break;
         }
-        asked.start = answer.next;
+        asked.start = response.next;
     }
     assert_eq!(found, keys);
-    assert!((2..20).contains(&answers), "{answers}");
+    assert!((2..20).contains(&responses), "{responses}");
 }
 
 #[tokio::test]
-async fn a_place_in_another_range_is_refused() {
+async fn a_start_key_in_another_range_is_refused() {
     let node = Node::single().await;
     let elsewhere = TracesRequest { context: node.context(HIGH), ..request(&node) };
     let refused = node.call(elsewhere).await.region_error.expect("a refusal");

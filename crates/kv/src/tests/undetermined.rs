@@ -12,8 +12,8 @@ use crate::testing::{LOW, Node, eventually};
 /// A write that timed out may still be in the log. Until its outcome is known, no command may be evaluated on its keys.
 /// Here a compare-and-swap would find the old value, succeed, and then overwrite the earlier write.
 #[tokio::test]
-async fn latches_of_a_lost_write_stay_until_its_fate_is_known() {
-    let (nodes, wire) = Node::three(Duration::from_millis(250)).await;
+async fn latches_of_an_undetermined_write_are_held_until_its_outcome_is_known() {
+    let (nodes, network) = Node::three(Duration::from_millis(250)).await;
     let node = &nodes[0];
     let pair = |key: &'static str, value: &'static str| KvPair {
         key: key.into(),
@@ -31,10 +31,10 @@ async fn latches_of_a_lost_write_stay_until_its_fate_is_known() {
     let is_written = async || node.call(warm.clone()).await == RawPutResponse::default();
     eventually("a first write", async || is_written().await.then_some(())).await;
 
-    wire.cut(true);
+    network.cut(true);
     let lost = node.call(first).await;
     assert!(lost.error.starts_with(UNDETERMINED), "{lost:?}");
-    let mut taken = pin!(node.service.core.latch_for_test(b"k"));
+    let mut taken = pin!(node.service.scheduler.latch_for_test(b"k"));
     assert!(futures::poll!(taken.as_mut()).is_pending(), "the keys are latched");
     let second = node.call(RawCasRequest {
         context: node.context(LOW),
@@ -45,8 +45,8 @@ async fn latches_of_a_lost_write_stay_until_its_fate_is_known() {
     });
     let mut second = pin!(second);
     assert!(futures::poll!(second.as_mut()).is_pending());
-    wire.cut(false);
-    let runtime = &node.service.core.runtime;
+    network.cut(false);
+    let runtime = &node.service.scheduler.runtime;
     drop(runtime.timeout(Duration::from_secs(20), taken).await.expect("the outcome becomes known"));
     let second = second.await;
     if second.region_error.is_some() || !second.error.is_empty() {

@@ -9,14 +9,14 @@ use tokio::sync::oneshot::error::TryRecvError;
 
 use super::*;
 
-type Pending = Pin<Box<dyn Future<Output = Result<Held, TooManyWaiters>> + Send>>;
+type Pending = Pin<Box<dyn Future<Output = Result<HeldLatches, TooManyWaiters>> + Send>>;
 
 fn acquire(latches: &Arc<Latches>, slots: &[u64]) -> Pending {
     let (latches, slots) = (latches.clone(), slots.to_vec());
     Box::pin(async move { latches.acquire(slots, || ()).await })
 }
 
-fn poll(pending: &mut Pending) -> Option<Held> {
+fn poll(pending: &mut Pending) -> Option<HeldLatches> {
     match pending.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(held) => Some(held.unwrap()),
         Poll::Pending => None,
@@ -29,7 +29,7 @@ fn is_idle(latches: &Latches) -> bool {
 }
 
 #[test]
-fn a_slot_has_one_owner_and_is_handed_on_in_order_of_arrival() {
+fn a_slot_has_one_owner_and_is_granted_in_fifo_order() {
     let latches = Latches::new(8);
     let first = poll(&mut acquire(&latches, &[1])).unwrap();
     let (mut second, mut third) = (acquire(&latches, &[1]), acquire(&latches, &[1]));
@@ -45,7 +45,7 @@ fn a_slot_has_one_owner_and_is_handed_on_in_order_of_arrival() {
 }
 
 #[test]
-fn a_dropped_waiter_loses_no_turn() {
+fn a_dropped_waiter_does_not_block_the_queue() {
     let latches = Latches::new(8);
     // Dropped while it waits: the waiter behind it comes next.
     let first = poll(&mut acquire(&latches, &[1])).unwrap();
@@ -64,7 +64,7 @@ fn a_dropped_waiter_loses_no_turn() {
 }
 
 #[test]
-fn a_dropped_waiter_gives_up_what_it_holds_already() {
+fn a_dropped_waiter_releases_the_slots_that_it_holds() {
     let latches = Latches::new(8);
     let second = poll(&mut acquire(&latches, &[2])).unwrap();
     let mut both = acquire(&latches, &[2, 1, 1]);
@@ -78,26 +78,26 @@ fn a_dropped_waiter_gives_up_what_it_holds_already() {
 }
 
 #[test]
-fn an_owner_sees_who_waits_before_it_is_hurried() {
+fn an_owner_sees_a_waiter_before_the_flush() {
     let latches = Latches::new(8);
     let first = Arc::new(poll(&mut acquire(&latches, &[1, 2])).unwrap());
-    assert!(!first.is_wanted());
+    assert!(!first.has_waiters());
     let seen = Arc::new(AtomicBool::new(false));
     let mut second: Pending = {
         let (latches, owner, seen) = (latches.clone(), first.clone(), seen.clone());
-        let hurry = move || seen.store(owner.is_wanted(), Ordering::Relaxed);
-        Box::pin(async move { latches.acquire(vec![0, 2], hurry).await })
+        let flush = move || seen.store(owner.has_waiters(), Ordering::Relaxed);
+        Box::pin(async move { latches.acquire(vec![0, 2], flush).await })
     };
     assert!(poll(&mut second).is_none());
     assert!(seen.load(Ordering::Relaxed));
     drop(second);
-    assert!(!first.is_wanted());
+    assert!(!first.has_waiters());
     drop(first);
     assert!(is_idle(&latches));
 }
 
 #[test]
-fn who_watches_a_slot_hears_of_its_owner_only() {
+fn a_watcher_waits_only_for_the_current_owner() {
     let latches = Latches::new(8);
     assert!(latches.watch(1).is_none() && !latches.is_held(1));
     let first = poll(&mut acquire(&latches, &[1])).unwrap();
@@ -109,9 +109,9 @@ fn who_watches_a_slot_hears_of_its_owner_only() {
     drop(first);
     assert_eq!(gone.try_recv(), Err(TryRecvError::Closed), "although the slot has a new owner");
     let second = poll(&mut second).unwrap();
-    assert!(latches.is_held(1) && !second.is_wanted());
+    assert!(latches.is_held(1) && !second.has_waiters());
     let _gone = latches.watch(1).unwrap();
-    assert!(second.is_wanted());
+    assert!(second.has_waiters());
     drop(second);
     assert!(is_idle(&latches));
 }

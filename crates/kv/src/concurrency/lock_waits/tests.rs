@@ -28,120 +28,123 @@ fn lock(key: &'static str, start_ts: u64) -> LockInfo {
     }
 }
 
-fn enter(waits: &Arc<LockWaits>, key: &'static str, start_ts: u64) -> Waiter {
-    waits.enter(RANGE, lock(key, start_ts)).unwrap()
+fn enqueue(waits: &Arc<LockWaits>, key: &'static str, start_ts: u64) -> Waiter {
+    waits.enqueue(RANGE, lock(key, start_ts)).unwrap()
 }
 
-fn has_turn(waiter: &mut Waiter) -> Option<Turn> {
-    waiter.turn.try_recv().ok()
+fn take_wake_up(waiter: &mut Waiter) -> Option<WakeUp> {
+    waiter.wake_up.try_recv().ok()
 }
 
 #[test]
-fn turns_go_from_the_oldest_to_the_youngest_one_at_a_time() {
+fn waiters_are_woken_oldest_first_one_at_a_time() {
     let waits = Arc::new(LockWaits::default());
-    let mut waiters: Vec<Waiter> = [30, 10, 20].map(|ts| enter(&waits, "a", ts)).into();
-    let mut other = enter(&waits, "b", 5);
+    let mut waiters: Vec<Waiter> = [30, 10, 20].map(|ts| enqueue(&waits, "a", ts)).into();
+    let mut other = enqueue(&waits, "b", 5);
     let release = waits.released(RANGE, &removal(b"a"));
-    assert!(waiters.iter_mut().all(|waiter| has_turn(waiter).is_none()), "not before the release");
+    assert!(
+        waiters.iter_mut().all(|waiter| take_wake_up(waiter).is_none()),
+        "not before the release"
+    );
     drop(release);
     for next in [1, 2, 0] {
-        let with_turn = |at: &usize| *at == next;
-        let mut turns: Vec<_> = waiters.iter_mut().map(has_turn).collect();
-        assert!((0..3).all(|at| turns[at].is_some() == with_turn(&at)), "{next}");
-        drop(turns.swap_remove(next));
+        let is_woken = |at: &usize| *at == next;
+        let mut wake_ups: Vec<_> = waiters.iter_mut().map(take_wake_up).collect();
+        assert!((0..3).all(|at| wake_ups[at].is_some() == is_woken(&at)), "{next}");
+        drop(wake_ups.swap_remove(next));
     }
-    assert!(has_turn(&mut other).is_none());
+    assert!(take_wake_up(&mut other).is_none());
 }
 
 #[test]
-fn whoever_leaves_holds_nobody_up() {
+fn a_dropped_waiter_does_not_block_the_others() {
     let waits = Arc::new(LockWaits::default());
-    let [first, second, third] = [1, 2, 3].map(|ts| enter(&waits, "a", ts));
-    let mut last = enter(&waits, "a", 4);
+    let [first, second, third] = [1, 2, 3].map(|ts| enqueue(&waits, "a", ts));
+    let mut last = enqueue(&waits, "a", 4);
     // One leaves while it waits, one when it is ready, and one with the wake-up.
     drop(second);
     let release = waits.released(RANGE, &removal(b"a"));
     drop(first);
     drop(release);
     drop(third);
-    assert!(has_turn(&mut last).is_some());
+    assert!(take_wake_up(&mut last).is_some());
     drop(last);
-    assert!(waits.lines.lock().is_empty());
+    assert!(waits.queues.lock().is_empty());
     assert_eq!(waits.count.load(Ordering::SeqCst), 0);
 }
 
 /// A request finds "b" and "a" free. Returns the older transaction that it yields "a" to, and its waiter.
-fn give_way(waits: &Arc<LockWaits>, start_ts: u64) -> Option<(u64, Waiter)> {
+fn yield_to_older(waits: &Arc<LockWaits>, start_ts: u64) -> Option<(u64, Waiter)> {
     let locks = [lock("b", start_ts), lock("a", start_ts)].into_iter();
-    let (older, waiter) = waits.give_way(RANGE, locks)?;
+    let (older, waiter) = waits.yield_to_older(RANGE, locks)?;
     assert_eq!(older, lock("a", older.lock_version.get()));
     Some((older.lock_version.get(), waiter.unwrap()))
 }
 
 #[test]
-fn who_finds_a_key_free_leaves_it_to_older_ones_that_have_yet_to_look() {
+fn a_new_request_yields_a_free_key_to_older_waiters() {
     let waits = Arc::new(LockWaits::default());
-    assert!(give_way(&waits, 20).is_none(), "there are no waiters");
-    let mut oldest = enter(&waits, "a", 10);
+    assert!(yield_to_older(&waits, 20).is_none(), "there are no waiters");
+    let mut oldest = enqueue(&waits, "a", 10);
     let release = waits.released(RANGE, &removal(b"a"));
-    assert!(give_way(&waits, 5).is_none(), "it is older");
-    let (older, mut newcomer) = give_way(&waits, 20).unwrap();
+    assert!(yield_to_older(&waits, 5).is_none(), "it is older");
+    let (older, mut newcomer) = yield_to_older(&waits, 20).unwrap();
     assert_eq!(older, 10);
     drop(release);
-    let turn = has_turn(&mut oldest).unwrap();
+    let wake_up = take_wake_up(&mut oldest).unwrap();
     // The oldest has left the queue, but holds the wake-up and has yet to retry.
     drop(oldest);
-    let (older, mut last) = give_way(&waits, 30).unwrap();
+    let (older, mut last) = yield_to_older(&waits, 30).unwrap();
     assert_eq!(older, 10);
-    assert!(has_turn(&mut newcomer).is_none() && has_turn(&mut last).is_none());
-    drop(turn);
-    assert!(has_turn(&mut newcomer).is_some());
-    assert!(has_turn(&mut last).is_some());
+    assert!(take_wake_up(&mut newcomer).is_none() && take_wake_up(&mut last).is_none());
+    drop(wake_up);
+    assert!(take_wake_up(&mut newcomer).is_some());
+    assert!(take_wake_up(&mut last).is_some());
     drop((newcomer, last));
-    assert!(waits.lines.lock().is_empty());
+    assert!(waits.queues.lock().is_empty());
     assert_eq!(waits.count.load(Ordering::SeqCst), 0);
 }
 
 #[test]
-fn a_lock_that_goes_before_all_have_looked_is_the_oldest_ones() {
+fn a_second_release_still_wakes_the_oldest_first() {
     let waits = Arc::new(LockWaits::default());
-    let (mut first, mut second) = (enter(&waits, "a", 1), enter(&waits, "a", 2));
+    let (mut first, mut second) = (enqueue(&waits, "a", 1), enqueue(&waits, "a", 2));
     drop(waits.released(RANGE, &removal(b"a")));
-    drop(has_turn(&mut first).unwrap());
-    let turn = has_turn(&mut second).unwrap();
+    drop(take_wake_up(&mut first).unwrap());
+    let wake_up = take_wake_up(&mut second).unwrap();
     // The first request finds another lock, which is removed before the second has retried.
-    let mut again = enter(&waits, "a", 1);
+    let mut again = enqueue(&waits, "a", 1);
     drop(waits.released(RANGE, &removal(b"a")));
-    assert!(has_turn(&mut again).is_none(), "one at a time");
-    let (_, mut second) = give_way(&waits, 2).unwrap();
-    drop(turn);
-    drop(has_turn(&mut again).unwrap());
-    assert!(has_turn(&mut second).is_some());
+    assert!(take_wake_up(&mut again).is_none(), "one at a time");
+    let (_, mut second) = yield_to_older(&waits, 2).unwrap();
+    drop(wake_up);
+    drop(take_wake_up(&mut again).unwrap());
+    assert!(take_wake_up(&mut second).is_some());
 }
 
 #[test]
-fn a_range_that_changes_lets_all_look_again() {
+fn a_range_change_wakes_all_waiters() {
     let waits = Arc::new(LockWaits::default());
-    let (mut one, mut two) = (enter(&waits, "a", 1), enter(&waits, "b", 2));
+    let (mut one, mut two) = (enqueue(&waits, "a", 1), enqueue(&waits, "b", 2));
     waits.leader_changed(RangeId(2), None, 1, false);
-    assert!(has_turn(&mut one).is_none() && has_turn(&mut two).is_none());
+    assert!(take_wake_up(&mut one).is_none() && take_wake_up(&mut two).is_none());
     waits.leader_changed(RANGE, None, 1, false);
-    assert!(has_turn(&mut one).is_some() && has_turn(&mut two).is_some());
-    let mut again = enter(&waits, "a", 1);
+    assert!(take_wake_up(&mut one).is_some() && take_wake_up(&mut two).is_some());
+    let mut again = enqueue(&waits, "a", 1);
     let mut all = WriteBatch::new();
     all.delete_range(Cf::Lock, cribwork_types::KeyRange::all());
     drop(waits.released(RANGE, &all));
-    assert!(has_turn(&mut again).is_some());
+    assert!(take_wake_up(&mut again).is_some());
 }
 
 #[test]
 fn waiting_is_bounded() {
     let waits = Arc::new(LockWaits::default());
-    let waiters: Vec<_> = (0..WAITERS_MAX as u64).map(|ts| enter(&waits, "a", ts)).collect();
-    assert!(waits.enter(RANGE, lock("b", 1)).is_none());
+    let waiters: Vec<_> = (0..WAITERS_MAX as u64).map(|ts| enqueue(&waits, "a", ts)).collect();
+    assert!(waits.enqueue(RANGE, lock("b", 1)).is_none());
     let release = waits.released(RANGE, &removal(b"a"));
-    let (older, place) = waits.give_way(RANGE, std::iter::once(lock("a", 9))).unwrap();
-    assert_eq!((older.lock_version, place.is_none()), (Timestamp(0), true));
+    let (older, position) = waits.yield_to_older(RANGE, std::iter::once(lock("a", 9))).unwrap();
+    assert_eq!((older.lock_version, position.is_none()), (Timestamp(0), true));
     drop((release, waiters));
-    assert!(waits.enter(RANGE, lock("b", 1)).is_some());
+    assert!(waits.enqueue(RANGE, lock("b", 1)).is_some());
 }
