@@ -14,55 +14,7 @@ use prometheus_client::registry::Registry;
 
 use crate::concurrency::contention::{ConflictKind, Contention};
 use crate::request::failure::Failure;
-
-macro_rules! kinds {
-    ($($kind:ident = $name:literal,)*) => {
-        /// An RPC of the service.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Kind {
-            $($kind,)*
-        }
-
-        impl Kind {
-            /// The metric labels, in the order of the variants.
-            const NAMES: &[&str] = &[$($name,)*];
-        }
-    };
-}
-
-kinds! {
-    Get = "kv_get",
-    BatchGet = "kv_batch_get",
-    Scan = "kv_scan",
-    Prewrite = "kv_prewrite",
-    PessimisticLock = "kv_pessimistic_lock",
-    PessimisticRollback = "kv_pessimistic_rollback",
-    Commit = "kv_commit",
-    CheckSecondaryLocks = "kv_check_secondary_locks",
-    Cleanup = "kv_cleanup",
-    BatchRollback = "kv_batch_rollback",
-    CheckTxnStatus = "kv_check_txn_status",
-    TxnHeartBeat = "kv_txn_heart_beat",
-    ScanLock = "kv_scan_lock",
-    ResolveLock = "kv_resolve_lock",
-    Refresh = "refresh",
-    Traces = "traces",
-    DeleteRange = "kv_delete_range",
-    UnsafeDestroyRange = "unsafe_destroy_range",
-    RawGet = "raw_get",
-    RawBatchGet = "raw_batch_get",
-    RawGetKeyTtl = "raw_get_key_ttl",
-    RawScan = "raw_scan",
-    RawBatchScan = "raw_batch_scan",
-    RawChecksum = "raw_checksum",
-    RawPut = "raw_put",
-    RawBatchPut = "raw_batch_put",
-    RawDelete = "raw_delete",
-    RawBatchDelete = "raw_batch_delete",
-    RawDeleteRange = "raw_delete_range",
-    RawCompareAndSwap = "raw_compare_and_swap",
-    SplitRegion = "split_region",
-}
+use crate::request::kind::Kind;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct KindLabel {

@@ -14,7 +14,8 @@ use cribwork_types::limits::ENTRY_BYTES_MAX;
 use cribwork_types::{ClusterId, KeyRange, RangeDescriptor, RangeId, Runtime, StoreId, Timestamp};
 use tonic::transport::Channel;
 
-use crate::{KvMetrics, LockWaits};
+use crate::concurrency::lock_waits::LockWaits;
+use crate::metrics::KvMetrics;
 
 /// What the service needs from the rest of the node and, through it, from the placement driver.
 #[async_trait]

@@ -20,7 +20,7 @@ use cribwork_rpc::{HybridClock, ServerError};
 use cribwork_runtime::TokioRuntime;
 use cribwork_transport::{Class, Message, MessageHandler, SendError};
 use cribwork_types::{
-    ClusterId, FeatureLevel, KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor,
+    Cf, ClusterId, FeatureLevel, KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor,
     ReplicaId, ReplicaRole, Runtime, StoreId, Timestamp, key,
 };
 use parking_lot::Mutex;
@@ -28,8 +28,9 @@ use prometheus_client::registry::Registry;
 use tokio::runtime::Handle;
 use tonic::Request;
 
-use crate::request::call::Command;
+use crate::concurrency::latches::{HeldLatches, slot};
 use crate::request::response::{KvResponse, failed};
+use crate::scheduler::command::Command;
 use crate::{KvLimits, KvMetrics, KvParts, KvService, LockWaits, RangeOps};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(77);
@@ -278,6 +279,11 @@ impl Node {
             replica.transfer_leader(StoreId(to)).await.ok()
         })
         .await;
+    }
+
+    /// Holds the latch of a raw key, as a slow command would.
+    pub(crate) async fn hold_raw_latch(&self, key: &[u8]) -> HeldLatches {
+        self.service.scheduler.latches.acquire(vec![slot(Cf::Raw, key)], || ()).await.unwrap()
     }
 
     /// The response to `command`, as the batch stream would carry it.

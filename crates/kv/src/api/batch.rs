@@ -23,11 +23,12 @@ use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::{BoxFuture, RangeId, Timestamp};
 
 use crate::concurrency::max_ts::ReadSet;
-use crate::request::call::{Call, Command, PointRead};
+use crate::request::call::Call;
 use crate::request::checks::unsupported;
 use crate::request::failure::Failure;
 use crate::request::response::{KvResponse, failed_in_batch, memory};
 use crate::scheduler::Scheduler;
+use crate::scheduler::command::{Command, PointRead};
 
 /// Bytes that one message may read inline. Further reads run as ordinary commands, which yield to other tasks.
 const INLINE_BYTES_MAX: usize = 1 << 20;

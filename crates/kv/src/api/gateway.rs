@@ -18,48 +18,21 @@ use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use cribwork_types::{BoxFuture, Runtime};
 use http::header::{CONTENT_TYPE, USER_AGENT};
 use http::{HeaderValue, Request, Response};
-use parking_lot::Mutex;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
 use tonic::server::NamedService;
 use tower::{Service, ServiceExt};
 
-use crate::KvService;
+use crate::api::extensions::{Prepared, Via};
 use crate::api::inbound::BatchMessages;
-use crate::api::outgoing::{Outgoing, ResponseBody};
-use crate::scheduler::budget::Disconnect;
+use crate::api::outgoing::ResponseBody;
+use crate::api::service::KvService;
 
 /// The HTTP path of the `BatchCommands` stream.
 pub const BATCH_PATH: &str = "/tikvpb.Tikv/BatchCommands";
 /// Names the store that a request is meant for, by its advertised address.
 const FORWARDED_HOST: &str = "tikv-forwarded-host";
-
-/// A request extension that marks a request as received by the gateway, and names its connection.
-#[derive(Clone)]
-pub(crate) struct Via(Option<Arc<Guest>>);
-
-impl Via {
-    /// Returns a function that closes the connection.
-    pub(crate) fn disconnect(self) -> Disconnect {
-        Box::new(move || {
-            if let Some(connection) = &self.0 {
-                connection.close("the client does not read its responses");
-            }
-        })
-    }
-}
-
-/// A response extension that holds the real response. The gateway sends it in place of the generated server's empty
-/// one.
-#[derive(Clone)]
-pub(crate) struct Prepared(Arc<Mutex<Option<Outgoing>>>);
-
-impl Prepared {
-    pub(crate) fn new(response: Outgoing) -> Self {
-        Self(Arc::new(Mutex::new(Some(response))))
-    }
-}
 
 /// Forwards requests to other stores of the cluster, and to no other address.
 pub struct Forwarder {
@@ -161,7 +134,7 @@ impl Service<Request<Body>> for Gateway {
         Box::pin(async move {
             let mut response = served.await?;
             let prepared = response.extensions_mut().remove::<Prepared>();
-            if let Some(message) = prepared.and_then(|prepared| prepared.0.lock().take()) {
+            if let Some(message) = prepared.and_then(|prepared| prepared.take()) {
                 *response.body_mut() = Body::new(ResponseBody::unary(message));
             }
             Ok(response)

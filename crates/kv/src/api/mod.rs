@@ -6,6 +6,7 @@
 //! * `inbound`, `outgoing`: decode batch messages and encode responses, with bounded memory.
 
 pub(crate) mod batch;
+mod extensions;
 pub mod gateway;
 mod inbound;
 mod outgoing;

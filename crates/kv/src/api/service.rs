@@ -19,16 +19,16 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::api::batch::Dispatcher;
-use crate::api::gateway::{Prepared, Via};
+use crate::api::extensions::{Prepared, Via};
 use crate::api::outgoing::{Charged, Outgoing};
 use crate::api::stream::{MESSAGES_QUEUED_MAX, StreamTask};
 use crate::parts::KvParts;
-use crate::request::call::Command;
 use crate::request::checks;
 use crate::request::failure::Failure;
 use crate::request::response::{KvResponse, failed, memory};
 use crate::scheduler::Scheduler;
 use crate::scheduler::budget::Disconnect;
+use crate::scheduler::command::Command;
 use crate::scheduler::relay::is_relayed;
 
 /// A unary response up to this size is not charged to the response budget: its HTTP/2 stream takes more memory.
@@ -37,7 +37,7 @@ const UNCHARGED_BYTES: usize = 4 << 10;
 /// `tikvpb.Tikv` and `cribwork.txn.Txn` over the local replicas. Cheap to clone.
 #[derive(Clone)]
 pub struct KvService {
-    pub scheduler: Arc<Scheduler>,
+    pub(crate) scheduler: Arc<Scheduler>,
 }
 
 impl KvService {

@@ -14,12 +14,13 @@ use cribwork_rpc::dialect::Dialect;
 use cribwork_types::Timestamp;
 use cribwork_types::seeded::{Bug, has};
 
-use crate::commands::txn_write::{all_inside, txn_keys};
-use crate::request::call::Command;
 use crate::request::checks;
+use crate::request::context::all_inside;
 use crate::request::failure::Failure;
 use crate::request::key_error::lock_info;
 use crate::scheduler::Scheduler;
+use crate::scheduler::command::Command;
+use crate::scheduler::latching::txn_keys;
 
 /// Maximum number of abandoned transactions that are recovered concurrently.
 const RECOVERIES_MAX: usize = 64;
@@ -91,28 +92,26 @@ pub(crate) fn with_primary_listed(mut lock: LockInfo) -> LockInfo {
     lock
 }
 
-impl Scheduler {
-    /// Starts recovery of the async commit whose primary lock is `primary`, if that lock has expired. Its client is
-    /// dead, and the client that found its locks may be unable to resolve them. A retry then finds the transaction
-    /// finished.
-    pub(crate) fn recover_if_expired(self: &Arc<Self>, primary: &kvrpcpb::LockInfo) {
-        let start_ts = Timestamp(primary.lock_version);
-        let end_ms = start_ts.physical_ms().saturating_add(primary.lock_ttl);
-        if !primary.use_async_commit || end_ms >= self.clock.now_ms() {
-            return;
-        }
-        let mut recovering = self.recovering.lock();
-        if recovering.len() >= RECOVERIES_MAX || !recovering.insert(start_ts) {
-            return;
-        }
-        let (scheduler, primary) = (self.clone(), primary.clone());
-        self.runtime.spawn(Box::pin(async move {
-            if let Err(error) = scheduler.ranges.finish(primary).await {
-                tracing::warn!(%start_ts, %error, "cannot finish an abandoned async commit yet");
-            }
-            scheduler.recovering.lock().remove(&start_ts);
-        }));
+/// Starts recovery of the async commit whose primary lock is `primary`, if that lock has expired. Its client is
+/// dead, and the client that found its locks may be unable to resolve them. A retry then finds the transaction
+/// finished.
+pub(crate) fn recover_if_expired(scheduler: &Arc<Scheduler>, primary: &kvrpcpb::LockInfo) {
+    let start_ts = Timestamp(primary.lock_version);
+    let end_ms = start_ts.physical_ms().saturating_add(primary.lock_ttl);
+    if !primary.use_async_commit || end_ms >= scheduler.clock.now_ms() {
+        return;
     }
+    let mut recovering = scheduler.recovering.lock();
+    if recovering.len() >= RECOVERIES_MAX || !recovering.insert(start_ts) {
+        return;
+    }
+    let (owned, primary) = (scheduler.clone(), primary.clone());
+    scheduler.runtime.spawn(Box::pin(async move {
+        if let Err(error) = owned.ranges.finish(primary).await {
+            tracing::warn!(%start_ts, %error, "cannot finish an abandoned async commit yet");
+        }
+        owned.recovering.lock().remove(&start_ts);
+    }));
 }
 
 impl Command for CheckSecondaryLocksRequest {

@@ -13,10 +13,10 @@ use cribwork_proto::kvrpcpb::{UnsafeDestroyRangeRequest, UnsafeDestroyRangeRespo
 use cribwork_rpc::dialect::Dialect;
 use cribwork_types::KeyRange;
 
-use crate::request::call::Command;
 use crate::request::checks;
 use crate::request::failure::Failure;
 use crate::scheduler::Scheduler;
+use crate::scheduler::command::Command;
 
 impl Command for UnsafeDestroyRangeRequest {
     fn must_finish(&self) -> bool {

@@ -25,16 +25,17 @@ use cribwork_rpc::dialect::Dialect;
 use cribwork_types::{RuntimeExt, Timestamp, WriteBatch};
 
 use crate::commands::resolve::release_in_range;
-use crate::commands::txn_write::{all_inside, txn_keys};
 use crate::concurrency::contention::{ConflictKind, is_conflict};
 use crate::concurrency::key_hash::key_hash;
 use crate::concurrency::lock_waits::{Waiter, WakeUp};
-use crate::request::call::Command;
 use crate::request::checks;
-use crate::request::context::txn_key;
+use crate::request::context::{all_inside, txn_key};
 use crate::request::failure::Failure;
+use crate::scheduler::Scheduler;
+use crate::scheduler::command::Command;
+use crate::scheduler::latching::txn_keys;
 use crate::scheduler::paged_scan::value_bytes_max;
-use crate::scheduler::{RangeSnapshot, Scheduler};
+use crate::scheduler::snapshot::RangeSnapshot;
 
 /// Maximum wait for a lock. By default, clients time out after two seconds and retry.
 const WAIT_MAX: Duration = Duration::from_secs(1);

@@ -16,18 +16,20 @@ use cribwork_types::{Cf, KeyRange};
 use tokio::task::yield_now;
 
 use crate::commands::read::Read;
-use crate::request::call::{Call, Command, PointRead, Step};
+use crate::request::call::Call;
 use crate::request::checks;
 use crate::request::context::{raw_key, raw_span, scanned};
 use crate::request::failure::Failure;
 use crate::request::load;
 use crate::request::response::pairs_bytes;
+use crate::scheduler::Scheduler;
 use crate::scheduler::budget::Allowance;
+use crate::scheduler::command::{Command, PointRead, Step};
 use crate::scheduler::paged_scan::{PagedScan, STEP_BYTES};
-use crate::scheduler::{RangeSnapshot, Scheduler};
+use crate::scheduler::snapshot::RangeSnapshot;
 
 /// Maximum keys of a batch get that is served inline, and of one step of a larger one.
-pub(crate) const SMALL_BATCH_KEYS: usize = 128;
+pub(super) const SMALL_BATCH_KEYS: usize = 128;
 
 impl PointRead for RawGetRequest {
     fn touched(&self) -> Option<LoadSample> {

@@ -17,11 +17,13 @@ use cribwork_rpc::dialect::Dialect;
 use cribwork_types::{Cf, KeyRange, WriteBatch};
 
 use crate::concurrency::latches::slot;
-use crate::request::call::{Call, Command};
+use crate::request::call::Call;
 use crate::request::checks;
 use crate::request::context::{raw_key, raw_span};
 use crate::request::failure::Failure;
-use crate::scheduler::{Locking, Scheduler};
+use crate::scheduler::Scheduler;
+use crate::scheduler::command::Command;
+use crate::scheduler::latching::Locking;
 
 fn locking<'k>(for_cas: bool, cf: Cf, keys: impl Iterator<Item = &'k Bytes>) -> Locking {
     match for_cas {

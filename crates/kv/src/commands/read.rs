@@ -6,12 +6,13 @@ use cribwork_proto::kvrpcpb;
 use cribwork_rpc::dialect::Dialect;
 
 use crate::concurrency::max_ts::ReadSet;
-use crate::request::call::{Call, Command, PointRead};
+use crate::request::call::Call;
 use crate::request::context::Target;
 use crate::request::failure::Failure;
 use crate::request::response::KvResponse;
 use crate::scheduler::Scheduler;
 use crate::scheduler::budget::Allowance;
+use crate::scheduler::command::{Command, PointRead};
 
 /// A request whose response may be large.
 pub(crate) trait Read: Call {

@@ -29,15 +29,16 @@ use tokio::task::yield_now;
 use crate::commands::txn_read::options;
 use crate::concurrency::contention::{ConflictKind, has_conflict};
 use crate::concurrency::max_ts::ReadSet;
-use crate::metrics::Kind;
-use crate::request::call::{Call, Command, list};
+use crate::request::call::{Call, list};
 use crate::request::checks;
 use crate::request::context::{Target, txn_keys_between};
 use crate::request::failure::Failure;
 use crate::request::key_error::key_error;
+use crate::request::kind::Kind;
 use crate::request::load;
 use crate::request::response::{ErrorField, KvResponse};
 use crate::scheduler::Scheduler;
+use crate::scheduler::command::Command;
 use crate::scheduler::commit_wait::locked_keys;
 
 /// Keys that are checked before the task yields.

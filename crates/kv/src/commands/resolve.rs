@@ -13,12 +13,12 @@ use cribwork_rpc::dialect::Dialect;
 use cribwork_types::{Cf, KeyRange, Mutation, Timestamp, WriteBatch, key};
 use tokio::task::yield_now;
 
-use crate::commands::txn_write::{all_inside, txn_keys};
-use crate::request::call::Command;
 use crate::request::checks;
-use crate::request::context::txn_span;
+use crate::request::context::{all_inside, txn_span};
 use crate::request::failure::Failure;
 use crate::scheduler::Scheduler;
+use crate::scheduler::command::Command;
+use crate::scheduler::latching::txn_keys;
 
 /// Locks that one proposal resolves. Even with the longest keys they fit into a log entry.
 const LOCKS_PER_PROPOSAL: usize = 256;

@@ -8,10 +8,11 @@ use cribwork_proto::metapb::Region;
 use cribwork_rpc::dialect::Dialect;
 use cribwork_types::key;
 
-use crate::request::call::{Call, Command};
+use crate::request::call::Call;
 use crate::request::checks;
 use crate::request::failure::{self, Failure};
 use crate::scheduler::Scheduler;
+use crate::scheduler::command::Command;
 
 /// Maximum keys of one request. client-go sends up to 2,049.
 const SPLIT_KEYS_MAX: usize = 4096;

@@ -12,7 +12,7 @@ use cribwork_types::{KeyRange, Timestamp};
 use crate::commands::raw_read::SMALL_BATCH_KEYS;
 use crate::commands::read::Read;
 use crate::concurrency::max_ts::ReadSet;
-use crate::request::call::{Call, PointRead, Step};
+use crate::request::call::Call;
 use crate::request::checks;
 use crate::request::context::{Target, scanned, txn_key, txn_span};
 use crate::request::failure::Failure;
@@ -20,10 +20,12 @@ use crate::request::key_error::lock_info;
 use crate::request::load;
 use crate::request::response::{KvResponse, pairs_bytes};
 use crate::request::view::Isolated;
+use crate::scheduler::Scheduler;
 use crate::scheduler::budget::Allowance;
+use crate::scheduler::command::{PointRead, Step};
 use crate::scheduler::commit_wait::{locked_keys, locked_pairs};
 use crate::scheduler::paged_scan::{PagedScan, STEP_BYTES};
-use crate::scheduler::{RangeSnapshot, Scheduler};
+use crate::scheduler::snapshot::RangeSnapshot;
 
 /// Maximum locks that one `ScanLock` returns.
 const LOCKS_MAX: usize = 16 * 1024;

@@ -14,13 +14,14 @@ use cribwork_types::{KeyRange, Timestamp};
 use prost::Message;
 use tokio::task::yield_now;
 
-use crate::metrics::Kind;
-use crate::request::call::{Call, Command};
+use crate::request::call::Call;
 use crate::request::context::raw_key;
 use crate::request::failure::Failure;
 use crate::request::key_error::lock_info;
+use crate::request::kind::Kind;
 use crate::request::response::{ErrorField, KvResponse};
 use crate::scheduler::Scheduler;
+use crate::scheduler::command::Command;
 
 /// Rows that are scanned before the task yields.
 const STEP_ROWS: usize = 1024;

@@ -3,7 +3,6 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use cribwork_mvcc::{
     Assertion, AssertionLevel, CheckTxnStatusParams, CommitMode, KeyCheck, PrewriteMutation,
     PrewriteOp, PrewriteOutcome, PrewriteParams, StatusAction, StatusOutcome, TxnStatus,
@@ -20,29 +19,20 @@ use cribwork_proto::kvrpcpb::{
 };
 use cribwork_rpc::dialect::Dialect;
 use cribwork_types::seeded::{Bug, has};
-use cribwork_types::{Cf, KeyRange, RangeDescriptor, Timestamp, WriteBatch};
+use cribwork_types::{KeyRange, Timestamp, WriteBatch};
 
 use crate::commands::async_commit::{
-    CommitOptions, commit_mode, earliest_commit, with_primary_listed,
+    CommitOptions, commit_mode, earliest_commit, recover_if_expired, with_primary_listed,
 };
 use crate::concurrency::contention::{ConflictKind, is_conflict};
-use crate::concurrency::latches::slot;
-use crate::request::call::Command;
 use crate::request::checks;
-use crate::request::context::{txn_key, txn_span};
+use crate::request::context::{all_inside, txn_key, txn_span};
 use crate::request::failure::Failure;
 use crate::request::key_error::{key_error, lock_info};
-use crate::scheduler::{Locking, Scheduler, Urgency};
-
-/// Latches on plain keys of transactions.
-pub fn txn_keys<'k>(keys: impl Iterator<Item = &'k Bytes>) -> Locking {
-    Locking::TxnKeys(keys.map(|key| slot(Cf::Lock, key)).collect())
-}
-
-/// Checks that all keys lie in the range.
-pub(crate) fn all_inside(range: &RangeDescriptor, keys: &[Bytes]) -> Result<(), Failure> {
-    keys.iter().try_for_each(|key| txn_key(range, key))
-}
+use crate::scheduler::Scheduler;
+use crate::scheduler::command::Command;
+use crate::scheduler::latching::{Locking, txn_keys};
+use crate::scheduler::write::Urgency;
 
 fn check_prewrite(request: &PrewriteRequest) -> Result<(), Failure> {
     checks::without("a transaction file", !request.txn_file_chunks.is_empty())?;
@@ -387,7 +377,7 @@ impl Command for CheckTxnStatusRequest {
         });
         let response = write.await?;
         if let Some(lock) = &response.lock_info {
-            scheduler.recover_if_expired(lock);
+            recover_if_expired(scheduler, lock);
         }
         Ok(response)
     }

@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cribwork_multiraft::WriteToken;
 use cribwork_mvcc::KeySpan;
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{RangeId, Runtime, RuntimeExt, Timestamp, key};
@@ -34,6 +35,11 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A Raft term and a range's epoch version: one leadership over fixed bounds.
 pub(crate) type TermVersion = (u64, u64);
+
+/// The term and version for which `token` is valid.
+pub(crate) fn term_version(token: WriteToken) -> TermVersion {
+    (token.term(), token.epoch().version)
+}
 
 /// The highest read timestamp of a store, and the in-memory locks of its commits in flight.
 #[derive(Default)]

@@ -1,26 +1,20 @@
 //! The trait that all requests implement: response type, metric label, context and size.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use cribwork_proto::kvrpcpb::{self, Context};
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
-use cribwork_router::LoadSample;
-use cribwork_rpc::dialect::Dialect;
-use cribwork_types::{BoxFuture, Timestamp};
+use cribwork_types::BoxFuture;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::metrics::Kind;
-use crate::request::failure::Failure;
+use crate::request::kind::Kind;
 use crate::request::response::KvResponse;
-use crate::scheduler::{RangeSnapshot, Scheduler};
 
 /// Sends a request to another store as a unary RPC.
 pub(crate) type Relay<R, A> = fn(TikvClient<Channel>, R) -> BoxFuture<Result<Response<A>, Status>>;
 
 /// A request to one range.
-pub trait Call: Sized + Send + Sync + 'static {
+pub(crate) trait Call: Sized + Send + Sync + 'static {
     /// The response type.
     type Response: KvResponse;
     /// The RPC, for metrics and error encoding.
@@ -39,70 +33,6 @@ pub trait Call: Sized + Send + Sync + 'static {
     /// number of commands bounds their memory.
     fn weight(&self) -> usize {
         0
-    }
-}
-
-/// A request that the scheduler can run.
-pub(crate) trait Command: Call {
-    /// Executes the command.
-    fn run(
-        self,
-        scheduler: &Arc<Scheduler>,
-        dialect: Dialect,
-    ) -> impl Future<Output = Result<Self::Response, Failure>> + Send;
-
-    /// True if the command runs to completion even if its caller goes away. This holds for every command that may hold
-    /// latches, because latches must not be released before the outcome of the proposal is known.
-    fn must_finish(&self) -> bool {
-        false
-    }
-}
-
-/// A read of a few keys. It is served inline, without a task, while the leader lease is valid.
-pub(crate) trait PointRead: Call {
-    /// The read timestamp; zero for raw reads.
-    fn ts(&self) -> Timestamp {
-        Timestamp::ZERO
-    }
-
-    /// The plain keys that are read at that timestamp.
-    fn keys(&self) -> &[Bytes] {
-        &[]
-    }
-
-    /// True if the read is small enough to be served inline.
-    fn is_small(&self) -> bool {
-        true
-    }
-
-    /// A sample of the keys, for load-based splitting.
-    fn touched(&self) -> Option<LoadSample>;
-
-    /// The plain keys that the read found locked.
-    fn locked(_: &Result<Self::Response, Failure>) -> Vec<Bytes> {
-        Vec::new()
-    }
-
-    /// Reads one step: the keys from index `from` on, until all are read or they amount to a few hundred kilobytes.
-    fn read(
-        &self,
-        scheduler: &Scheduler,
-        snapshot: &RangeSnapshot<'_>,
-        from: usize,
-    ) -> Result<Step<Self::Response>, Failure>;
-}
-
-/// The part of a response that one step has read.
-pub(crate) struct Step<A> {
-    pub(crate) response: A,
-    /// The index of the next key, unless all are read.
-    pub(crate) next: Option<usize>,
-}
-
-impl<A> Step<A> {
-    /// A step that holds the whole response.
-    pub(crate) fn all(response: A) -> Self {
-        Self { response, next: None }
     }
 }
 

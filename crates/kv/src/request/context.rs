@@ -7,7 +7,8 @@
 
 use std::sync::Arc;
 
-use cribwork_multiraft::{MultiRaft, ReadHandle, Replica};
+use bytes::Bytes;
+use cribwork_multiraft::{MultiRaft, Replica};
 use cribwork_mvcc::KeySpan;
 use cribwork_proto::kvrpcpb::Context;
 use cribwork_types::quirk::{Quirk, at_work};
@@ -111,18 +112,6 @@ impl Target {
     }
 }
 
-/// The context for an internal request that is valid only while the range has the term and epoch of `handle`.
-pub fn internal_context(handle: &ReadHandle, store: StoreId) -> Option<Context> {
-    let range = &handle.descriptor;
-    Some(Context {
-        region_id: range.id.get(),
-        region_epoch: Some(range.epoch.into()),
-        peer: range.replica_on(store).map(Into::into),
-        term: handle.token.term(),
-        ..Context::default()
-    })
-}
-
 /// Checks that a raw key lies in the range. Raw keys are compared unencoded.
 pub(crate) fn raw_key(range: &RangeDescriptor, raw: &[u8]) -> Result<(), Failure> {
     match range.span.contains(raw) || has(Bug::SkipRequestCheck) {
@@ -137,6 +126,11 @@ pub(crate) fn txn_key(range: &RangeDescriptor, plain: &[u8]) -> Result<(), Failu
         true => Ok(()),
         false => Err(failure::key_not_in_region(plain, range)),
     }
+}
+
+/// Checks that all transactional keys (plain) lie in the range.
+pub(crate) fn all_inside(range: &RangeDescriptor, keys: &[Bytes]) -> Result<(), Failure> {
+    keys.iter().try_for_each(|key| txn_key(range, key))
 }
 
 /// Checks that an interval of transactional keys (plain) lies in the range.
@@ -155,12 +149,12 @@ pub(crate) fn raw_span(range: &RangeDescriptor, keys: &KeyRange) -> KeyRange {
 }
 
 /// The part of an interval of transactional keys (plain) that lies in the range.
-pub fn txn_span(range: &RangeDescriptor, keys: &KeyRange) -> KeySpan {
+pub(crate) fn txn_span(range: &RangeDescriptor, keys: &KeyRange) -> KeySpan {
     KeySpan::of(keys).clip(&range.span)
 }
 
 /// The interval that a scan covers. A reverse scan names its upper bound first.
-pub(crate) fn scanned(start: bytes::Bytes, end: bytes::Bytes, reverse: bool) -> KeyRange {
+pub(crate) fn scanned(start: Bytes, end: Bytes, reverse: bool) -> KeyRange {
     match reverse {
         false => KeyRange { start, end },
         true => KeyRange { start: end, end: start },

@@ -19,7 +19,7 @@ const QUEUE_BACKOFF_MS: u64 = 20;
 
 /// Why a request failed.
 #[derive(Clone, Debug)]
-pub enum Failure {
+pub(crate) enum Failure {
     /// A region error: the request had no effect, and may be retried.
     Region(Box<errorpb::Error>),
     /// A key error, such as a lock or a write conflict.
@@ -36,7 +36,7 @@ pub enum Failure {
 
 impl Failure {
     /// The failure as text, for responses whose error field is a string.
-    pub fn into_text(self) -> String {
+    pub(crate) fn into_text(self) -> String {
         match self {
             Failure::Region(error) => error.message,
             Failure::Key(error) => match error.abort.is_empty() {
@@ -94,7 +94,7 @@ fn region(message: String, fill: impl FnOnce(&mut errorpb::Error)) -> Failure {
 }
 
 /// A limit was reached: `server_is_busy`.
-pub fn busy(reason: impl Into<String>, backoff_ms: u64) -> Failure {
+pub(crate) fn busy(reason: impl Into<String>, backoff_ms: u64) -> Failure {
     let reason = reason.into();
     region(reason.clone(), |error| {
         let busy = errorpb::ServerIsBusy { reason, backoff_ms, ..Default::default() };

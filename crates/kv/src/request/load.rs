@@ -18,14 +18,14 @@ pub(crate) fn txn<'k>(keys: impl IntoIterator<Item = &'k Bytes>) -> Option<LoadS
 /// Samples the keys of a write batch.
 pub(crate) fn written(batch: &WriteBatch) -> Option<LoadSample> {
     let keys = batch.mutations.iter().map(|mutation| match mutation {
-        Mutation::Put { cf, key, .. } | Mutation::Delete { cf, key } => (&key[..], form(*cf)),
-        Mutation::DeleteRange { cf, range } => (&range.start[..], form(*cf)),
+        Mutation::Put { cf, key, .. } | Mutation::Delete { cf, key } => (&key[..], key_form(*cf)),
+        Mutation::DeleteRange { cf, range } => (&range.start[..], key_form(*cf)),
     });
     LoadSample::new(keys)
 }
 
 /// The form in which a column family stores user keys.
-pub fn form(cf: Cf) -> KeyForm {
+pub fn key_form(cf: Cf) -> KeyForm {
     match cf {
         Cf::Lock => KeyForm::Encoded,
         Cf::Write | Cf::Default => KeyForm::Versioned,

@@ -13,6 +13,7 @@ pub(crate) mod checks;
 pub(crate) mod context;
 pub(crate) mod failure;
 pub(crate) mod key_error;
+pub(crate) mod kind;
 pub(crate) mod load;
 pub(crate) mod response;
 pub(crate) mod view;

@@ -5,8 +5,8 @@ use cribwork_rpc::dialect::Dialect;
 use cribwork_types::seeded::{Bug, has};
 use tonic::Status;
 
-use crate::metrics::Kind;
 use crate::request::failure::{self, Failure};
+use crate::request::kind::Kind;
 
 /// The field in which a response carries an error that is not a region error.
 pub(crate) enum ErrorField<'a> {

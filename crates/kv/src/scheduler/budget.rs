@@ -19,9 +19,10 @@ use cribwork_types::{Runtime, RuntimeExt};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::metrics::KvMetrics;
+use crate::parts::KvLimits;
 use crate::request::failure::{Failure, busy, response_too_large};
 use crate::request::response::memory;
-use crate::{KvLimits, KvMetrics};
 
 /// Responses up to this size may use the whole budget, and are not counted while they are read.
 const SMALL_BYTES: usize = 16 << 10;

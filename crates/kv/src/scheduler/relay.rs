@@ -15,9 +15,9 @@ use cribwork_rpc::dialect::Dialect;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use cribwork_types::{ReplicaDescriptor, RuntimeExt};
 
-use crate::request::call::Command;
 use crate::request::failure::Failure;
 use crate::scheduler::Scheduler;
+use crate::scheduler::command::Command;
 
 /// `Context.request_source` of a relayed write. The leader responds to it by TiKV's rules, and does not relay it again.
 const RELAYED: &str = "cribwork-relay";

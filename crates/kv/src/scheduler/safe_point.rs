@@ -9,7 +9,7 @@ use cribwork_types::limits::RECORD_GONE;
 use cribwork_types::seeded::{Bug, has};
 
 use crate::request::failure::Failure;
-use crate::scheduler::RangeSnapshot;
+use crate::scheduler::snapshot::RangeSnapshot;
 
 impl RangeSnapshot<'_> {
     fn too_old(&self, start_ts: Timestamp) -> Failure {

@@ -116,7 +116,7 @@ async fn probes_and_unknown_or_unsupported_commands_get_responses() {
 #[tokio::test]
 async fn a_waiting_command_blocks_no_other_and_outlives_its_client() {
     let node = Node::single().await;
-    let held = node.service.scheduler.latch_for_test(b"slow").await;
+    let held = node.hold_raw_latch(b"slow").await;
     let mut client = Client::connect(&node);
     client
         .send(vec![
@@ -145,7 +145,7 @@ async fn a_waiting_command_blocks_no_other_and_outlives_its_client() {
 async fn requests_over_a_limit_get_server_is_busy() {
     let limits = KvLimits { stream_commands_max: 2, latch_waiters_max: 1, ..Default::default() };
     let node = Node::single_with(limits).await;
-    let held = node.service.scheduler.latch_for_test(b"slow").await;
+    let held = node.hold_raw_latch(b"slow").await;
     let mut client = Client::connect(&node);
     client.send((1..=3).map(|id| (id, put(&node, "slow", true))).collect()).await;
     // One may wait for the latch, one more may run, and a third may not.
@@ -176,9 +176,9 @@ async fn bytes_in_flight_are_limited() {
     let node = Node::single_with(limits).await;
     let scheduler = &node.service.scheduler;
     let largest = node.call(large_put(&node, VALUE_BYTES_MAX)).await;
-    assert_eq!((largest, scheduler.bytes_in_flight()), (RawPutResponse::default(), 0));
+    assert_eq!((largest, scheduler.in_flight.bytes()), (RawPutResponse::default(), 0));
 
-    let held = scheduler.latch_for_test(b"large").await;
+    let held = node.hold_raw_latch(b"large").await;
     let mut client = Client::connect(&node);
     let puts = (1..=10).map(|id| (id, Some(Cmd::RawPut(large_put(&node, MIB)))));
     client.send(puts.collect()).await;
@@ -191,26 +191,26 @@ async fn bytes_in_flight_are_limited() {
     for (id, reply) in client.collect(4).await {
         assert_eq!(reply, Some(Reply::RawPut(RawPutResponse::default())), "{id}");
     }
-    assert_eq!(scheduler.bytes_in_flight(), 0);
+    assert_eq!(scheduler.in_flight.bytes(), 0);
 }
 
 #[tokio::test]
 async fn a_cancelled_command_releases_its_permit() {
     let node = Node::single().await;
     let scheduler = &node.service.scheduler;
-    let held = scheduler.latch_for_test(b"large").await;
+    let held = node.hold_raw_latch(b"large").await;
     let mut dropped = Box::pin(scheduler.serve(large_put(&node, 1000), Dialect::Cribwork));
     assert!(futures::poll!(dropped.as_mut()).is_pending());
-    assert_eq!(scheduler.bytes_in_flight(), 1000 + "large".len());
+    assert_eq!(scheduler.in_flight.bytes(), 1000 + "large".len());
     drop(dropped);
-    assert_eq!(scheduler.bytes_in_flight(), 0);
+    assert_eq!(scheduler.in_flight.bytes(), 0);
     // A command that outlives its caller holds its permit until it completes.
     let mut left = Box::pin(scheduler.serve_detached(large_put(&node, 1000), Dialect::Cribwork));
     assert!(futures::poll!(left.as_mut()).is_pending());
     drop(left);
-    eventually("it waits", async || (scheduler.bytes_in_flight() > 0).then_some(())).await;
+    eventually("it waits", async || (scheduler.in_flight.bytes() > 0).then_some(())).await;
     drop(held);
-    eventually("its end", async || (scheduler.bytes_in_flight() == 0).then_some(())).await;
+    eventually("its end", async || (scheduler.in_flight.bytes() == 0).then_some(())).await;
 }
 
 #[tokio::test]

@@ -34,7 +34,7 @@ async fn latches_of_an_undetermined_write_are_held_until_its_outcome_is_known() 
     network.cut(true);
     let lost = node.call(first).await;
     assert!(lost.error.starts_with(UNDETERMINED), "{lost:?}");
-    let mut taken = pin!(node.service.scheduler.latch_for_test(b"k"));
+    let mut taken = pin!(node.hold_raw_latch(b"k"));
     assert!(futures::poll!(taken.as_mut()).is_pending(), "the keys are latched");
     let second = node.call(RawCasRequest {
         context: node.context(LOW),

@@ -1,0 +1,40 @@
+//! HTTP extensions by which the gateway and the service pass data around the generated gRPC server.
+
+use std::sync::Arc;
+
+use cribwork_rpc::guests::Guest;
+use parking_lot::Mutex;
+
+use crate::api::outgoing::Outgoing;
+use crate::scheduler::budget::Disconnect;
+
+/// A request extension that marks a request as received by the gateway, and names its connection.
+#[derive(Clone)]
+pub(crate) struct Via(pub(super) Option<Arc<Guest>>);
+
+impl Via {
+    /// Returns a function that closes the connection.
+    pub(crate) fn disconnect(self) -> Disconnect {
+        Box::new(move || {
+            if let Some(connection) = &self.0 {
+                connection.close("the client does not read its responses");
+            }
+        })
+    }
+}
+
+/// A response extension that holds the real response. The gateway sends it in place of the generated server's empty
+/// one.
+#[derive(Clone)]
+pub(crate) struct Prepared(Arc<Mutex<Option<Outgoing>>>);
+
+impl Prepared {
+    pub(crate) fn new(response: Outgoing) -> Self {
+        Self(Arc::new(Mutex::new(Some(response))))
+    }
+
+    /// Takes the response out. Later calls return `None`.
+    pub(super) fn take(&self) -> Option<Outgoing> {
+        self.0.lock().take()
+    }
+}

@@ -1,0 +1,170 @@
+//! What a node's background workers need from the service: garbage collection, and sampling keys for splits.
+//!
+//! GC cannot use the public RPCs alone. It has to order its work with the writes in flight, through the same latches and
+//! `max_ts` as the commands.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cribwork_multiraft::{RaftError, ReadHandle};
+use cribwork_mvcc::{KeySpan, MvccError};
+use cribwork_proto::kvrpcpb::{Context, ResolveLockRequest};
+use cribwork_rpc::ServerError;
+use cribwork_rpc::dialect::Dialect;
+use cribwork_types::{KeyRange, RangeDescriptor, RangeId, Timestamp, WriteBatch};
+
+use crate::api::service::KvService;
+use crate::request::context;
+use crate::request::failure::{self, Failure};
+pub use crate::request::load::key_form;
+pub use crate::request::view::View;
+use crate::scheduler::Scheduler;
+use crate::scheduler::latching::txn_keys;
+
+/// All transactional keys of a range.
+pub fn txn_span(range: &RangeDescriptor) -> KeySpan {
+    context::txn_span(range, &KeyRange::all())
+}
+
+/// The maintenance operations of one store's service. Cheap to clone.
+#[derive(Clone)]
+pub struct Maintenance {
+    scheduler: Arc<Scheduler>,
+}
+
+impl Maintenance {
+    /// A handle to `service`. It spawns no task.
+    pub fn new(service: &KvService) -> Self {
+        Self { scheduler: service.scheduler.clone() }
+    }
+
+    /// The context for an internal write. The write fails unless the range still has the term and epoch of `handle`.
+    pub fn context(&self, handle: &ReadHandle) -> Context {
+        let range = &handle.descriptor;
+        Context {
+            region_id: range.id.get(),
+            region_epoch: Some(range.epoch.into()),
+            peer: range.replica_on(self.scheduler.store).map(Into::into),
+            term: handle.token.term(),
+            ..Context::default()
+        }
+    }
+
+    /// Raises `max_ts` to `ts`, then waits for the transactional writes in flight on `range`. A snapshot taken afterwards
+    /// has their locks, and every later async commit or 1PC on this store commits above `ts`.
+    ///
+    /// # Errors
+    /// If `ts` is in the future, or the writes take longer than a short timeout.
+    pub async fn fence_writes(
+        &self,
+        range: RangeId,
+        ts: Timestamp,
+    ) -> Result<(), MaintenanceError> {
+        self.scheduler.raise_max_ts(ts).await.map_err(MaintenanceError)?;
+        self.scheduler.drain(range).await.map_err(MaintenanceError)
+    }
+
+    /// Commits the locks of the transaction `start_ts` on `keys` (plain) at `commit_ts`, or rolls them back if that is
+    /// `None`. Empty `keys` stand for the whole range. The command completes even if the future is dropped.
+    ///
+    /// # Errors
+    /// If the range no longer matches `context`, or the write fails.
+    pub async fn resolve_locks(
+        &self,
+        context: &Context,
+        start_ts: Timestamp,
+        commit_ts: Option<Timestamp>,
+        keys: Vec<Bytes>,
+    ) -> Result<(), MaintenanceError> {
+        let request = ResolveLockRequest {
+            context: Some(context.clone()),
+            start_version: start_ts.get(),
+            commit_version: commit_ts.unwrap_or_default().get(),
+            keys,
+            ..ResolveLockRequest::default()
+        };
+        let resolved = self.scheduler.serve_detached(request, Dialect::Cribwork).await;
+        resolved.map(drop).map_err(MaintenanceError)
+    }
+
+    /// Proposes `batch`, which deletes old versions of `keys` (plain), under the latches of these keys. A command that is
+    /// already writing a record of one of them is therefore applied before the deletion.
+    ///
+    /// # Errors
+    /// If the range no longer matches `context`, or the write fails.
+    pub async fn delete_versions(
+        &self,
+        context: &Context,
+        keys: &[Bytes],
+        batch: WriteBatch,
+    ) -> Result<(), MaintenanceError> {
+        let write = self.scheduler.write(Some(context), txn_keys(keys.iter()), |_| Ok((batch, ())));
+        write.await.map_err(MaintenanceError)
+    }
+
+    /// Drops the in-memory state of ranges that no longer have a replica on this store. Call it periodically: nothing
+    /// else evicts that state.
+    pub fn forget_departed_ranges(&self) {
+        self.scheduler.forget_departed_ranges();
+    }
+
+    /// Number of raw values with a TTL that were written through this store since the process started. A value is
+    /// counted before it is applied.
+    pub fn ttl_values_written(&self) -> u64 {
+        self.scheduler.ttl_values_written()
+    }
+
+    /// Number of mutations that this store has proposed since the process started.
+    pub fn rows_written(&self) -> u64 {
+        self.scheduler.rows_written()
+    }
+
+    /// The time by which this store hides expired raw values, in Unix milliseconds.
+    pub fn now_ms(&self) -> u64 {
+        self.scheduler.clock.now_ms()
+    }
+}
+
+/// Why a maintenance step failed.
+#[derive(Clone, Debug)]
+pub struct MaintenanceError(Failure);
+
+impl MaintenanceError {
+    /// The range was split or merged while a worker was scanning it.
+    pub fn range_changed() -> Self {
+        Self(failure::busy("the range has changed", 0))
+    }
+
+    /// True for key errors and storage failures, which a retry is unlikely to fix. Other errors, such as a leader
+    /// change, are routine.
+    pub fn is_persistent(&self) -> bool {
+        matches!(self.0, Failure::Key(_) | Failure::Internal(_))
+    }
+}
+
+impl fmt::Display for MaintenanceError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0.clone().into_text())
+    }
+}
+
+impl std::error::Error for MaintenanceError {}
+
+impl From<RaftError> for MaintenanceError {
+    fn from(error: RaftError) -> Self {
+        Self(error.into())
+    }
+}
+
+impl From<MvccError> for MaintenanceError {
+    fn from(error: MvccError) -> Self {
+        Self(error.into())
+    }
+}
+
+impl From<ServerError> for MaintenanceError {
+    fn from(error: ServerError) -> Self {
+        Self(error.into())
+    }
+}

@@ -1,0 +1,108 @@
+//! Admission control: the entry point of every command that is not served inline.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use cribwork_rpc::dialect::Dialect;
+use cribwork_types::quirk::{Quirk, strikes};
+use tokio::sync::oneshot;
+
+use crate::request::failure::{self, Failure};
+use crate::scheduler::Scheduler;
+use crate::scheduler::command::Command;
+
+/// The number of commands in flight, and the bytes of their requests.
+#[derive(Default)]
+pub(crate) struct InFlight {
+    commands: AtomicUsize,
+    bytes: AtomicUsize,
+}
+
+/// Counts one command as in flight until it is dropped.
+pub(super) struct AdmissionPermit<'s> {
+    in_flight: &'s InFlight,
+    bytes: usize,
+}
+
+impl InFlight {
+    /// Bytes of the requests in flight.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+}
+
+impl<'s> AdmissionPermit<'s> {
+    /// Counts a command of `bytes`, without checking the limits.
+    pub(super) fn take(in_flight: &'s InFlight, bytes: usize) -> Self {
+        in_flight.commands.fetch_add(1, Ordering::Relaxed);
+        in_flight.bytes.fetch_add(bytes, Ordering::Relaxed);
+        Self { in_flight, bytes }
+    }
+}
+
+impl Drop for AdmissionPermit<'_> {
+    fn drop(&mut self) {
+        self.in_flight.commands.fetch_sub(1, Ordering::Relaxed);
+        self.in_flight.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+impl Scheduler {
+    /// Admits one command and runs it.
+    pub(crate) async fn serve<C: Command>(
+        self: &Arc<Self>,
+        command: C,
+        dialect: Dialect,
+    ) -> Result<C::Response, Failure> {
+        let started = self.runtime.now();
+        let outcome = match self.check_in_flight() {
+            Ok(()) => {
+                let _permit = AdmissionPermit::take(&self.in_flight, command.weight());
+                match self.ignored_leader(command.context(), dialect) {
+                    Some(leader) => Box::pin(self.serve_for(leader, command)).await,
+                    None => command.run(self, dialect).await,
+                }
+            }
+            Err(failure) => Err(failure),
+        };
+        let took = self.runtime.now().saturating_sub(started);
+        self.metrics.observe(C::KIND, took, outcome.as_ref().err());
+        outcome
+    }
+
+    /// As [`Scheduler::serve`], for a caller that may drop the future. A command that must finish runs in its own task.
+    pub(crate) async fn serve_detached<C: Command>(
+        self: &Arc<Self>,
+        command: C,
+        dialect: Dialect,
+    ) -> Result<C::Response, Failure> {
+        if !command.must_finish() {
+            return self.serve(command, dialect).await;
+        }
+        let (done, outcome) = oneshot::channel();
+        let scheduler = self.clone();
+        let run = async move { drop(done.send(scheduler.serve(command, dialect).await)) };
+        self.runtime.spawn(Box::pin(run));
+        let lost = |_| Failure::Undetermined("the node is shutting down".into());
+        outcome.await.map_err(lost).flatten()
+    }
+
+    /// Checks that one more command may start. Its own size is ignored, because small commands would otherwise starve
+    /// large ones.
+    fn check_in_flight(&self) -> Result<(), Failure> {
+        let (in_flight, limits) = (&self.in_flight, &self.limits);
+        let count = in_flight.commands.load(Ordering::Relaxed);
+        if count >= limits.commands_in_flight_max || strikes(Quirk::RefuseBusy) {
+            return Err(self.busy("too many commands are in flight"));
+        }
+        match in_flight.bytes() >= limits.bytes_in_flight_max {
+            true => Err(self.busy("the commands in flight hold too many bytes")),
+            false => self.responses.check_overdraft(),
+        }
+    }
+
+    /// A `server_is_busy` error with the configured backoff.
+    pub(crate) fn busy(&self, reason: &str) -> Failure {
+        failure::busy(reason, self.limits.busy_backoff_ms)
+    }
+}

@@ -1,0 +1,77 @@
+//! The traits by which the scheduler runs a request.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cribwork_router::LoadSample;
+use cribwork_rpc::dialect::Dialect;
+use cribwork_types::Timestamp;
+
+use crate::request::call::Call;
+use crate::request::failure::Failure;
+use crate::scheduler::Scheduler;
+use crate::scheduler::snapshot::RangeSnapshot;
+
+/// A request that the scheduler can run.
+pub(crate) trait Command: Call {
+    /// Executes the command.
+    fn run(
+        self,
+        scheduler: &Arc<Scheduler>,
+        dialect: Dialect,
+    ) -> impl Future<Output = Result<Self::Response, Failure>> + Send;
+
+    /// True if the command runs to completion even if its caller goes away. This holds for every command that may hold
+    /// latches, because latches must not be released before the outcome of the proposal is known.
+    fn must_finish(&self) -> bool {
+        false
+    }
+}
+
+/// A read of a few keys. It is served inline, without a task, while the leader lease is valid.
+pub(crate) trait PointRead: Call {
+    /// The read timestamp; zero for raw reads.
+    fn ts(&self) -> Timestamp {
+        Timestamp::ZERO
+    }
+
+    /// The plain keys that are read at that timestamp.
+    fn keys(&self) -> &[Bytes] {
+        &[]
+    }
+
+    /// True if the read is small enough to be served inline.
+    fn is_small(&self) -> bool {
+        true
+    }
+
+    /// A sample of the keys, for load-based splitting.
+    fn touched(&self) -> Option<LoadSample>;
+
+    /// The plain keys that the read found locked.
+    fn locked(_: &Result<Self::Response, Failure>) -> Vec<Bytes> {
+        Vec::new()
+    }
+
+    /// Reads one step: the keys from index `from` on, until all are read or they amount to a few hundred kilobytes.
+    fn read(
+        &self,
+        scheduler: &Scheduler,
+        snapshot: &RangeSnapshot<'_>,
+        from: usize,
+    ) -> Result<Step<Self::Response>, Failure>;
+}
+
+/// The part of a response that one step has read.
+pub(crate) struct Step<A> {
+    pub(crate) response: A,
+    /// The index of the next key, unless all are read.
+    pub(crate) next: Option<usize>,
+}
+
+impl<A> Step<A> {
+    /// A step that holds the whole response.
+    pub(crate) fn all(response: A) -> Self {
+        Self { response, next: None }
+    }
+}

@@ -1,0 +1,66 @@
+//! Linearizable snapshots for reads, checked against the request's context.
+
+use cribwork_multiraft::ReadHandle;
+use cribwork_types::{RangeDescriptor, RangeId, Timestamp};
+
+use crate::concurrency::max_ts::ReadSet;
+use crate::request::context::Target;
+use crate::request::failure::{self, Failure};
+use crate::request::view::View;
+use crate::scheduler::Scheduler;
+
+/// A snapshot whose term and epoch match the request.
+pub(crate) struct RangeSnapshot<'h> {
+    pub(crate) view: View<'h>,
+    pub(crate) range: &'h RangeDescriptor,
+    /// The GC safe point, below which versions may be missing.
+    pub(crate) safe_point: Timestamp,
+    /// The earliest commit timestamp, for an async commit or 1PC prewrite. Zero for all other commands.
+    pub(crate) commit_ts: Timestamp,
+}
+
+impl Scheduler {
+    /// Checks that a snapshot has the term and epoch that the request expects.
+    pub(crate) fn open<'h>(
+        &self,
+        target: &Target,
+        handle: &'h ReadHandle,
+    ) -> Result<RangeSnapshot<'h>, Failure> {
+        target.check(&self.multi, handle.token.term(), &handle.descriptor)?;
+        let (view, range) = (View(&*handle.snapshot), &*handle.descriptor);
+        let (safe_point, commit_ts) = (handle.safe_point, Timestamp::ZERO);
+        Ok(RangeSnapshot { view, range, safe_point, commit_ts })
+    }
+
+    /// A linearizable snapshot for a read without a timestamp: of raw values, or only of locks.
+    pub(crate) async fn read(&self, target: &Target) -> Result<ReadHandle, Failure> {
+        self.linearizable_snapshot(target, ReadSet::Keys(&[]), Timestamp::ZERO).await
+    }
+
+    /// A linearizable snapshot for a read of `read_set` at `ts`.
+    pub(crate) async fn read_at(
+        &self,
+        target: &Target,
+        read_set: ReadSet<'_>,
+        ts: Timestamp,
+    ) -> Result<ReadHandle, Failure> {
+        self.prepare_read(target.replica.range_id(), read_set, ts).await?;
+        self.linearizable_snapshot(target, read_set, ts).await
+    }
+
+    /// Raises `max_ts` and waits for in-memory locks. A snapshot taken afterwards has the records or the locks of every
+    /// commit at or below `ts`.
+    pub(super) async fn prepare_read(
+        &self,
+        range: RangeId,
+        read_set: ReadSet<'_>,
+        ts: Timestamp,
+    ) -> Result<(), Failure> {
+        self.raise_max_ts(ts).await?;
+        match self.max_ts.wait(&*self.runtime, read_set, ts).await {
+            true => Ok(()),
+            // The commit has lost its quorum, and so has this replica.
+            false => Err(failure::not_leader(range, None)),
+        }
+    }
+}

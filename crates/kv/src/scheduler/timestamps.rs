@@ -1,0 +1,95 @@
+//! Validates the timestamps of requests, and keeps `max_ts` above every read.
+
+use std::time::Duration;
+
+use cribwork_proto::kvrpcpb::Context;
+use cribwork_types::Timestamp;
+use cribwork_types::seeded::{Bug, has};
+
+use crate::concurrency::max_ts::term_version;
+use crate::request::failure::{self, Failure};
+use crate::scheduler::Scheduler;
+
+/// How far a timestamp may be ahead of the cluster's clock: the largest plausible clock skew. A single read far in the
+/// future would push all later commits above it.
+const TS_AHEAD_MAX: Duration = Duration::from_secs(600);
+/// How far a timestamp may be ahead of the cluster's clock without being checked with the placement driver.
+const AHEAD_UNCHECKED: Duration = Duration::from_secs(1);
+/// How long a lock may outlive the last request of its transaction. A live lock holds back GC in the whole cluster.
+const LOCK_TTL_MAX: Duration = Duration::from_secs(3600);
+
+impl Scheduler {
+    /// Refuses a timestamp that the placement driver cannot have allocated. `Timestamp::MAX` means "latest" and passes.
+    pub(crate) fn check_ts(&self, ts: Timestamp) -> Result<(), Failure> {
+        let limit_ms = self.clock.latest_ms() + TS_AHEAD_MAX.as_millis() as u64;
+        match ts == Timestamp::MAX || ts.physical_ms() <= limit_ms {
+            true => Ok(()),
+            false => Err(Failure::Refused(format!(
+                "timestamp {ts} is more than {} s ahead of the cluster's clock",
+                TS_AHEAD_MAX.as_secs()
+            ))),
+        }
+    }
+
+    /// As [`Scheduler::check_ts`], for a timestamp that will be stored. `Timestamp::MAX` is refused.
+    pub(crate) fn check_written_ts(&self, ts: Timestamp) -> Result<(), Failure> {
+        match ts {
+            Timestamp::MAX => {
+                Err(Failure::Refused("the maximum timestamp is not allowed here".into()))
+            }
+            ts => self.check_ts(ts),
+        }
+    }
+
+    /// True if `ts` is close enough to the cluster's clock to need no check with the placement driver.
+    pub(crate) fn is_current(&self, ts: Timestamp) -> bool {
+        let limit_ms = self.clock.now_ms() + AHEAD_UNCHECKED.as_millis() as u64;
+        ts == Timestamp::MAX || ts.physical_ms() <= limit_ms
+    }
+
+    /// Records a read at `ts`, so that later async commits and 1PCs are above it. Call this before the snapshot is taken.
+    ///
+    /// A future timestamp is refused: it would move those commits into the future, where new transactions miss them.
+    pub(crate) async fn raise_max_ts(&self, ts: Timestamp) -> Result<(), Failure> {
+        self.check_issued(ts).await?;
+        self.max_ts.raise(ts);
+        Ok(())
+    }
+
+    /// Refuses a future timestamp. Contacts the placement driver only if `ts` is ahead of the local clock.
+    async fn check_issued(&self, ts: Timestamp) -> Result<(), Failure> {
+        self.check_ts(ts)?;
+        if !self.is_current(ts) && self.ranges.tso(1).await? < ts {
+            return Err(Failure::Refused(format!("timestamp {ts} is in the future")));
+        }
+        Ok(())
+    }
+
+    /// Refuses a commit in the future, with which every other write of its keys would conflict until then.
+    pub(crate) async fn check_commit_ts(&self, ts: Timestamp) -> Result<(), Failure> {
+        self.check_written_ts(ts)?;
+        self.check_issued(ts).await
+    }
+
+    /// The TTL for a lock of `start_ts` whose client requests `ttl_ms`. It expires within [`LOCK_TTL_MAX`] from now.
+    pub(crate) fn capped_ttl_ms(&self, start_ts: Timestamp, ttl_ms: u64) -> u64 {
+        let latest_ms = self.clock.now_ms() + LOCK_TTL_MAX.as_millis() as u64;
+        ttl_ms.min(latest_ms.saturating_sub(start_ts.physical_ms()))
+    }
+
+    /// Raises `max_ts` above the reads of the range's earlier leaders, once for each term and epoch version.
+    pub(crate) async fn sync_max_ts(&self, context: Option<&Context>) -> Result<(), Failure> {
+        let target = self.target(context)?;
+        let range = target.replica.range_id();
+        let term_version = term_version(target.replica.token().await?);
+        if !self.max_ts.is_synced(range, term_version) {
+            let fresh = match has(Bug::EarlierReadsForgotten) {
+                true => Timestamp::ZERO,
+                // A retryable error: the placement driver may be back for the retry.
+                false => self.ranges.tso(1).await.map_err(|_| failure::not_leader(range, None))?,
+            };
+            self.max_ts.mark_synced(range, term_version, fresh);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,255 @@
+//! The write path: evaluates a command against a snapshot, and proposes the resulting batch.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+use std::time::Duration;
+
+use cribwork_multiraft::{RaftError, Replica, WriteToken};
+use cribwork_proto::kvrpcpb::Context;
+use cribwork_types::quirk::{Quirk, hold_up};
+use cribwork_types::seeded::{Bug, has};
+use cribwork_types::{RangeDescriptor, WriteBatch};
+
+use crate::request::context::Target;
+use crate::request::failure::{self, Failure};
+use crate::request::load;
+use crate::scheduler::Scheduler;
+use crate::scheduler::admission::AdmissionPermit;
+use crate::scheduler::latching::{LatchGuard, Locking};
+use crate::scheduler::snapshot::RangeSnapshot;
+
+/// Pause between two probes for the outcome of an undetermined write.
+const PROBE_PAUSE: Duration = Duration::from_millis(50);
+
+/// When a write is proposed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    /// At once, because the client waits for it.
+    Immediate,
+    /// With the next proposal or after a delay, because the client does not wait for it. A command that waits for its
+    /// latches flushes it.
+    Deferred,
+}
+
+/// A command that is evaluated and not yet proposed.
+struct Evaluated<A> {
+    target: Target,
+    token: WriteToken,
+    guard: LatchGuard,
+    /// The batch to write, which may be empty, and the response once it is applied.
+    outcome: Result<(WriteBatch, A), Failure>,
+}
+
+impl Scheduler {
+    /// Evaluates a write against a snapshot and proposes the result. A response that needs no write (already done, a
+    /// conflict, a failed comparison) is a read, so leadership is confirmed before it is returned.
+    pub(crate) async fn write<A>(
+        self: &Arc<Self>,
+        context: Option<&Context>,
+        locking: Locking,
+        evaluate: impl FnOnce(&RangeSnapshot<'_>) -> Result<(WriteBatch, A), Failure> + Send,
+    ) -> Result<A, Failure> {
+        let evaluated = self.evaluate(context, locking, evaluate).await?;
+        self.complete(evaluated, Urgency::Immediate).await
+    }
+
+    /// As [`Scheduler::write`], where `evaluate` also decides whether the proposal may be deferred.
+    pub(crate) async fn write_with_urgency<A>(
+        self: &Arc<Self>,
+        context: Option<&Context>,
+        locking: Locking,
+        evaluate: impl FnOnce(&RangeSnapshot<'_>) -> Result<(WriteBatch, (A, Urgency)), Failure> + Send,
+    ) -> Result<A, Failure> {
+        let evaluated = self.evaluate(context, locking, evaluate).await?;
+        let urgency =
+            evaluated.outcome.as_ref().map_or(Urgency::Immediate, |(_, (_, urgency))| *urgency);
+        self.complete(evaluated, urgency).await.map(|(response, _)| response)
+    }
+
+    /// As [`Scheduler::write`], but returns before the write is replicated, so the write may still be lost. Only for
+    /// writes that their transaction checks before it depends on them: pipelined pessimistic locks.
+    pub(crate) async fn write_pipelined<A>(
+        self: &Arc<Self>,
+        context: Option<&Context>,
+        locking: Locking,
+        evaluate: impl FnOnce(&RangeSnapshot<'_>) -> Result<(WriteBatch, A), Failure> + Send,
+    ) -> Result<A, Failure> {
+        let Evaluated { target, token, guard, outcome } =
+            self.evaluate(context, locking, evaluate).await?;
+        if matches!(outcome, Err(Failure::Region(_))) {
+            return outcome.map(|(_, response)| response);
+        }
+        self.confirm_leadership(&target, token).await?;
+        let (batch, response) = outcome?;
+        if !batch.is_empty() {
+            let scheduler = self.clone();
+            let mut write = Box::pin(async move {
+                let _permit = AdmissionPermit::take(&scheduler.in_flight, batch.size_bytes());
+                scheduler.propose(&target, token, batch, guard, Urgency::Immediate).await
+            });
+            // The first poll queues the proposal or refuses it. A refusal must reach the client.
+            match futures::poll!(write.as_mut()) {
+                Poll::Ready(outcome) => outcome?,
+                Poll::Pending => self.runtime.spawn(Box::pin(async move {
+                    if let Err(failure) = write.await {
+                        tracing::debug!(
+                            ?failure,
+                            "a pipelined write failed after its response was sent"
+                        );
+                    }
+                })),
+            }
+        }
+        Ok(response)
+    }
+
+    /// Proposes a write that depends only on the bounds of the range, without taking a snapshot.
+    pub(crate) async fn write_blind(
+        self: &Arc<Self>,
+        context: Option<&Context>,
+        locking: Locking,
+        build: impl FnOnce(&RangeDescriptor) -> Result<WriteBatch, Failure> + Send,
+    ) -> Result<(), Failure> {
+        let target = self.target(context)?;
+        let guard = self.acquire(target.replica.range_id(), locking).await?;
+        let token = target.replica.token().await?;
+        let range = target.replica.descriptor();
+        target.check(&self.multi, token.term(), &range)?;
+        // The write takes effect only in the token's epoch, so the bounds checked here still hold when it is applied.
+        target.check_version(&self.multi, token.epoch())?;
+        let batch = build(&range)?;
+        match batch.is_empty() {
+            true => self.confirm_leadership(&target, token).await,
+            false => self.propose(&target, token, batch, guard, Urgency::Immediate).await,
+        }
+    }
+
+    /// Acquires the latches, takes a snapshot and runs `evaluate` on it.
+    async fn evaluate<A>(
+        &self,
+        context: Option<&Context>,
+        locking: Locking,
+        evaluate: impl FnOnce(&RangeSnapshot<'_>) -> Result<(WriteBatch, A), Failure> + Send,
+    ) -> Result<Evaluated<A>, Failure> {
+        let target = self.target(context)?;
+        let guard = self.acquire(target.replica.range_id(), locking).await?;
+        let handle = target.replica.evaluate().await?;
+        let token = handle.token;
+        let outcome =
+            self.open(&target, &handle).and_then(|snapshot| match guard.commit_ts(token) {
+                Some(commit_ts) => evaluate(&RangeSnapshot { commit_ts, ..snapshot }),
+                None => Err(failure::not_leader(target.replica.range_id(), None)),
+            });
+        // A snapshot holds back compaction, so it is not kept during replication.
+        drop(handle);
+        Ok(Evaluated { target, token, guard, outcome })
+    }
+
+    /// Proposes an evaluated write, or confirms leadership if there is nothing to write.
+    async fn complete<A>(
+        self: &Arc<Self>,
+        evaluated: Evaluated<A>,
+        urgency: Urgency,
+    ) -> Result<A, Failure> {
+        let Evaluated { target, token, guard, outcome } = evaluated;
+        match outcome {
+            Ok((batch, response)) if !batch.is_empty() => {
+                self.propose(&target, token, batch, guard, urgency).await?;
+                Ok(response)
+            }
+            Err(failure @ Failure::Region(_)) => Err(failure),
+            outcome => {
+                self.confirm_leadership(&target, token).await?;
+                outcome.map(|(_, response)| response)
+            }
+        }
+    }
+
+    /// Proposes `batch`, and keeps `guard` until the outcome is known, even if that is after this call returns.
+    async fn propose(
+        self: &Arc<Self>,
+        target: &Target,
+        token: WriteToken,
+        batch: WriteBatch,
+        mut guard: LatchGuard,
+        urgency: Urgency,
+    ) -> Result<(), Failure> {
+        self.metrics.proposals.inc();
+        self.rows_written.fetch_add(batch.mutations.len() as u64, Ordering::Relaxed);
+        target.replica.load().count(batch.size_bytes(), || load::written(&batch));
+        guard.release = self.lock_waits.released(target.replica.range_id(), &batch);
+        hold_up(Quirk::HeldWrite, &*self.runtime).await;
+        let proposed = match urgency {
+            // A write that releases a lock with waiters is never deferred.
+            Urgency::Deferred if guard.release.is_none() => {
+                target.replica.propose_lazily(&token, batch, || guard.has_waiters()).await
+            }
+            Urgency::Immediate | Urgency::Deferred => target.replica.propose(&token, batch).await,
+        };
+        match proposed {
+            Ok(_) if has(Bug::FullAfterAll) => {
+                Ok(self.multi.check_room(target.replica.range_id(), false)?)
+            }
+            Ok(_) => Ok(()),
+            Err(RaftError::EpochChanged { .. }) => Err(target.epoch_not_match(&self.multi)),
+            Err(error) => {
+                let failure = Failure::of_proposal(error);
+                let undetermined = matches!(failure, Failure::Undetermined(_));
+                if undetermined && !guard.is_empty() && !has(Bug::LatchesLetGo) {
+                    let holding =
+                        hold_until_decided(self.clone(), target.replica.clone(), token, guard);
+                    self.runtime.spawn(Box::pin(holding));
+                }
+                Err(failure)
+            }
+        }
+    }
+
+    /// Confirms that what was read under `token` was the current state of the range: this replica still leads in the
+    /// same term, with the same bounds.
+    async fn confirm_leadership(&self, target: &Target, token: WriteToken) -> Result<(), Failure> {
+        if has(Bug::RefusalUnproven) {
+            return Ok(());
+        }
+        let now = target.replica.read().await?.token;
+        if now.term() != token.term() {
+            return Err(failure::not_leader(target.replica.range_id(), None));
+        }
+        target.check_version(&self.multi, now.epoch())
+    }
+}
+
+/// Holds the latches of an undetermined write until its outcome is known.
+///
+/// The entry may still be in this leader's log, ahead of all later proposals. So its outcome is known once a later
+/// proposal of the same term has one, or once the term is over: in a later term, this replica serves requests only after
+/// it has applied its whole log.
+async fn hold_until_decided(
+    scheduler: Arc<Scheduler>,
+    replica: Arc<Replica>,
+    token: WriteToken,
+    guard: LatchGuard,
+) {
+    let _permit = AdmissionPermit::take(&scheduler.in_flight, 0);
+    loop {
+        let decided = match replica.propose(&token, WriteBatch::new()).await {
+            Ok(_) => true,
+            Err(RaftError::NotLeader { .. }) => {
+                let view = replica.leader();
+                !view.is_self || view.term != token.term()
+            }
+            Err(
+                RaftError::EpochChanged { .. }
+                | RaftError::RangeNotFound { .. }
+                | RaftError::Shutdown,
+            ) => true,
+            Err(_) => false,
+        };
+        if decided {
+            break;
+        }
+        scheduler.runtime.sleep(PROBE_PAUSE).await;
+    }
+    drop(guard);
+}
