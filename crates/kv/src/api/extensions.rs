@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cribwork_rpc::guests::Guest;
+use cribwork_rpc::connection_limiter::ConnectionPermit;
 use parking_lot::Mutex;
 
 use crate::api::outgoing::Outgoing;
@@ -10,7 +10,7 @@ use crate::scheduler::budget::Disconnect;
 
 /// A request extension that marks a request as received by the gateway, and names its connection.
 #[derive(Clone)]
-pub(crate) struct Via(pub(super) Option<Arc<Guest>>);
+pub(crate) struct Via(pub(super) Option<Arc<ConnectionPermit>>);
 
 impl Via {
     /// Returns a function that closes the connection.

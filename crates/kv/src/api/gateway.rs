@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use cribwork_proto::tikvpb::tikv_server::TikvServer;
+use cribwork_rpc::connection_limiter::ConnectionPermit;
 use cribwork_rpc::dialect::Dialect;
-use cribwork_rpc::guests::Guest;
 use cribwork_rpc::{AddressBook, PeerClients};
 use cribwork_transport::Connector;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
@@ -125,7 +125,7 @@ impl Service<Request<Body>> for Gateway {
                 Ok(forwarder.forward(&host, request).await.unwrap_or_else(Status::into_http))
             });
         }
-        let via = Via(request.extensions_mut().remove::<Arc<Guest>>());
+        let via = Via(request.extensions_mut().remove::<Arc<ConnectionPermit>>());
         if request.uri().path() == BATCH_PATH {
             return Box::pin(std::future::ready(Ok(self.batch_commands(request, via))));
         }
