@@ -166,4 +166,28 @@ mod tests {
             assert_eq!(key_hash(key.as_bytes()), hash, "{key}");
         }
     }
+
+    /// Recorded hashes at both ends of each length class. Clients compare them, so they must never change.
+    #[test]
+    fn every_length_class_keeps_its_hashes() {
+        for (length, hash) in [
+            (1, 0x9F7A_288C_6979_DABE),
+            (3, 0x8E06_2B7A_05F4_BA3F),
+            (4, 0x1F50_F90C_FA73_D7A2),
+            (7, 0xC051_CBDF_308E_E0A4),
+            (8, 0xF0B6_B191_8879_3F97),
+            (16, 0x6328_DA6A_C5BD_7FBE),
+            (17, 0x5DB3_670F_DA6F_3340),
+            (32, 0x88A3_C507_627D_C3A9),
+            (33, 0xCA50_BEC2_065D_CB13),
+            (64, 0xFC56_AC29_2131_B999),
+            (65, 0x05B3_55FD_4048_5EC1),
+            (128, 0x717E_76E5_DE6C_8475),
+            (129, 0x3EC1_BFD3_4139_F7BB),
+            (8192, 0xD4D7_3CB1_089E_0DC0),
+        ] {
+            let key: Vec<u8> = (0..length).map(|at: usize| (at * 37 + 200) as u8).collect();
+            assert_eq!(key_hash(&key), hash, "{length} bytes");
+        }
+    }
 }
