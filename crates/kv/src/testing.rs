@@ -1,6 +1,6 @@
 //! Nodes for tests: real Raft groups over in-memory engines, on a network that can be cut.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,8 +11,7 @@ use cribwork_engine::{LogWriter, LogWriterMetrics, LogWriterOptions, MemoryEngin
 use cribwork_multiraft::{
     MultiRaft, MultiRaftMetrics, MultiRaftOptions, NewRange, NodeParts, Sender,
 };
-use cribwork_pd::place::waits::OpenWaits;
-use cribwork_placement::Wait;
+use cribwork_placement::{Refused, Wait, WaitGraph, WaitId};
 use cribwork_proto::kvrpcpb::{Context, LockInfo, ReadIndexRequest, ReadIndexResponse};
 use cribwork_proto::tikvpb::tikv_server::Tikv;
 use cribwork_rpc::dialect::Dialect;
@@ -26,6 +25,7 @@ use cribwork_types::{
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 use tonic::Request;
 
 use crate::concurrency::latches::{HeldLatches, slot};
@@ -99,15 +99,46 @@ impl Sender for Port {
     }
 }
 
-struct Splits {
+/// The deadlock detector of one store: the wait-for graph, and a channel to each waiter.
+#[derive(Default)]
+struct Detector {
+    graph: WaitGraph,
+    waiters: BTreeMap<WaitId, oneshot::Sender<Vec<Wait>>>,
+}
+
+/// Removes a wait from the detector when it is dropped.
+struct WaitGuard<'d>(&'d Mutex<Detector>, WaitId);
+
+impl Detector {
+    /// Adds a wait, and sends each victim its cycle.
+    fn begin(&mut self, wait: Wait, waiter: oneshot::Sender<Vec<Wait>>) -> WaitId {
+        let (id, victims) = self.graph.begin(wait).expect("the graph has room");
+        self.waiters.insert(id, waiter);
+        for Refused { id, cycle } in victims {
+            self.waiters.remove(&id).unwrap().send(cycle).unwrap();
+        }
+        id
+    }
+}
+
+impl Drop for WaitGuard<'_> {
+    fn drop(&mut self) {
+        let mut detector = self.0.lock();
+        detector.graph.end(self.1);
+        detector.waiters.remove(&self.1);
+    }
+}
+
+/// Stands in for the rest of the node and for the placement driver.
+struct TestRangeOps {
     multi: MultiRaft,
     next: AtomicU64,
-    waits: OpenWaits,
+    detector: Mutex<Detector>,
     network: Arc<Network>,
 }
 
 #[async_trait]
-impl RangeOps for Splits {
+impl RangeOps for TestRangeOps {
     async fn split_here(
         &self,
         range: RangeId,
@@ -135,7 +166,10 @@ impl RangeOps for Splits {
     }
 
     async fn begin_wait(&self, wait: Wait, _: Duration) -> Result<Vec<Wait>, ServerError> {
-        Ok(self.waits.wait(wait).await)
+        let (waiter, mut cycle) = oneshot::channel();
+        let id = self.detector.lock().begin(wait, waiter);
+        let _guard = WaitGuard(&self.detector, id);
+        Ok((&mut cycle).await.unwrap_or_default())
     }
 
     async fn read_index(
@@ -247,10 +281,10 @@ impl Node {
             multi: multi.clone(),
             runtime,
             clock: clock.clone(),
-            ranges: Arc::new(Splits {
+            ranges: Arc::new(TestRangeOps {
                 multi: multi.clone(),
                 next: AtomicU64::new(100),
-                waits: OpenWaits::default(),
+                detector: Mutex::default(),
                 network: network.clone(),
             }),
             lock_waits,
