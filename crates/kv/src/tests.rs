@@ -6,6 +6,7 @@ mod contexts;
 mod deferred_commits;
 mod disk_full;
 mod followers;
+mod maintenance;
 mod pessimistic;
 mod raw;
 mod refresh;
