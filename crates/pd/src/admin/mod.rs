@@ -1,4 +1,9 @@
-//! `cribwork.admin.Admin`: what people and scripts ask, on any node.
+//! The `cribwork.admin.Admin` service, which the CLI and scripts call on any node.
+//!
+//! | File | Role |
+//! |---|---|
+//! | `status` | The cluster's status and the list of nodes |
+//! | `service` | The gRPC service, which forwards calls to the placement leader |
 
 mod service;
 mod status;

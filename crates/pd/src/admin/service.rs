@@ -1,4 +1,4 @@
-//! The `Admin` service, over the placement leader's tables.
+//! The `Admin` service. Every call except `Init` runs on the placement leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,32 +18,29 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::status::{node_info, placement_view};
-use crate::place::forward::{forwarded, is_forwarded};
-use crate::place::view::encoded;
-use crate::place::{Place, RangeRow};
+use crate::place::{Place, RangeRow, encoded, forwarded, is_forwarded};
 use cribwork_rpc::ServerError;
 
-/// Ranges that one answer holds at most; the caller goes on behind the last.
+/// Maximum number of ranges per response. The caller continues after the last one.
 const RANGES_PER_ANSWER_MAX: usize = 4096;
-/// How long a split is tried while its range moves.
+/// How long a split is retried while its range is changing.
 const SPLIT_PATIENCE: Duration = Duration::from_secs(5);
-/// Time limit of a call that is passed on: longer than anything it may do.
+/// Timeout of a forwarded call: longer than any call takes on the leader.
 const ADMIN_PATIENCE: Duration = Duration::from_secs(8);
 /// Pause between two attempts.
 const SPLIT_PAUSE: Duration = Duration::from_millis(25);
 
-/// Makes a cluster; placement does not exist before that.
+/// Bootstraps a cluster. The node implements this, because the placement group does not exist before that.
 #[tonic::async_trait]
 pub trait InitHook: Send + Sync + 'static {
-    /// Makes a cluster with `ranges` ranges.
+    /// Bootstraps a cluster with `ranges` ranges.
     ///
     /// # Errors
-    /// [`ServerError::AlreadyInitialised`], [`ServerError::InitRefused`],
-    /// [`ServerError::InitUnfinished`].
+    /// [`ServerError::AlreadyInitialised`], [`ServerError::InitRefused`], [`ServerError::InitUnfinished`].
     async fn init(&self, ranges: u32) -> Result<InitResponse, ServerError>;
 }
 
-/// Serves people and scripts on any node.
+/// Serves `cribwork.admin.Admin` on any node.
 #[derive(Clone)]
 pub struct AdminService {
     place: Place,
@@ -53,7 +50,7 @@ pub struct AdminService {
 type Call<R> = BoxFuture<Result<Response<R>, Status>>;
 
 impl AdminService {
-    /// Over the node's share in placement.
+    /// Creates the service on top of the node's placement driver.
     pub fn new(place: Place, init: Arc<dyn InitHook>) -> Self {
         Self { place, init }
     }
@@ -86,11 +83,11 @@ impl AdminService {
         Ok(Response::new(answer))
     }
 
-    /// Splits at a user's key: finds the range, has its leader split it, again while it moves.
+    /// Splits at a user key: finds the range and asks its leader, retrying while the range is changing.
     async fn split_here(&self, key: &[u8]) -> Result<SplitResponse, ServerError> {
         if key.len() > limits::KEY_BYTES_MAX {
             let (length, max) = (key.len(), limits::KEY_BYTES_MAX);
-            let why = format!("the key has {length} bytes, at most {max} fit");
+            let why = format!("the key has {length} bytes, at most {max} are allowed");
             return Err(ServerError::Invalid(why));
         }
         let bound = encoded(key);
@@ -106,7 +103,7 @@ impl AdminService {
             };
             if row.descriptor.span.start == bound {
                 let id = row.descriptor.id;
-                let why = format!("range {id} begins at this key already");
+                let why = format!("range {id} already starts at this key");
                 return Err(ServerError::Invalid(why));
             }
             match self.ask_leader(&row, bound.clone()).await {
@@ -141,7 +138,7 @@ impl AdminService {
         Ok(SplitResponse { left: answer.left, right: answer.right })
     }
 
-    /// Has the leader of a range compare its replicas.
+    /// Asks a range's leader to run a consistency check.
     async fn verify_here(&self, range: RangeId) -> Result<VerifyRangeResponse, ServerError> {
         let missing = || ServerError::NotFound(format!("range {range}"));
         let row = self.place.range_by_id(range)?.ok_or_else(missing)?;
@@ -192,14 +189,14 @@ fn range_info(row: &RangeRow) -> RangeInfo {
     }
 }
 
-/// Has the leader's `Admin` service run a method.
+/// Forwards a call to the leader's `Admin` service.
 macro_rules! remote {
     ($method:ident) => {
         |mut client, request| Box::pin(async move { client.$method(request).await })
     };
 }
 
-/// Answers a query from the tables of this node.
+/// Serves a call from this node's state.
 macro_rules! local {
     (|$it:ident, $query:ident: $type:ty| $body:expr) => {
         |$it: Self, $query: $type| -> BoxFuture<_> { Box::pin(async move { $body }) }
@@ -327,7 +324,7 @@ impl Admin for AdminService {
         let local = local!(|it, query: ExplainRequest| match query.subject {
             Some(explain_request::Subject::Range(id)) => it.place.explain_range(RangeId(id)),
             Some(explain_request::Subject::Store(id)) => it.place.explain_store(StoreId(id)),
-            None => Err(ServerError::Invalid("explain what?".to_owned())),
+            None => Err(ServerError::Invalid("name a range or a store to explain".to_owned())),
         });
         self.answer(request, local, remote!(explain)).await
     }

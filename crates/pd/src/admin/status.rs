@@ -1,26 +1,25 @@
-//! The cluster in numbers and the list of nodes, from the placement leader's tables.
+//! The cluster's status and the list of nodes, from the placement leader's state.
 
 use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::admin::{NodeInfo, StatusResponse};
 use cribwork_types::StoreId;
 
-use crate::place::view::StoreRow;
-use crate::place::{Place, RangeRow};
+use crate::place::{Place, RangeRow, StoreRow};
 use cribwork_rpc::ServerError;
 
-/// The state of a store that runs, but does not answer at the address that it advertises.
+/// The state of a store that is running, but does not respond at its advertised address.
 pub const UNREACHABLE: &str = "unreachable";
 
-/// The placement leader's answers to `Admin/Status` and `Admin/Nodes`.
+/// The placement leader's responses to `Admin/Status` and `Admin/Nodes`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PlacementView {
-    /// The cluster in numbers.
+    /// Cluster-wide counts.
     pub status: StatusResponse,
-    /// All stores, by id.
+    /// All stores, ordered by id.
     pub nodes: Vec<NodeInfo>,
 }
 
-/// Fails on a node that does not lead placement.
+/// Builds the view. Fails on a node that is not the placement leader.
 pub fn placement_view(place: &Place) -> Result<PlacementView, ServerError> {
     let (stores, ranges) = (place.stores()?, place.all_ranges()?);
     let (operators, tso_physical_ms) = place.running()?;

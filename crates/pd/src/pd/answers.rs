@@ -1,4 +1,4 @@
-//! Answers of the `PD` service, computed from the leader's tables.
+//! Builds the responses of the `PD` service from the placement leader's state.
 
 use std::collections::BTreeMap;
 
@@ -10,18 +10,18 @@ use cribwork_types::{KeyRange, RangeId, StoreId};
 use crate::place::{Place, RangeRow};
 use cribwork_rpc::{ServerError, StoreInfo};
 
-/// Ranges that one scan returns at most.
+/// Maximum number of ranges that one scan returns.
 const SCAN_RANGES_MAX: usize = 10_000;
-/// The name under which clients wait for a scatter.
+/// The operator name that clients poll for while they wait for a scatter.
 const SCATTER_DESC: &str = "scatter-region";
-/// What is reported as the version of this server: clients compare it with TiKV's.
+/// The version that this server reports. Clients compare it with TiKV's versions.
 const VERSION: &str = "8.5.0";
 
 pub(super) fn header(place: &Place) -> Option<pdpb::ResponseHeader> {
     Some(pdpb::ResponseHeader { cluster_id: place.cluster().get(), error: None })
 }
 
-/// A header that says that the call has failed.
+/// A response header with an error.
 pub(super) fn error_header(place: &Place, message: String) -> Option<pdpb::ResponseHeader> {
     let error = pdpb::Error { r#type: pdpb::ErrorType::Unknown.into(), message };
     Some(pdpb::ResponseHeader { cluster_id: place.cluster().get(), error: Some(error) })
@@ -31,12 +31,12 @@ pub(super) fn cluster_mismatch(place: &Place, theirs: u64) -> String {
     format!("cluster mismatch: this is cluster {}, the request is for {theirs}", place.cluster())
 }
 
-/// A header that says that the request is for another cluster.
+/// The response header for a request that is meant for another cluster.
 pub(super) fn wrong_cluster(place: &Place, theirs: u64) -> Option<pdpb::ResponseHeader> {
     error_header(place, cluster_mismatch(place, theirs))
 }
 
-/// True if this node hears neither a placement leader nor a quorum that could elect one.
+/// True if this node can reach neither a placement leader nor a quorum that could elect one.
 pub(super) fn is_cut_off(place: &Place) -> bool {
     let (parts, members) = (place.parts(), place.members());
     let is_live = |store: StoreId| store == parts.store || parts.multi.store_is_live(store);
@@ -44,7 +44,7 @@ pub(super) fn is_cut_off(place: &Place) -> bool {
     !hears_leader && members.iter().filter(|member| is_live(**member)).count() <= members.len() / 2
 }
 
-/// The members of the placement group; the leader is one of them, byte for byte.
+/// The members of the placement group. The leader's entry is identical to one of the members' entries.
 pub(super) fn members(place: &Place) -> pdpb::GetMembersResponse {
     let parts = place.parts();
     let member = |store: StoreId| {
@@ -62,16 +62,17 @@ pub(super) fn members(place: &Place) -> pdpb::GetMembersResponse {
     let mut stores = place.members();
     let is_live = |store: &StoreId| *store == parts.store || parts.multi.store_is_live(*store);
     let leading = place.leader_store().filter(is_live);
-    // It may have become a member a moment ago.
+    // The leader may have become a member only just now.
     stores.extend(leading.filter(|leader| !stores.contains(leader)));
     let members: Vec<pdpb::Member> = stores.iter().filter_map(|store| member(*store)).collect();
-    // Clients cannot do without a leader: if none is known, any live member passes requests on.
+    // Clients need a leader. If none is known, name any live member, which forwards requests.
     let live = stores.iter().copied().find(is_live);
     let leader = leading.or(live).and_then(member).or_else(|| members.first().cloned());
     pdpb::GetMembersResponse { header: header(place), etcd_leader: leader.clone(), leader, members }
 }
 
-/// Clients cannot do without a leader. A member that is asked while there is none campaigns at once.
+/// A range and its leader. Clients need a leader, so a leaderless range names a voter, which campaigns as soon as it
+/// gets a request.
 fn region(row: &RangeRow) -> (metapb::Region, Option<metapb::Peer>) {
     (row.descriptor.as_ref().into(), row.leader.or(row.heir).map(Into::into))
 }
@@ -176,7 +177,7 @@ pub(super) fn batch_scan(
         if left == 0 {
             break;
         }
-        // One more, because the first may be the last of the span before.
+        // One extra, because the first range may be the last one of the previous span.
         for row in contiguous(place, &span, left + 1)? {
             // Neighbouring spans may share a range.
             if row.descriptor.id != last {
@@ -193,7 +194,7 @@ fn store(info: &StoreInfo) -> metapb::Store {
     let (state, node_state) = match info.state {
         StoreState::Decommissioned => (metapb::StoreState::Tombstone, metapb::NodeState::Removed),
         StoreState::Decommissioning => (metapb::StoreState::Offline, metapb::NodeState::Removing),
-        // A store that is down is still "up" to clients: they find out by themselves.
+        // A store that is down is reported as up: clients detect the failure themselves.
         _ => (metapb::StoreState::Up, metapb::NodeState::Serving),
     };
     let zone = metapb::StoreLabel { key: "zone".to_owned(), value: info.zone.clone() };
@@ -217,7 +218,7 @@ pub(super) fn get_store(place: &Place, id: u64) -> Result<pdpb::GetStoreResponse
     Ok(pdpb::GetStoreResponse { header: header(place), store: Some(found.ok_or_else(missing)?) })
 }
 
-/// All stores, or those that are not gone for good.
+/// All stores, optionally without the decommissioned ones.
 pub(super) fn all_stores(
     place: &Place,
     exclude_tombstones: bool,
@@ -228,7 +229,7 @@ pub(super) fn all_stores(
     Ok(pdpb::GetAllStoresResponse { header: header(place), stores })
 }
 
-/// Has ranges go apart. They are only begun with: clients ask [`get_operator`] when it is done.
+/// Starts scattering ranges. Clients poll [`get_operator`] for completion.
 pub(super) fn scatter_region(
     place: &Place,
     request: &pdpb::ScatterRegionRequest,
@@ -241,14 +242,14 @@ pub(super) fn scatter_region(
     Ok(pdpb::ScatterRegionResponse { header: header(place), finished_percentage: 100 })
 }
 
-/// The cluster, and how many replicas each range shall have.
+/// The cluster's id and replication factor.
 pub(super) fn cluster_config(place: &Place) -> Result<pdpb::GetClusterConfigResponse, ServerError> {
     let (id, max_peer_count) = (place.cluster().get(), place.replication_factor()? as u32);
     let cluster = Some(metapb::Cluster { id, max_peer_count });
     Ok(pdpb::GetClusterConfigResponse { header: header(place), cluster })
 }
 
-/// What is being done to a range. Without a name, and a success, if that is nothing.
+/// The operator that is running on a range. If there is none, the response has no name and reports success.
 pub(super) fn get_operator(
     place: &Place,
     region_id: u64,

@@ -1,7 +1,7 @@
-//! What TiKV's Go client asks of the etcd inside PD.
+//! The calls that client-go makes to the etcd embedded in PD.
 //!
-//! Every version of it wants the list of members, the newer ones before they begin their first transaction.
-//! Those from before `GetGCState` look up in etcd below which timestamp they must not read.
+//! Every version lists the members, and newer ones do so before their first transaction. Versions from before
+//! `GetGCState` also read the GC safe point from etcd.
 
 use cribwork_proto::etcdserverpb::cluster_server::Cluster;
 use cribwork_proto::etcdserverpb::kv_server::Kv;
@@ -15,10 +15,10 @@ use tonic::{Request, Response, Status};
 use super::answers;
 use super::service::PdService;
 
-/// The one key that there is. Its value is the safe point of garbage collection, in decimal.
+/// The only key. Its value is the GC safe point, in decimal.
 const SAFE_POINT: &[u8] = b"/tidb/store/gcworker/saved_safe_point";
 
-/// True if `request` asks for `key`, alone or among others.
+/// True if the key or key range of `request` includes `key`.
 fn asks_for(request: &RangeRequest, key: &[u8]) -> bool {
     match &request.range_end[..] {
         b"" => request.key == key,
@@ -41,7 +41,7 @@ impl Kv for PdService {
     ) -> Result<Response<RangeResponse>, Status> {
         let mut kvs = Vec::new();
         if asks_for(request.get_ref(), SAFE_POINT) {
-            // By this call, so that the placement leader learns that client-go is connected.
+            // Go through `GetGCState`, so that the placement leader learns that client-go is connected.
             let ask = pdpb::GetGcStateRequest { exclude_gc_barriers: true, ..Default::default() };
             let state = self.get_gc_state(Request::new(ask)).await?.into_inner().gc_state;
             let safe_point = state.map_or(0, |state| state.txn_safe_point);

@@ -1,4 +1,4 @@
-//! Hostile requests of clients and stores, answered by a placement leader.
+//! Fuzzes a placement leader with requests from clients and stores.
 
 use std::cell::RefCell;
 
@@ -16,21 +16,21 @@ use tonic::Request;
 
 use crate::place::tests::harness::{CLUSTER, Life};
 
-/// Requests after which a leader is replaced, so that what they made it believe does not pile up.
+/// The leader is replaced after this many requests, so that their effects do not accumulate.
 const REQUESTS_PER_LIFE: usize = 2_000;
 
-/// A message, if the bytes are one.
+/// Decodes a message, if the bytes are valid.
 fn read<M: Message + Default>(bytes: &[u8]) -> Option<M> {
     M::decode(Bytes::copy_from_slice(bytes)).ok()
 }
 
-/// Letters and blanks only: numbers and keys would make every answer a new shape.
+/// Keeps only letters and spaces, because numbers and keys would give every response a new shape.
 fn words(answer: &impl std::fmt::Debug) -> String {
     let text = format!("{answer:?}");
     text.chars().filter(|letter| letter.is_ascii_alphabetic() || *letter == ' ').take(300).collect()
 }
 
-/// Asks `life` what the first byte says; none if the others are no such message.
+/// Sends the request of the given kind. Returns `None` if the bytes do not decode as that request.
 fn ask(life: &Life, kind: u8, bytes: &[u8]) -> Option<String> {
     let place = &life.place;
     let pd = life.pd();
@@ -159,7 +159,7 @@ fn placement_requests() {
         *served += 1;
         let answer = ask(life, *kind, bytes);
         if answer.is_some() {
-            // Whatever was said, placement goes on: tables can be read, and time passes.
+            // After any request, the leader still issues timestamps and its tables can be read.
             life.wait(life.place.tso(1)).expect("a timestamp");
             life.place.all_ranges().and(life.place.stores().map(drop)).expect("the tables");
         }

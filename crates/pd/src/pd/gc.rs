@@ -1,7 +1,8 @@
-//! PD's GC state calls, over the cluster's one safe point.
+//! PD's GC state calls, mapped to the cluster's single safe point.
 //!
-//! PD's *transaction safe point* is that safe point. Its *GC safe point* is how far all ranges have resolved their locks,
-//! and follows by itself. Both also move with time, so a target below the current point is no error here, as it is in PD.
+//! PD's *transaction safe point* is that safe point. PD's *GC safe point* is the timestamp up to which all ranges have
+//! resolved their locks, and follows automatically. Both also advance with time, so unlike in PD, a target below the
+//! current point is not an error.
 
 use cribwork_proto::pdpb;
 
@@ -44,7 +45,7 @@ pub(super) async fn advance_txn_safe_point(
     })
 }
 
-/// Changes nothing: versions up to the transaction safe point go as soon as their locks are resolved.
+/// Changes nothing: versions up to the transaction safe point are collected as soon as their locks are resolved.
 pub(super) fn advance_gc_safe_point(
     place: &Place,
     target: u64,
@@ -74,10 +75,10 @@ pub(super) async fn set_barrier(
 ) -> Result<pdpb::SetGcBarrierResponse, ServerError> {
     if ttl_seconds <= 0 {
         return Err(ServerError::Invalid(format!(
-            "a GC barrier's TTL of {ttl_seconds} s: it must be positive"
+            "a GC barrier's TTL must be positive, but is {ttl_seconds} s"
         )));
     }
-    // The lowest barrier is above this one only if this one came too late to be noted.
+    // The result is above this barrier only if the barrier was below the safe point, and so was not recorded.
     let lowest =
         place.service_safe_point(barrier_id.clone().into(), ttl_seconds, barrier_ts).await?;
     if lowest > barrier_ts {

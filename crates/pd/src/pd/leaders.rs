@@ -1,17 +1,14 @@
-//! Asking the leader of a range, here or elsewhere, as a client would: once. Whoever asks tries again later.
+//! The internal KV client: sends a request to a range's leader, on this node or another. It does not retry.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_mvcc::LockInfo;
-use cribwork_proto::kvrpcpb::{
-    CheckTxnStatusRequest, CheckTxnStatusResponse, Context, ReadIndexRequest, ReadIndexResponse,
-};
+use cribwork_proto::kvrpcpb::{Context, ReadIndexRequest, ReadIndexResponse};
 use cribwork_proto::pdpb::pd_server::Pd;
 use cribwork_proto::pdpb::{GetRegionRequest, ScanRegionsRequest};
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
-use cribwork_types::{KeyRange, Runtime, RuntimeExt, StoreId, Timestamp, key};
+use cribwork_types::{KeyRange, Runtime, RuntimeExt, StoreId, Timestamp};
 use tonic::Request;
 use tonic::transport::Channel;
 
@@ -19,52 +16,47 @@ use crate::pd::PdService;
 use crate::place::Place;
 use cribwork_rpc::ServerError;
 
-/// How long one call may take.
+/// Timeout of one call.
 const CALL_LIMIT: Duration = Duration::from_secs(2);
 
-/// What became of a transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// Its coordinator may still be at work.
-    Open,
-    /// Committed there, or rolled back.
-    Decided(Option<Timestamp>),
-}
-
-/// The way to the leaders of all ranges.
+/// A minimal key-value client for the node's own background work. It makes one attempt per call and caches no routes.
 #[derive(Clone)]
 pub struct Leaders {
     place: Place,
 }
 
-/// A range as placement knows it, and how to ask its leader.
+/// A connection to a range's leader, with the context that requests to it need.
 pub struct Route {
+    /// A client for the leader's store.
     pub client: TikvClient<Channel>,
+    /// The range's id, epoch and leader.
     pub context: Context,
-    /// Encoded; empty for the last range.
+    /// The range's encoded end key; empty for the last range.
     pub end: Bytes,
 }
 
 impl Leaders {
+    /// Creates a client that looks up ranges through the given placement driver.
     pub fn new(place: Place) -> Self {
         Self { place }
     }
 
-    /// A new timestamp: what the cluster takes for now.
+    /// Gets a new timestamp from the timestamp oracle.
     pub async fn now(&self) -> Result<Timestamp, ServerError> {
         self.place.tso(1).await
     }
 
+    /// The node's runtime.
     pub fn runtime(&self) -> &Arc<dyn Runtime> {
         &self.place.parts().runtime
     }
 
-    /// The range that holds `bound` (encoded).
+    /// Finds the leader of the range that contains the encoded key `bound`.
     pub async fn route(&self, bound: &Bytes) -> Result<Route, ServerError> {
         let request = GetRegionRequest { region_key: bound.clone(), ..GetRegionRequest::default() };
         let pd = PdService::new(self.place.clone());
         let found = pd.get_region(Request::new(request)).await?.into_inner();
-        let missing = || ServerError::NotFound("a leader of the range".to_owned());
+        let missing = || ServerError::NotFound("the range's leader".to_owned());
         let (region, peer) = (found.region.ok_or_else(missing)?, found.leader.ok_or_else(missing)?);
         let client = self.client(StoreId(peer.store_id)).await?;
         let context = Context {
@@ -76,7 +68,7 @@ impl Leaders {
         Ok(Route { client, context, end: region.end_key })
     }
 
-    /// Where ranges begin inside `span` (encoded), in order: as many as placement names at once.
+    /// The start keys of the ranges that begin inside the encoded `span`, in order, up to the limit of one scan.
     pub async fn bounds(&self, span: &KeyRange) -> Result<Vec<Bytes>, ServerError> {
         let request = ScanRegionsRequest {
             start_key: span.start.clone(),
@@ -97,7 +89,7 @@ impl Leaders {
         Ok(TikvClient::new(parts.peers.channel(&address).await?))
     }
 
-    /// How far others have to have applied the range of `request`, as its leader on `store` says.
+    /// Sends a ReadIndex request to the range's leader on `store`.
     pub async fn read_index(
         &self,
         store: StoreId,
@@ -106,65 +98,14 @@ impl Leaders {
         Ok(self.client(store).await?.read_index(request).await?.into_inner())
     }
 
-    /// Gives up `call` when it takes too long.
+    /// Runs `call` with a timeout of two seconds.
     pub async fn limited<T: Send>(
         &self,
         call: impl Future<Output = Result<T, ServerError>> + Send,
     ) -> Result<T, ServerError> {
         let answer = self.runtime().timeout(CALL_LIMIT, call).await;
-        answer.unwrap_or(Err(ServerError::Timeout { what: "the leader of a range" }))
-    }
-
-    /// What became of the transaction that holds `lock`, as its primary says. One that was not heard of for its
-    /// time to live is rolled back by the question.
-    pub async fn fate(&self, lock: &LockInfo, now: Timestamp) -> Result<Fate, ServerError> {
-        let end_ms = lock.lock_version.physical_ms().saturating_add(lock.ttl_ms);
-        let mut request = CheckTxnStatusRequest {
-            primary_key: lock.primary.clone(),
-            lock_ts: lock.lock_version.get(),
-            current_ts: now.get(),
-            // The primary may be written last: it is too late for that once this lock has expired.
-            rollback_if_not_exist: end_ms < now.physical_ms(),
-            verify_is_primary: true,
-            ..CheckTxnStatusRequest::default()
-        };
-        let ask = async {
-            let mut route = self.route(&key::encode(&lock.primary).into()).await?;
-            request.context = Some(route.context);
-            Ok(route.client.kv_check_txn_status(request).await?.into_inner())
-        };
-        Ok(fate(&self.limited(ask).await?))
+        answer.unwrap_or(Err(ServerError::Timeout { what: "a request to a range's leader" }))
     }
 }
-
-/// What an answer says for certain.
-fn fate(answer: &CheckTxnStatusResponse) -> Fate {
-    // A lock that is there may be one of a transaction that is committed by its locks alone.
-    let locked = answer.lock_ttl > 0 || answer.lock_info.is_some();
-    if answer.region_error.is_some() || answer.error.is_some() || locked {
-        return Fate::Open;
-    }
-    Fate::Decided((answer.commit_version > 0).then_some(Timestamp(answer.commit_version)))
-}
-
-#[cfg(test)]
-mod tests {
-    use cribwork_proto::kvrpcpb;
-
-    use super::*;
-
-    #[test]
-    fn only_a_clear_answer_decides() {
-        let answer = CheckTxnStatusResponse::default;
-        assert_eq!(fate(&answer()), Fate::Decided(None));
-        let committed = CheckTxnStatusResponse { commit_version: 7, ..answer() };
-        assert_eq!(fate(&committed), Fate::Decided(Some(Timestamp(7))));
-        let open = [
-            CheckTxnStatusResponse { lock_ttl: 1, ..answer() },
-            CheckTxnStatusResponse { lock_info: Some(kvrpcpb::LockInfo::default()), ..answer() },
-            CheckTxnStatusResponse { error: Some(Box::default()), ..answer() },
-            CheckTxnStatusResponse { region_error: Some(Box::default()), ..answer() },
-        ];
-        assert!(open.iter().all(|answer| fate(answer) == Fate::Open));
     }
 }

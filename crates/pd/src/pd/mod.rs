@@ -1,17 +1,27 @@
-//! `pdpb.PD` on every node: what TiKV's clients ask of a placement driver.
+//! The `pdpb.PD` service, which TiKV's clients call, and the internal KV client that is built on it.
 //!
-//! What takes placement's tables is answered by its leader, to which other nodes pass it on; the rest by whichever
-//! node is asked, which also has ranges split (`splits`). `etcd` is a little of what PD's etcd answers.
+//! Every node serves `pdpb.PD`. Calls that need the placement tables are forwarded to the placement leader. The
+//! receiving node serves the others itself.
+//!
+//! | File | Role |
+//! |---|---|
+//! | `responses` | Builds responses from the leader's state |
+//! | `gc` | PD's GC state calls |
+//! | `service` | The gRPC service: cluster id check and forwarding |
+//! | `kv_client` | Sends key-value requests from this node to the leader of any range |
+//! | `splits` | `SplitRegions` |
+//! | `etcd` | The few etcd calls that client-go makes |
 
-mod answers;
+mod responses;
 mod etcd;
 #[cfg(test)]
 mod fuzz;
 mod gc;
-pub mod leaders;
+mod kv_client;
 mod service;
 mod splits;
 #[cfg(test)]
 mod tests;
 
+pub use kv_client::{Leaders, Route};
 pub use service::PdService;

@@ -11,8 +11,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::splits::split;
 use super::{answers, gc};
-use crate::place::Place;
-use crate::place::forward::{forwarded, is_forwarded};
+use crate::place::{Place, forwarded, is_forwarded};
 use cribwork_rpc::ServerError;
 use cribwork_rpc::dialect::Dialect;
 
@@ -23,12 +22,12 @@ pub struct PdService {
 }
 
 impl PdService {
-    /// Over the node's share in placement.
+    /// Creates the service on top of the node's placement driver.
     pub fn new(place: Place) -> Self {
         Self { place }
     }
 
-    /// Answers `request` here if this node leads placement, else has the leader answer it.
+    /// Serves `request` locally if this node is the placement leader, and forwards it otherwise.
     async fn answer<Q, R>(
         &self,
         request: Request<Q>,
@@ -55,13 +54,13 @@ impl PdService {
         Ok(Response::new(answer))
     }
 
-    /// Answers one message of a `QueryRegion` stream.
+    /// Serves one message of a `QueryRegion` stream.
     async fn query_once(
         &self,
         query: pdpb::QueryRegionRequest,
         passed_on: bool,
     ) -> Result<pdpb::QueryRegionResponse, Status> {
-        // A status, not a header: the client would index the empty lists of such an answer.
+        // Fail with a status: after an error header, the client would still index the response's empty lists.
         if let Some(theirs) = self.is_foreign(&query.header) {
             return Err(Status::failed_precondition(answers::cluster_mismatch(
                 &self.place,
@@ -85,7 +84,7 @@ impl PdService {
         Ok(self.answer(request, local, remote).await?.into_inner())
     }
 
-    /// True if a request with this header is meant for another cluster.
+    /// The cluster id in the header, if it is that of another cluster.
     fn is_foreign(&self, header: &Option<pdpb::RequestHeader>) -> Option<u64> {
         let theirs = header.as_ref().map_or(0, |header| header.cluster_id);
         (theirs != 0 && theirs != self.place.cluster().get()).then_some(theirs)
@@ -94,7 +93,7 @@ impl PdService {
 
 type Call<R> = BoxFuture<Result<Response<R>, Status>>;
 
-/// Answers a request for another cluster with an error in the header, as PD does.
+/// Responds to a request for another cluster with an error in the header, as PD does.
 macro_rules! own_cluster {
     ($self:ident, $request:ident, $response:ident) => {
         if let Some(theirs) = $self.is_foreign(&$request.get_ref().header) {
@@ -104,14 +103,14 @@ macro_rules! own_cluster {
     };
 }
 
-/// Has the leader's `PD` service run a method.
+/// Forwards a call to the leader's `PD` service.
 macro_rules! remote {
     ($method:ident) => {
         |mut client, request| Box::pin(async move { client.$method(request).await })
     };
 }
 
-/// Answers a query from the tables of this node.
+/// Serves a call from this node's state.
 macro_rules! local {
     (|$it:ident, $query:ident: $type:ty| $body:expr) => {
         |$it: Self, $query: $type| -> BoxFuture<_> { Box::pin(async move { $body }) }
@@ -127,7 +126,7 @@ impl Pd for PdService {
         &self,
         _: Request<pdpb::GetClusterInfoRequest>,
     ) -> Result<Response<pdpb::GetClusterInfoResponse>, Status> {
-        Err(Status::unimplemented("GetClusterInfo: this server has one mode, PD"))
+        Err(Status::unimplemented("GetClusterInfo: this server only supports PD mode"))
     }
 
     async fn get_members(
@@ -135,7 +134,7 @@ impl Pd for PdService {
         request: Request<pdpb::GetMembersRequest>,
     ) -> Result<Response<pdpb::GetMembersResponse>, Status> {
         own_cluster!(self, request, GetMembersResponse);
-        // TiKV's clients stay with the first node that names a leader, so a node that is cut off must name none.
+        // TiKV's clients keep using the first node that names a leader, so a partitioned node must not name one.
         if Dialect::of_call(request.metadata()).is_tikv() && answers::is_cut_off(&self.place) {
             return Err(ServerError::NotPlacementLeader { leader: None }.status());
         }
@@ -313,7 +312,7 @@ impl Pd for PdService {
         let local = local!(|it, q: pdpb::GetGcStateRequest| {
             it.place.note_gc_poll()?;
             let mut state = it.place.gc_state()?;
-            // There are no keyspaces: what holds for the whole cluster holds for whoever asks.
+            // There are no keyspaces, so the cluster's state applies to every scope.
             state.keyspace_scope = q.keyspace_scope;
             if q.exclude_gc_barriers {
                 state.gc_barriers.clear();
@@ -491,7 +490,7 @@ impl Pd for PdService {
     }
 }
 
-/// One answer for each request, in order.
+/// Sends one response per request, in order.
 fn tso_stream(
     service: PdService,
     requests: Streaming<pdpb::TsoRequest>,

@@ -1,4 +1,4 @@
-//! `SplitRegions`: splits at given keys, whoever leads the ranges that hold them.
+//! `SplitRegions`: splits ranges at the given keys, by sending requests to their leaders.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,22 +13,23 @@ use crate::pd::leaders::{Leaders, Route};
 use crate::place::Place;
 use cribwork_rpc::ServerError;
 
-/// How long one call splits. PD's clients wait 3 s for the answer.
+/// Time limit of one call. PD's clients wait 3 s for the response.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Keys that a leader is asked to split at together: if time runs out meanwhile, none of them counts as done.
+/// Maximum number of keys per request to a leader. If the time limit expires during a request, none of its keys counts
+/// as done.
 const KEYS_AT_ONCE: usize = 64;
-/// Pause before a range is looked up again: by then placement knows of the last split.
+/// Pause before a range is looked up again, so that the placement leader has learned of the last split.
 const PAUSE: Duration = Duration::from_millis(25);
 
-/// What came of the splits that somebody has asked for.
+/// The result of a `SplitRegions` call.
 pub(super) struct Splits {
-    /// How many of the keys a range begins at now, of a hundred.
+    /// The percentage of the keys at which a range now starts.
     pub(super) percentage: u64,
-    /// The ids of these ranges, whoever has made them.
+    /// The ids of those ranges, including any that existed before.
     pub(super) begun: Vec<u64>,
 }
 
-/// A key as the leaders of ranges want it. PD is given it encoded, except by raw clients.
+/// Decodes a key for a range's leader. Clients send encoded keys to PD, except for raw clients.
 fn plain(key: Bytes) -> Bytes {
     match key::decode(&key) {
         Ok(plain) => plain.into(),
@@ -36,10 +37,10 @@ fn plain(key: Bytes) -> Bytes {
     }
 }
 
-/// Splits at `keys`, as many as there is time for: whoever asks again gets the rest done.
+/// Splits at as many of `keys` as the time limit allows. Repeating the call handles the rest.
 ///
 /// # Errors
-/// [`ServerError::Invalid`] for a key that no range can begin at, and for too many of them.
+/// [`ServerError::Invalid`] for an invalid split key, or too many keys.
 pub(super) async fn split(place: &Place, keys: Vec<Bytes>) -> Result<Splits, ServerError> {
     let refuse = |why: String| Err(ServerError::Invalid(why));
     if keys.len() > SPLIT_KEYS_MAX {
@@ -47,7 +48,8 @@ pub(super) async fn split(place: &Place, keys: Vec<Bytes>) -> Result<Splits, Ser
     }
     let mut left: BTreeSet<Bytes> = keys.into_iter().map(plain).collect();
     if let Some(key) = left.iter().find(|key| !(1..=KEY_BYTES_MAX).contains(&key.len())) {
-        return refuse(format!("a split key of {} bytes: 1 to {KEY_BYTES_MAX}", key.len()));
+        let length = key.len();
+        return refuse(format!("a split key has {length} bytes, but must have 1 to {KEY_BYTES_MAX}"));
     }
     let (asked, mut begun) = (left.len(), Vec::new());
     let leaders = Leaders::new(place.clone());
@@ -62,19 +64,20 @@ pub(super) async fn split(place: &Place, keys: Vec<Bytes>) -> Result<Splits, Ser
                     }
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "splits have to wait");
+                    tracing::debug!(%error, "a split failed; retrying");
                     leaders.runtime().sleep(PAUSE).await;
                 }
             }
         }
     };
-    // The answer says how far they got.
+    // After a timeout, the response reports the progress.
     let _ = leaders.runtime().timeout(PATIENCE, work).await;
     let percentage = (begun.len() * 100).checked_div(asked).unwrap_or(0) as u64;
     Ok(Splits { percentage, begun })
 }
 
-/// Splits the range that holds the first of `keys` (plain) there, and at others that it holds; what became of it.
+/// Splits the range that contains the first of the unencoded `keys`, at the keys that it contains. Returns the
+/// resulting ranges.
 async fn split_one_range(
     leaders: &Leaders,
     keys: &BTreeSet<Bytes>,

@@ -102,7 +102,7 @@ fn lookups_at_the_bounds() {
     assert_eq!(scan(&third, &none, 10), [3, 4, 5]);
 }
 
-/// Nobody leads these ranges, so that they stay where they are.
+/// These ranges have no leaders, so they do not move.
 #[test]
 fn ranges_are_scattered_until_they_have_come_to_rest() {
     let life = Life::first(4);
@@ -147,7 +147,7 @@ fn the_number_of_replicas_is_the_one_that_is_set() {
 #[test]
 fn the_safe_point_only_rises() {
     let life = Life::first(1);
-    // By itself the safe point is far behind this.
+    // Left to itself, the safe point is far behind this.
     let ts = recent();
     let raise = |life: &Life, safe_point: u64| {
         let request = pdpb::UpdateGcSafePointRequest { header: None, safe_point: ts + safe_point };
@@ -176,9 +176,9 @@ fn the_safe_point_only_rises() {
     let barriers: Vec<_> =
         state.gc_barriers.iter().map(|it| (&*it.barrier_id, it.barrier_ts)).collect();
     assert_eq!(barriers, [("backup", ts + 20)]);
-    assert_eq!(service(b"backup", 0, 0), 15, "nobody holds it back");
+    assert_eq!(service(b"backup", 0, 0), 15, "no service holds it back");
     let far = raise(&life, 1 << 50);
-    assert!(far < 1 << 40, "what may still be handed out stays above: {far}");
+    assert!(far < 1 << 40, "future timestamps stay above it: {far}");
 }
 
 /// A timestamp from a second ago.
@@ -212,7 +212,7 @@ fn clients_that_look_into_etcd_find_the_safe_point_and_the_members() {
     let url = format!("http://{}", life.plan.stores[0].address);
     assert_eq!(members.len(), 1);
     assert_eq!(members[0].client_urls, [url]);
-    assert!(!members[0].name.is_empty(), "clients pass over members without a name");
+    assert!(!members[0].name.is_empty(), "clients skip members without a name");
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn the_external_timestamp_only_rises_and_outlives_its_leader() {
     let ts = recent();
     assert_eq!([set(&life, ts), set(&life, ts + 5), set(&life, ts + 5)], [Code::Ok; 3]);
     assert_eq!(set(&life, ts), Code::InvalidArgument, "back");
-    assert_eq!(set(&life, ts + (60_000 << 18)), Code::InvalidArgument, "not handed out yet");
+    assert_eq!(set(&life, ts + (60_000 << 18)), Code::InvalidArgument, "not issued yet");
     let life = life.crash();
     assert_eq!(get(&life), ts + 5);
     let settings = life.wait(life.place.config("", None)).unwrap();
@@ -248,7 +248,7 @@ fn services_that_hold_back_the_safe_point_are_bounded() {
             pdpb::UpdateServiceGcSafePointRequest { header: None, service_id, ttl, safe_point };
         life.wait(life.pd().update_service_gc_safe_point(Request::new(request)))
     };
-    // The longest would make a row that no store takes, and stop every replica that applies it.
+    // The longest id would make a row that the engine rejects, which would stop every replica that applies it.
     for length in [0, 257, 20_000] {
         let refused = ask(&life, Bytes::from(vec![b's'; length])).unwrap_err();
         assert_eq!(refused.code(), Code::InvalidArgument, "{length}: {refused}");

@@ -1,6 +1,7 @@
-//! The schedulers' hands: each operator takes its next step, as its range is now, until it is done, makes
-//! no sense any more, or has taken too long. Steps are asked of the range's leader; a step that is lost
-//! or repeated does no harm.
+//! The operator controller: executes operators step by step.
+//!
+//! Each step is computed from the range's current state, until the operator is done, becomes obsolete, or times out.
+//! Steps are sent to the range's leader. A lost or repeated step is harmless.
 
 use std::time::Duration;
 
@@ -17,29 +18,29 @@ use super::forward::forwarded;
 use super::lead::{Lead, Past, Running};
 use cribwork_rpc::ServerError;
 
-/// A transfer that takes longer is given up.
+/// Timeout of a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
-/// A change of replicas that takes longer is given up. Less than a learner without an operator is
-/// kept, so that nobody removes one that is about to vote.
+/// Timeout of a replica change. Shorter than the time after which a learner without an operator is removed, so that a
+/// learner is never removed just before its promotion.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
-/// The same for one whose new replica gets its data all the while.
+/// Timeout of a replica change whose new replica keeps receiving a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(4 * 60 * 60);
-/// Time limit of one step: a learner has to catch up.
+/// Timeout of one step, which may have to wait for a learner to catch up.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Steps of one operator that may fail.
+/// Maximum number of failed steps per operator.
 const FAILURES_MAX: u32 = 5;
-/// How long a range is left alone after something was done to it.
+/// How long the schedulers skip a range after one of its operators has ended.
 const COOL_DOWN: Duration = Duration::from_secs(2);
-/// The same after a merge that did not take place.
+/// The cool-down after a failed merge.
 const MERGE_COOL_DOWN: Duration = Duration::from_secs(30);
-/// After a step, the next look: time for the leader's report to arrive.
+/// Delay from a step to the next scheduling pass: enough for the leader's report to arrive.
 const SOON: Duration = Duration::from_millis(50);
 
-/// A step to be asked of a node.
+/// A step to be sent to a node.
 pub(super) struct Order {
     operator: Operator,
     step: Step,
-    /// Who leads the range.
+    /// The store of the range's leader.
     leader: StoreId,
     replica: Option<(StoreId, ReplicaId)>,
 }
@@ -69,13 +70,13 @@ impl Running {
         }
     }
 
-    /// The last step was taken, or waits for the new replica's data. To wait for that is no failure, and takes as
-    /// long as there is some on its way, up to a point.
+    /// Records that the last step succeeded, or is waiting for the new replica's snapshot. Waiting is not a failure,
+    /// and extends the deadline up to [`SNAPSHOT_TIMEOUT`].
     fn went_on(&mut self, snapshot: Option<&SnapshotOnItsWay>, now: Duration) {
         self.data.clear();
         if let Some(SnapshotOnItsWay { sent_bytes, total_bytes }) = snapshot {
             let (sent, total) = (sent_bytes >> 20, total_bytes >> 20);
-            self.data = format!("; its data is on its way: {sent} MiB, of about {total} MiB");
+            self.data = format!("; sending a snapshot: {sent} MiB of about {total} MiB");
             self.failures = 0;
             self.until = (now + CHANGE_TIMEOUT).min(self.until_with_data);
         }
@@ -83,7 +84,7 @@ impl Running {
 }
 
 impl Lead {
-    /// Takes operators a step further: those that nobody has looked at yet, or all.
+    /// Computes the next step of each operator. With `only_new`, operators that have already had a step are skipped.
     pub(super) fn advance(
         &mut self,
         view: &ClusterView,
@@ -96,7 +97,7 @@ impl Lead {
         for mut running in std::mem::take(&mut self.running) {
             if now >= running.until {
                 let last = running.last.clone();
-                self.end(&running, format!("given up: it took too long; {last}"), now, wall_ms);
+                self.end(&running, format!("cancelled: timed out; {last}"), now, wall_ms);
                 continue;
             }
             if running.asking || (only_new && !running.last.is_empty()) {
@@ -110,7 +111,7 @@ impl Lead {
             let Some(range) = range else {
                 let how = match running.operator {
                     Operator::Merge { .. } => "done",
-                    _ => "given up: the range is gone",
+                    _ => "cancelled: the range no longer exists",
                 };
                 self.end(&running, how.to_owned(), now, wall_ms);
                 continue;
@@ -118,7 +119,7 @@ impl Lead {
             match (next_step(&running.operator, range, view, policy), range.leader) {
                 (Step::Done, _) => self.end(&running, "done".to_owned(), now, wall_ms),
                 (Step::Abort { why }, _) => {
-                    self.end(&running, format!("given up: {why}"), now, wall_ms);
+                    self.end(&running, format!("cancelled: {why}"), now, wall_ms);
                 }
                 (Step::Wait { why }, _) => {
                     running.last = why;
@@ -126,7 +127,7 @@ impl Lead {
                 }
                 (step, leader) => {
                     running.last = describe(&step) + &running.data;
-                    // A step is only ever asked of a leader.
+                    // Only a leader can execute a step.
                     if let Some(leader) = leader {
                         running.asking = true;
                         let (operator, replica) = (running.operator, running.replica);
@@ -139,7 +140,7 @@ impl Lead {
         orders
     }
 
-    /// An operator is over; its range is left alone for a moment.
+    /// Ends an operator and starts the cool-down of its ranges.
     fn end(&mut self, running: &Running, how: String, now: Duration, wall_ms: u64) {
         for range in running.operator.ranges() {
             self.moved.insert(range, now + COOL_DOWN);
@@ -147,7 +148,7 @@ impl Lead {
         self.remember_end(running, &how, wall_ms);
     }
 
-    /// Remembers how an operator has ended.
+    /// Records an operator's result in the history.
     pub(super) fn remember_end(&mut self, running: &Running, how: &str, wall_ms: u64) {
         let range = running.operator.range();
         let decision = Decision {
@@ -188,14 +189,14 @@ impl Lead {
         let tried = if is_transfer || is_merge { 0 } else { FAILURES_MAX };
         let how = match failed {
             None if is_transfer || is_merge => Some("done".to_owned()),
-            Some(why) if running.failures > tried => Some(format!("given up: {why}")),
+            Some(why) if running.failures > tried => Some(format!("cancelled: {why}")),
             _ => None,
         };
         if let Some(how) = how {
             let running = self.running.remove(place);
             self.end(&running, how, now, wall_ms);
             if is_merge && result.is_err() {
-                // Each attempt stops a range for a moment.
+                // Each attempt freezes a range briefly.
                 let until = now + MERGE_COOL_DOWN;
                 self.moved.extend(running.operator.ranges().map(|range| (range, until)));
             }
@@ -204,7 +205,7 @@ impl Lead {
         }
     }
 
-    /// Something has happened that an operator may have waited for.
+    /// Brings the next scheduling pass forward, after an event that an operator may be waiting for.
     pub(super) fn look_soon(&mut self, now: Duration) {
         self.schedule_at = self.schedule_at.min(now + SOON);
     }
@@ -214,25 +215,25 @@ fn describe(step: &Step) -> String {
     let ids =
         |ids: &[ReplicaId]| ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     match step {
-        Step::TransferLeader { to } => format!("its leadership goes to store {to}"),
-        Step::AddLearner { store } => format!("store {store} takes in a replica without a vote"),
+        Step::TransferLeader { to } => format!("transfer leadership to store {to}"),
+        Step::AddLearner { store } => format!("add a learner on store {store}"),
         Step::ChangeMembers { promote, remove } if remove.is_empty() => {
-            format!("replica {} gets a vote", ids(promote))
+            format!("promote replica {} to voter", ids(promote))
         }
         Step::ChangeMembers { promote, remove } if promote.is_empty() => {
-            format!("replica {} goes", ids(remove))
+            format!("remove replica {}", ids(remove))
         }
         Step::ChangeMembers { promote, remove } => {
-            format!("replica {} gets a vote, {} goes", ids(promote), ids(remove))
+            format!("promote replica {} to voter and remove {}", ids(promote), ids(remove))
         }
-        Step::Merge { into } => format!("range {into} absorbs it"),
+        Step::Merge { into } => format!("merge into range {into}"),
         Step::Wait { why } | Step::Abort { why } => why.clone(),
         Step::Done => "done".to_owned(),
     }
 }
 
 impl Place {
-    /// Asks the leader's node at once. Transfers are repeated with the answer to its next heartbeat.
+    /// Sends a step to the leader's node at once. Transfers are repeated in that node's next heartbeat response.
     pub(super) fn carry_out(&self, order: Order) {
         let place = self.clone();
         let is_transfer = matches!(order.step, Step::TransferLeader { .. });
@@ -244,7 +245,7 @@ impl Place {
         self.parts().runtime.spawn(Box::pin(async move {
             let runtime = &place.parts().runtime;
             let asked = runtime.timeout(STEP_TIMEOUT, place.ask(&order)).await;
-            let late = Err(ServerError::Timeout { what: "a step of an operator" });
+            let late = Err(ServerError::Timeout { what: "an operator step" });
             let result = asked.unwrap_or(late);
             if let Err(error) = &result {
                 let metrics = &place.parts().metrics;
@@ -253,15 +254,15 @@ impl Place {
                     false => metrics.changes_failed.inc(),
                 };
                 let (range, step) = (order.operator.range(), describe(&order.step));
-                tracing::info!(%range, step, %error, "a step of an operator failed");
+                tracing::info!(%range, step, %error, "an operator step failed");
             }
             let at = (runtime.now(), runtime.wall_ms());
-            // An error means that this node does not lead placement any more.
+            // An error means that this node is no longer the placement leader.
             let _ = place.with_lead(|lead| lead.answered(&order, &result, at));
         }));
     }
 
-    /// Has one step taken. What is on its way to a new replica comes back if the step has to wait for that.
+    /// Executes one step. Returns the progress of a new replica's snapshot if the step has to wait for it.
     async fn ask(&self, order: &Order) -> Result<Option<SnapshotOnItsWay>, ServerError> {
         let range = order.operator.range();
         let (cluster_id, range_id) = (self.cluster().get(), range.get());
@@ -285,8 +286,8 @@ impl Place {
         Ok(client.change_replicas(forwarded(request)).await?.into_inner().snapshot)
     }
 
-    /// The id of an operator's new replica on `store`: one for all attempts, so that a repeated one finds the
-    /// replica there and makes no second one.
+    /// The id of an operator's new replica on `store`. All attempts use the same id, so that a retry finds the existing
+    /// replica instead of creating a second one.
     async fn replica_id(&self, order: &Order, store: StoreId) -> Result<ReplicaId, ServerError> {
         if let Some((_, id)) = order.replica.filter(|(at, _)| *at == store) {
             return Ok(id);
@@ -306,7 +307,7 @@ impl Place {
         Ok(self.parts().addresses.get(store).ok_or_else(unknown)?.address)
     }
 
-    /// Has `from` hand the leadership of `range` to `to`.
+    /// Asks `from` to transfer the leadership of `range` to `to`.
     pub(crate) async fn order_transfer(
         &self,
         range: RangeId,
@@ -339,8 +340,8 @@ mod tests {
             running.went_on(Some(&snapshot), now);
             assert_eq!(running.failures, 0);
         }
-        assert_eq!(now, SNAPSHOT_TIMEOUT, "and no longer than this");
-        assert!(running.data.contains("3 MiB, of about 9 MiB"), "{}", running.data);
+        assert_eq!(now, SNAPSHOT_TIMEOUT, "but no longer than this");
+        assert!(running.data.contains("3 MiB of about 9 MiB"), "{}", running.data);
         running.went_on(None, now);
         assert_eq!(running.data, "");
     }

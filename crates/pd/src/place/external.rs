@@ -1,5 +1,5 @@
-//! The external timestamp: one snapshot for all clients that are told to read as of then (`tidb_external_ts`).
-//! Placement only keeps it.
+//! The external timestamp: a snapshot shared by all clients that are configured to read at it (`tidb_external_ts`). The
+//! placement driver only stores it.
 
 use super::Place;
 use super::lead::Lead;
@@ -7,22 +7,22 @@ use super::rows;
 use cribwork_rpc::ServerError;
 
 impl Place {
-    /// The external timestamp; 0 as long as nobody has set it.
+    /// The external timestamp; 0 if it was never set.
     pub(crate) fn external_ts(&self) -> Result<u64, ServerError> {
         self.with_lead(|lead| lead.settings.external_ts())
     }
 
-    /// Moves the external timestamp to `ts`: never back, nor above all that were handed out.
+    /// Advances the external timestamp to `ts`.
     ///
     /// # Errors
-    /// [`ServerError::Invalid`] for one that it may not move to.
+    /// [`ServerError::Invalid`] if `ts` is below the current value, or above the newest timestamp issued.
     pub(crate) async fn set_external_ts(&self, ts: u64) -> Result<(), ServerError> {
         let newest = self.take_timestamps(1).await?.get();
         let plan = |lead: &Lead| {
             let last = lead.settings.external_ts();
             if !(last..=newest).contains(&ts) {
                 let why =
-                    format!("external timestamp {ts}: it may move up from {last} to {newest}");
+                    format!("external timestamp {ts} is not between {last} and {newest}");
                 return Err(ServerError::Invalid(why));
             }
             let settings = lead.settings.with_external_ts(ts);

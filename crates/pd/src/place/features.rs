@@ -1,5 +1,5 @@
-//! Which features the cluster may use: stores say what their builds know, and the level rises with the last,
-//! unless the setting `hold_features` is on.
+//! The cluster's feature level. Stores report the level that their builds support, and the cluster's level rises once
+//! all of them support a higher one, unless the setting `hold_features` is on.
 
 use cribwork_placement::{PlacementPolicy, StoreState, common_level};
 use cribwork_types::{Feature, FeatureLevel, StoreId};
@@ -10,14 +10,14 @@ use super::rows;
 use cribwork_rpc::{ServerError, StoreInfo};
 
 impl Lead {
-    /// What the stores that are not gone for good have said last.
+    /// The last reported feature level of each store that is not decommissioned.
     fn known(&self) -> impl Iterator<Item = (StoreId, Option<FeatureLevel>)> {
         let stays = |info: &&StoreInfo| info.state != StoreState::Decommissioned;
         let stores = self.stores.values().filter(stays);
         stores.map(move |info| (info.id, self.heard.get(&info.id).map(|heard| heard.features)))
     }
 
-    /// The level that the cluster could be at. Whatever stores say, this node reads the tables.
+    /// The highest level that the cluster could use. Never above this build's, because this node must read the tables.
     fn common_level(&self) -> FeatureLevel {
         if self.settings.holds_features() {
             return self.features;
@@ -26,7 +26,7 @@ impl Lead {
         common_level(self.features, said.chain([Some(FeatureLevel::OWN)]))
     }
 
-    /// Refuses what not every store can read.
+    /// Rejects a feature that not every store supports.
     pub(super) fn check_feature(&self, feature: Feature) -> Result<(), ServerError> {
         if self.features.has(feature) {
             return Ok(());
@@ -36,7 +36,7 @@ impl Lead {
         Err(ServerError::NotAgreed { feature, stores: stores.collect() })
     }
 
-    /// Refuses a build that cannot read what the others have written, or may write at any time.
+    /// Rejects a build that cannot read what the other nodes have written or may write at any time.
     pub(super) fn check_build(&self, knows: FeatureLevel) -> Result<(), ServerError> {
         match knows < self.features {
             true => Err(ServerError::OldBuild { knows, needed: self.features }),
@@ -44,7 +44,7 @@ impl Lead {
         }
     }
 
-    /// What the schedulers may do.
+    /// The scheduling policy, without the features that the cluster cannot use yet.
     pub(super) fn policy(&self) -> PlacementPolicy {
         let mut policy = self.settings.policy();
         if !self.features.has(Feature::Merge) {
@@ -55,12 +55,12 @@ impl Lead {
 }
 
 impl Place {
-    /// Which features may be used: all stores know them.
+    /// The feature level that all stores support.
     pub(crate) fn features(&self) -> Result<FeatureLevel, ServerError> {
         self.with_lead(|lead| lead.features)
     }
 
-    /// Raises the level, if all stores know more by now.
+    /// Raises the feature level if all stores now support a higher one.
     pub(super) async fn agree_on_features(&self) -> Result<(), ServerError> {
         if self.with_lead(|lead| lead.common_level() == lead.features)? {
             return Ok(());
@@ -71,7 +71,7 @@ impl Place {
             Ok((news.then(|| rows::features(level)).into_iter().collect(), level))
         };
         let level = self.change(plan, |lead, level| lead.features = *level).await?;
-        tracing::info!(%level, "all nodes know these features: they may be used");
+        tracing::info!(%level, "raised the feature level, which all nodes now support");
         Ok(())
     }
 }

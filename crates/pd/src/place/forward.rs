@@ -1,4 +1,4 @@
-//! Answering for placement on any node: by leading it, or by asking the node that does, once.
+//! Serves placement requests on any node: locally on the placement leader, and by forwarding over one hop elsewhere.
 
 use std::time::Duration;
 
@@ -10,34 +10,33 @@ use tonic::metadata::MetadataValue;
 use super::Place;
 use cribwork_rpc::ServerError;
 
-/// Metadata of a request that was passed on: its receiver leads or refuses.
+/// Metadata key of a forwarded request. Its receiver either serves it as leader or rejects it.
 pub(crate) const FORWARDED_METADATA: &str = "cribwork-forwarded";
-/// How long a request is kept while placement has no leader.
+/// How long a request is retried while there is no placement leader.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(25);
-/// Time limit of one forwarded call. A client gives a call two seconds in all, so a paused leader must
-/// not use them up.
+/// Timeout of one forwarded call. A client allows two seconds in total, and a paused leader must not use them up.
 const CALL_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// Marks a request as passed on.
+/// Marks a request as forwarded.
 pub(crate) fn forwarded<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(FORWARDED_METADATA, MetadataValue::from_static("1"));
     request
 }
 
-/// True if another node passed this request on.
+/// True if another node forwarded this request.
 pub fn is_forwarded<T>(request: &Request<T>) -> bool {
     request.metadata().contains_key(FORWARDED_METADATA)
 }
 
 impl Place {
-    /// Runs `local` if this node leads placement, else `remote` with the leader's address, again
-    /// while neither answers, within a limit.
+    /// Runs `local` if this node is the placement leader, and otherwise `remote` with the leader's address. Retries
+    /// transient errors for a limited time.
     ///
     /// # Errors
-    /// The last error met.
+    /// The last error.
     pub(crate) async fn route<T, L, R>(
         &self,
         passed_on: bool,
@@ -52,7 +51,7 @@ impl Place {
         self.route_slow(passed_on, CALL_TIMEOUT, local, remote).await
     }
 
-    /// As [`Place::route`] for work that takes the leader up to `limit`.
+    /// Like [`Place::route`], for requests that may take the leader up to `limit`.
     pub(crate) async fn route_slow<T, L, R>(
         &self,
         passed_on: bool,
@@ -117,9 +116,9 @@ impl Place {
     }
 }
 
-/// Whom to ask: the leader, if one is known, the first time; else, and from then on, the members, and then
-/// all others, in turn. Whoever is thought to lead may not any more, and members may have moved while this
-/// store was away.
+/// Chooses the store to forward to. The first attempt goes to the known leader, if there is one. Other attempts rotate
+/// through the members and then all other stores, because the known leader may be stale, and the membership may have
+/// changed while this store was down.
 fn whom_to_ask(
     attempt: usize,
     own: StoreId,

@@ -1,21 +1,21 @@
-//! How far garbage collection may go.
+//! The GC safe point: how far garbage collection may go.
 //!
 //! ```text
-//!  wanted: now - the life time (`retention`), or what a client asks for, held back by services
-//!     | heartbeat's answer
+//!  target: now - GC life time (`retention`), or a client's request; limited by service safe points
+//!     | heartbeat response
 //!     v
-//!  each range's leader resolves what has locks up to there, and reports when it sees none
+//!  each range's leader resolves the locks up to the target, and reports when none are left
 //!     |
 //!     v
-//!  everywhere: the lowest of these reports  --heartbeat's answer-->  versions up to there are collected
+//!  resolved_ts: the minimum of these reports  --heartbeat response-->  versions up to it are collected
 //! ```
 //!
-//! Whoever meets a lock asks the transaction's primary what became of it, and the primary may lie in any range. So no
-//! range forgets that before no range has a lock that could raise the question.
+//! A reader that finds a lock looks up the transaction's status at its primary key, which may be in any range. So no
+//! range may collect that status while any range still has a lock of the transaction.
 //!
-//! Invariant: a transaction that committed at or below `everywhere` has no lock anywhere, and gets none. It had all of
-//! them before it took its commit timestamp, which was handed out before the wanted point was set; and a late
-//! copy of a prewrite finds the transaction's own record, or is older than the range's safe point, and is refused.
+//! Invariant: a transaction that committed at or below `resolved_ts` has no locks, and cannot get new ones. It held all
+//! its locks before it took its commit timestamp, which was issued before the target was set. A delayed duplicate of a
+//! prewrite is rejected: it either finds the transaction's commit record, or is older than the range's safe point.
 
 use std::collections::BTreeMap;
 
@@ -30,27 +30,28 @@ use super::lead::Lead;
 use super::rows::{self, ServicePoint};
 use cribwork_rpc::ServerError;
 
-/// Longest name of a service that holds garbage collection back, bytes.
+/// Maximum length of a service id, in bytes.
 const SERVICE_BYTES_MAX: usize = 256;
-/// Most services that hold garbage collection back at a time.
+/// Maximum number of service safe points.
 const SERVICES_MAX: usize = 256;
 
-/// The life time of versions under [`Quirk::BriefVersions`], milliseconds.
+/// The GC life time under [`Quirk::BriefVersions`], in milliseconds.
 const BRIEF_LIFE_MS: u64 = 300;
-/// The safe point moves by itself in so many steps a life time.
+/// The safe point advances automatically this many times per GC life time.
 const STEPS_A_LIFE: u64 = 10;
 
-/// Up to which timestamp the leader of each range has seen no locks. In memory only: a new leader of placement
-/// hears it all anew.
+/// The timestamp up to which each range has resolved its locks. Kept in memory only: a new placement leader collects
+/// the reports again.
 #[derive(Default)]
 pub(super) struct Unlocked {
-    /// With the range's version then: for more keys than it had, it says nothing.
+    /// The range's epoch version at the time of the report, and the timestamp. A report covers only the keys of that
+    /// version.
     ranges: BTreeMap<RangeId, (u64, Timestamp)>,
     everywhere: Timestamp,
 }
 
 impl Unlocked {
-    /// A range's leader has seen no lock up to `ts`. What another leader has seen before holds on.
+    /// Records that a range has no locks up to `ts`. A higher report of an earlier leader remains valid.
     pub(super) fn report(&mut self, range: RangeId, version: u64, ts: Timestamp) {
         let known = self.ranges.entry(range).or_insert((version, ts));
         match version.cmp(&known.0) {
@@ -60,12 +61,12 @@ impl Unlocked {
         }
     }
 
-    /// Up to which timestamp no range has a lock.
+    /// The timestamp up to which no range has a lock.
     pub(super) fn everywhere(&self) -> Timestamp {
         self.everywhere
     }
 
-    /// Looks whether all of the key space has got further.
+    /// Advances the cluster-wide minimum if current reports cover the whole keyspace.
     fn look(&mut self, map: &RangeMap) {
         self.ranges.retain(|range, _| map.get_by_id(*range).is_some());
         let (mut lowest, mut end) = (Timestamp::MAX, Some(Bytes::new()));
@@ -78,27 +79,27 @@ impl Unlocked {
             lowest = lowest.min(*ts);
             end = Some(range.span.end.clone()).filter(|end| !end.is_empty());
         }
-        // A map that ends early has a hole.
+        // A directory that ends before the keyspace does has a gap.
         if end.is_none() {
             self.everywhere = self.everywhere.max(lowest);
         }
     }
 }
 
-/// How far services let the safe point go.
+/// The lowest unexpired service safe point.
 fn held_back(lead: &Lead, now_ms: u64) -> Timestamp {
     let live = lead.services.iter().filter(|point| point.expires_ms > now_ms);
     live.map(|point| Timestamp(point.safe_point)).min().unwrap_or(Timestamp::MAX)
 }
 
-/// Where the safe point goes if `to` is asked for. Timestamps that may yet be handed out stay above it.
+/// The new safe point if `to` is requested. It stays below every timestamp that may still be issued.
 fn raised(lead: &Lead, to: Timestamp, now_ms: u64) -> Timestamp {
     let to = to.min(held_back(lead, now_ms)).min(lead.tso.floor().prev());
     to.max(Timestamp(lead.safe_point))
 }
 
 impl Place {
-    /// Moves the safe point on with time, and looks how far the ranges have followed.
+    /// Advances the safe point with time, and checks how far the ranges have resolved their locks.
     pub(super) async fn look_for_garbage(&self) {
         let (now, now_ms) = (self.parts().runtime.now(), self.time_ms());
         let due = self.with_lead(|lead| {
@@ -109,7 +110,7 @@ impl Place {
                 true => BRIEF_LIFE_MS,
                 false => lead.life_time(now, now_ms).as_millis() as u64,
             };
-            // By the oracle's time: where nobody takes timestamps, there is nothing to collect.
+            // Uses the oracle's time: if no timestamps are issued, there is nothing to collect.
             let end_ms = lead.tso.floor().physical_ms().saturating_sub(life_ms);
             let before_ms = Timestamp(lead.safe_point).physical_ms();
             let to = Timestamp::new(end_ms, 0);
@@ -121,12 +122,11 @@ impl Place {
         if let Ok(Some(to)) = due
             && let Err(error) = self.raise_safe_point(to.get()).await
         {
-            tracing::debug!(%error, "the safe point of garbage collection stays for now");
+            tracing::debug!(%error, "cannot advance the GC safe point yet");
         }
     }
 
-    /// Moves the garbage collection safe point up to `to`, or as far as services that hold it back allow; the point
-    /// then.
+    /// Advances the GC safe point to `to`, or as far as the service safe points allow. Returns the new safe point.
     pub(crate) async fn raise_safe_point(&self, to: u64) -> Result<u64, ServerError> {
         let now_ms = self.time_ms();
         let raise = |lead: &Lead| {
@@ -137,7 +137,7 @@ impl Place {
         self.change(raise, |lead, now| lead.safe_point = *now).await
     }
 
-    /// Everything that is known of garbage collection.
+    /// The safe points and GC barriers, in PD's format.
     pub(crate) fn gc_state(&self) -> Result<pdpb::GcState, ServerError> {
         let now_ms = self.time_ms();
         self.with_lead(|lead| {
@@ -156,8 +156,8 @@ impl Place {
         })
     }
 
-    /// Notes a service's safe point for `ttl_s` seconds (none or less removes it); the smallest of
-    /// all services. One below the cluster's comes too late: it is not noted, and the answer is that.
+    /// Sets a service safe point for `ttl_s` seconds, or removes it if `ttl_s` is not positive. Returns the minimum
+    /// over all services. A point below the cluster's safe point is not recorded, and the cluster's is returned.
     pub(crate) async fn service_safe_point(
         &self,
         service: Bytes,
@@ -165,7 +165,10 @@ impl Place {
         safe_point: u64,
     ) -> Result<u64, ServerError> {
         if service.is_empty() || service.len() > SERVICE_BYTES_MAX {
-            let why = format!("a service id of {} bytes: 1 to {SERVICE_BYTES_MAX}", service.len());
+            let why = format!(
+                "the service id has {} bytes, but must have 1 to {SERVICE_BYTES_MAX}",
+                service.len()
+            );
             return Err(ServerError::Invalid(why));
         }
         let now_ms = self.time_ms();
@@ -181,7 +184,7 @@ impl Place {
             let mut services: Vec<_> =
                 live.into_iter().filter(|old| old.service != point.service).cloned().collect();
             if services.len() >= SERVICES_MAX {
-                let why = format!("{SERVICES_MAX} services hold garbage collection back already");
+                let why = format!("there are already {SERVICES_MAX} service safe points");
                 return Err(ServerError::Invalid(why));
             }
             let mut news: Vec<_> = over.iter().map(|old| rows::no_service(&old.service)).collect();
@@ -233,18 +236,18 @@ mod tests {
             unlocked.everywhere().get()
         };
         unlocked.report(RangeId(1), 1, Timestamp(50));
-        assert_eq!(everywhere(&mut unlocked, Some(range(1, 1, "", "m"))), 0, "a hole at the end");
-        assert_eq!(everywhere(&mut unlocked, Some(range(2, 1, "m", ""))), 0, "2 has said nothing");
+        assert_eq!(everywhere(&mut unlocked, Some(range(1, 1, "", "m"))), 0, "a gap at the end");
+        assert_eq!(everywhere(&mut unlocked, Some(range(2, 1, "m", ""))), 0, "2 has not reported");
         unlocked.report(RangeId(2), 1, Timestamp(40));
         assert_eq!(everywhere(&mut unlocked, None), 40);
-        // A new leader has not looked yet, which undoes nothing.
+        // A new leader that has not scanned for locks yet does not undo the earlier report.
         unlocked.report(RangeId(2), 1, Timestamp::ZERO);
         unlocked.report(RangeId(1), 1, Timestamp(60));
         unlocked.report(RangeId(2), 1, Timestamp(60));
-        // But for the keys that 1 takes in, its word was not given.
+        // But range 1's report does not cover the keys that it gains.
         assert_eq!(everywhere(&mut unlocked, Some(range(1, 2, "", "t"))), 40);
         unlocked.report(RangeId(1), 2, Timestamp(70));
-        assert_eq!(everywhere(&mut unlocked, None), 40, "2 is another one, too");
+        assert_eq!(everywhere(&mut unlocked, None), 40, "range 2 has changed too");
         assert_eq!(everywhere(&mut unlocked, Some(range(3, 3, "t", ""))), 40);
         unlocked.report(RangeId(3), 3, Timestamp(65));
         assert_eq!(everywhere(&mut unlocked, None), 65);

@@ -1,7 +1,7 @@
-//! Replicas that comparisons have found to differ from the others of their range.
+//! Tracks and replaces replicas that a consistency check found to be inconsistent with the rest of their range.
 //!
-//! What is known of them is in memory only: here, and on all stores, which tell a new leader of placement. The
-//! placement group itself is not healed: who would decide about it is a part of it.
+//! The list is in memory only: on the placement leader, and on all stores, which report it to a new leader. Replicas of
+//! the placement group are not replaced, because the leader that would decide is itself one of them.
 
 use cribwork_placement::{ClusterView, Decision, Differing, HEAL, Operator, PlacementPolicy, heal};
 use cribwork_proto::cribwork::admin::{ReportDifferingRequest, ReportDifferingResponse};
@@ -12,12 +12,12 @@ use super::forward::forwarded;
 use super::lead::Lead;
 use cribwork_rpc::ServerError;
 
-/// Ranges with such a replica that are remembered. Others are found again later.
+/// Maximum number of tracked replicas. A later consistency check finds the others again.
 const KNOWN_MAX: usize = 1024;
-/// So many of them are looked at in one go: each costs a walk over all ranges.
+/// Maximum number of replicas considered per scheduling pass. Each costs a scan of all ranges.
 const LOOKS_MAX: usize = 64;
 
-/// What is known of a replica, as nodes tell each other.
+/// The wire form of an inconsistent replica.
 fn told(found: &Differing) -> ReportDifferingRequest {
     ReportDifferingRequest {
         cluster_id: 0,
@@ -39,7 +39,7 @@ impl Lead {
         let missing = || ServerError::NotFound(format!("replica {id} of range {range}"));
         let replica = entry.and_then(|entry| entry.descriptor.replica(id)).ok_or_else(missing)?;
         if self.differing.len() >= KNOWN_MAX && !self.differing.contains_key(&range) {
-            return Err(ServerError::Busy { what: "the list of replicas that differ" });
+            return Err(ServerError::Busy { what: "the list of inconsistent replicas" });
         }
         let agreeing = ask.agreeing.iter().copied().map(ReplicaId).collect();
         let found = Differing { range, replica, agreeing, index: ask.index };
@@ -47,22 +47,23 @@ impl Lead {
         Ok(())
     }
 
-    /// A store repeats what it was told last, maybe by an earlier leader of placement.
+    /// Restores entries from a store's copy of the list, which may come from an earlier placement leader.
     pub(super) fn recall_differing(&mut self, known: &[ReportDifferingRequest]) {
         for ask in known {
             if !self.differing.contains_key(&RangeId(ask.range)) {
-                // A replica that has gone since is nobody's concern.
+                // A replica that has been removed since is ignored.
                 let _ = self.note_differing(ask);
             }
         }
     }
 
-    /// What stores are told.
+    /// The list that is sent to the stores.
     pub(super) fn all_differing(&self) -> Vec<ReportDifferingRequest> {
         self.differing.values().map(told).collect()
     }
 
-    /// What is done about them now, which is in the view afterwards. One is replaced at a time.
+    /// Returns the decisions for inconsistent replicas, and adds their operators to `view`. Only one replica is
+    /// replaced at a time.
     pub(super) fn heal(
         &mut self,
         view: &mut ClusterView,
@@ -101,19 +102,19 @@ impl Lead {
 }
 
 impl Place {
-    /// Tells that a replica differs from the others of its range.
+    /// Reports that a replica is inconsistent with the others of its range.
     ///
     /// # Errors
-    /// [`ServerError`] if placement has no leader for long, or knows no such replica.
+    /// [`ServerError`] if there is no placement leader for too long, or it does not know the replica.
     pub async fn report_differing(&self, found: &Differing) -> Result<(), ServerError> {
         let request = ReportDifferingRequest { cluster_id: self.cluster().get(), ..told(found) };
         self.serve_report_differing(request, false).await.map(drop)
     }
 
-    /// Tells that all replicas of a range are equal, of which one was known to differ.
+    /// Reports that a range with a known inconsistent replica is consistent again.
     ///
     /// # Errors
-    /// [`ServerError`] if placement has no leader for long.
+    /// [`ServerError`] if there is no placement leader for too long.
     pub async fn report_equal(&self, range: RangeId) -> Result<(), ServerError> {
         let request = ReportDifferingRequest {
             cluster_id: self.cluster().get(),
@@ -123,6 +124,7 @@ impl Place {
         self.serve_report_differing(request, false).await.map(drop)
     }
 
+    /// Serves the `ReportDiffering` RPC. A request that was already forwarded is not forwarded again.
     pub async fn serve_report_differing(
         &self,
         request: ReportDifferingRequest,

@@ -1,4 +1,4 @@
-//! What the placement leader holds in memory, how it comes to it, and how it changes it.
+//! The placement leader's in-memory state: how it is loaded, and how changes are persisted.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,139 +18,141 @@ use super::settings::Settings;
 use super::view::Findings;
 use cribwork_rpc::{ServerError, StoreInfo};
 
-/// What a store said of itself last.
+/// The statistics from a store's last heartbeat.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Heard {
-    /// Runtime clock.
+    /// When the heartbeat arrived, by the runtime clock.
     pub(super) at: Duration,
     pub(super) leaders: u64,
     pub(super) replicas: u64,
     pub(super) used_bytes: u64,
     pub(super) capacity_bytes: u64,
-    /// It takes no new data.
+    /// The store rejects new data.
     pub(super) disk_full: bool,
-    /// How long a sync takes there lately.
+    /// Recent duration of a disk sync.
     pub(super) sync_ms: Option<u64>,
-    /// It does not believe its wall clock.
+    /// The store considers its wall clock wrong.
     pub(super) wrong_clock: bool,
-    /// What its build knows.
+    /// The feature level that its build supports.
     pub(super) features: FeatureLevel,
-    /// It has told this leader of all its ranges.
+    /// The store has reported all its ranges to this leader.
     pub(super) full: bool,
 }
 
-/// From this count on, a request for timestamps is paced. Smaller ones would need 256,000 requests a second to outrun the clock.
+/// Timestamp requests with at least this count are paced. Smaller ones would need 256,000 requests per second to outrun
+/// the clock.
 const LARGE_COUNT: u32 = 1024;
-/// The pause before each such request: twice the time that it may use up.
+/// The pause before each such request: twice the time that it may consume.
 const LARGE_COUNT_PAUSE: Duration = Duration::from_millis(2);
 
-/// Least time between two steps of timestamps that are ahead of the clock. A shorter step would be lost to rounding.
+/// Minimum interval between two advances of an oracle that is ahead of the clock. A shorter step would be lost to
+/// rounding.
 const ADVANCE_PERIOD: Duration = Duration::from_millis(20);
 
-/// Decisions that are remembered for those who ask why.
+/// Maximum number of history records, which `explain` shows.
 const HISTORY_MAX: usize = 512;
 
-/// A decision, or what became of one: that decides nothing.
+/// History record of a scheduling decision or its result. A result's `decision` has no operator.
 #[derive(Clone, Debug)]
 pub(super) struct Past {
-    /// Wall clock.
+    /// Wall clock, in Unix milliseconds.
     pub(super) at_ms: u64,
     pub(super) decision: Decision,
-    /// What began or ended, if anything did.
+    /// The operator that started or ended, if any.
     pub(super) operator: Option<Operator>,
-    /// Stores that took part in it.
+    /// The stores involved.
     pub(super) stores: Vec<StoreId>,
 }
 
 impl Past {
-    /// True if it is about `range`, alone or with another one.
+    /// True if the record involves `range`.
     pub(super) fn concerns(&self, range: RangeId) -> bool {
         let operator = self.operator.iter();
         self.decision.subject == range || operator.flat_map(Operator::ranges).any(|it| it == range)
     }
 }
 
-/// An operator that is under way.
+/// An operator in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Running {
     pub(super) operator: Operator,
-    /// Stores that take part in it. After a merge, nobody could tell any more.
+    /// The stores involved. Saved here because they cannot be looked up after a merge.
     pub(super) stores: Vec<StoreId>,
     pub(super) scheduler: &'static str,
-    /// Runtime clock.
+    /// When the operator times out, by the runtime clock.
     pub(super) until: Duration,
-    /// The same if its new replica gets data until then.
+    /// How far `until` can be extended while its new replica is receiving a snapshot.
     pub(super) until_with_data: Duration,
-    /// Where its new replica lives, and its id, once there is one.
+    /// The store and id of its new replica, once the id is allocated.
     pub(super) replica: Option<(StoreId, ReplicaId)>,
-    /// A step was asked for and has not been answered.
+    /// A step was requested and has no response yet.
     pub(super) asking: bool,
-    /// Steps that failed.
+    /// Number of failed steps.
     pub(super) failures: u32,
-    /// How the last step went, in words.
+    /// Description of the last step and its result.
     pub(super) last: String,
-    /// How far the data of its new replica has got, in words that follow those of a step.
+    /// Progress of the snapshot to its new replica, as a suffix for the step's description.
     pub(super) data: String,
 }
 
-/// The tables, in memory.
+/// The placement leader's state: a cache of the persistent tables, and what it has learned since it took over.
 pub(super) struct Lead {
     pub(super) term: u64,
     pub(super) ids: IdAllocator,
     pub(super) tso: Tso,
-    /// Runtime clock: up to when the passing of time has been applied to `tso`.
+    /// Up to when elapsed time has been applied to `tso`, by the runtime clock.
     tso_advanced: Duration,
     pub(super) safe_point: u64,
     pub(super) services: Vec<ServicePoint>,
-    /// When client-go last asked for the safe point, runtime clock.
+    /// When client-go last polled the GC safe point, by the runtime clock.
     pub(super) gc_polled_at: Option<Duration>,
-    /// Which locks there are none of, by range.
+    /// How far each range has resolved its locks.
     pub(super) unlocked: Unlocked,
     pub(super) stores: BTreeMap<StoreId, StoreInfo>,
-    /// Which process registered a store that joined later.
+    /// The process instance that registered each store.
     pub(super) newcomers: BTreeMap<StoreId, u64>,
-    /// When this leader gave a store its id, runtime clock.
+    /// When this leader allocated each store's id, by the runtime clock.
     pub(super) arrived: BTreeMap<StoreId, Duration>,
     pub(super) heard: BTreeMap<StoreId, Heard>,
-    /// What the last poll of the stores found.
+    /// The results of the last poll of the stores.
     pub(super) findings: Findings,
-    /// Stores that lead nothing because their disks are slow.
+    /// The stores whose leaders are evicted because their disks are slow.
     pub(super) slow_disks: SlowDisks,
     pub(super) directory: Directory,
     pub(super) sizes: BTreeMap<RangeId, u64>,
-    /// Why ranges that are too large are not split.
+    /// Why oversized ranges cannot be split.
     pub(super) kept_whole: BTreeMap<RangeId, String>,
-    /// What ranges serve, as [`RangeView::load`]. Of a range whose leader is new, what the last one said.
+    /// The load of each range, as [`RangeView::load`]. After a leader change, it is the previous leader's figure.
     pub(super) loads: BTreeMap<RangeId, u64>,
-    /// Why ranges that serve too much are not split.
+    /// Why overloaded ranges cannot be split.
     pub(super) busy_whole: BTreeMap<RangeId, String>,
-    /// When this leader last saw a range's descriptor change, runtime clock.
+    /// When this leader last saw each range's descriptor change, by the runtime clock.
     pub(super) changed: BTreeMap<RangeId, Duration>,
-    /// When this leader last saw a range lose keys to a split, or come to be, runtime clock.
+    /// When this leader last saw each range split or created, by the runtime clock.
     pub(super) cut: BTreeMap<RangeId, Duration>,
     pub(super) settings: Settings,
-    /// What all stores know.
+    /// The feature level that all stores support.
     pub(super) features: FeatureLevel,
-    /// The placement group itself, as of the last look.
+    /// The placement group itself, as of the last scheduling pass.
     pub(super) group: Option<RangeView>,
-    /// Runtime clock of the take-over: nobody is silent for longer than this leader listens.
+    /// When this leader took over, by the runtime clock. No store counts as silent since before then.
     pub(super) since: Duration,
-    /// What was decided lately, oldest first.
+    /// Recent decisions and their results, oldest first.
     pub(super) history: VecDeque<Past>,
     pub(super) running: Vec<Running>,
-    /// Merges that are under way, by name.
+    /// Merges in progress, by id.
     pub(super) merges: BTreeMap<u64, MergeRow>,
-    /// Those that this leader is driving.
+    /// The merges that a task of this leader is driving.
     pub(super) driven: BTreeSet<u64>,
-    /// Ranges moved lately, until when they are left alone.
+    /// Recently moved ranges, with the end of their cool-down.
     pub(super) moved: BTreeMap<RangeId, Duration>,
-    /// Replicas that differ from the others, one a range.
+    /// Inconsistent replicas, at most one per range.
     pub(super) differing: BTreeMap<RangeId, Differing>,
-    /// Replacements of such replicas that have begun and were not counted yet.
+    /// Replacements of inconsistent replicas that have started but are not yet counted in the metric.
     pub(super) replacements: u64,
-    /// Ranges that are to go apart.
+    /// The ranges that are being scattered.
     pub(super) scattering: Scattering,
-    /// Runtime clock of the next look at the cluster.
+    /// When the next scheduling pass is due, by the runtime clock.
     pub(super) schedule_at: Duration,
 }
 
@@ -198,7 +200,7 @@ impl Lead {
         }
     }
 
-    /// The oracle, moved on by the time that has passed if it is ahead of the clock.
+    /// The timestamp oracle, advanced by the elapsed time if it is ahead of the clock.
     fn advanced_tso(&mut self, now: Duration, now_wall_ms: u64) -> &mut Tso {
         let elapsed = now.saturating_sub(self.tso_advanced);
         if elapsed >= ADVANCE_PERIOD {
@@ -208,7 +210,7 @@ impl Lead {
         &mut self.tso
     }
 
-    /// Remembers a decision, or what became of one.
+    /// Adds a record to the history, and drops the oldest one if the history is full.
     pub(super) fn remember(&mut self, past: Past) {
         if self.history.len() == HISTORY_MAX {
             self.history.pop_front();
@@ -216,12 +218,12 @@ impl Lead {
         self.history.push_back(past);
     }
 
-    /// How the last operator that wanted the same has ended, in words.
+    /// Describes how the last identical operator ended.
     pub(super) fn last_end(&self, operator: Operator) -> &str {
         let ended =
             |past: &&Past| past.operator == Some(operator) && past.decision.operator.is_none();
         let last = self.history.iter().rev().find(ended);
-        last.map_or("its operator is gone", |past| &past.decision.summary)
+        last.map_or("its operator no longer exists", |past| &past.decision.summary)
     }
 }
 
@@ -230,7 +232,7 @@ impl Place {
         ServerError::NotPlacementLeader { leader: self.leader_store() }
     }
 
-    /// Who leads group 0, as its replica here sees it; on other stores, who said so last.
+    /// The placement leader, according to the local replica. A store without one returns the last reported leader.
     pub fn leader_store(&self) -> Option<StoreId> {
         match self.holder() {
             Some(holder) => holder.leader().leader.map(|leader| leader.store),
@@ -241,12 +243,12 @@ impl Place {
         }
     }
 
-    /// True while this node holds the tables.
+    /// True while this node is the placement leader and has loaded the tables.
     pub(super) fn leads(&self) -> bool {
         self.inner.lead.lock().is_some()
     }
 
-    /// Looks at the tables.
+    /// Runs a function on the leader's state, under its lock. Fails if this node is not the leader.
     pub(super) fn with_lead<T>(&self, look: impl FnOnce(&mut Lead) -> T) -> Result<T, ServerError> {
         match self.inner.lead.lock().as_mut() {
             Some(lead) => Ok(look(lead)),
@@ -254,12 +256,13 @@ impl Place {
         }
     }
 
-    /// Reads the tables as the new leader. The read proves leadership: an older leader's lease is
-    /// over, so nobody else hands out timestamps, and what it persisted is seen here.
+    /// Loads the tables as the new leader. The read proves leadership: the previous leader's lease has expired, so no
+    /// other node issues timestamps, and everything that it persisted is visible.
     pub(super) async fn take_over(&self) -> Result<(), ServerError> {
         let _writing = self.inner.writing.lock().await;
         let replica = self.replica().ok_or_else(|| self.not_leader())?;
-        // What this leader proposed before, and does not know the fate of, is in the tables or never will be.
+        // An empty proposal as a barrier: after it, this node's earlier proposals with unknown outcomes are either
+        // applied or never will be.
         let token = replica.token().await?;
         replica.propose(&token, WriteBatch::new()).await?;
         let handle = replica.read().await?;
@@ -283,7 +286,7 @@ impl Place {
         Ok(())
     }
 
-    /// The tables as the bootstrap plan makes them.
+    /// The initial rows, from the bootstrap plan.
     fn first_rows(&self) -> Vec<Row> {
         let plan = &self.parts().plan;
         let stores = plan.stores.iter().map(|store| {
@@ -301,8 +304,8 @@ impl Place {
         all
     }
 
-    /// Proposes rows under `term`; they are applied when this returns. After a failure nobody knows
-    /// what is stored, so the memory is dropped.
+    /// Proposes rows in `term` and waits until they are applied. After a failure the stored state is unknown, so the
+    /// in-memory state is dropped.
     async fn write(&self, term: u64, rows: Vec<Row>) -> Result<(), ServerError> {
         let result = self.try_write(term, rows).await;
         if result.is_err() {
@@ -329,8 +332,8 @@ impl Place {
         Ok(())
     }
 
-    /// Changes the tables: `plan` computes rows from memory, and `commit` takes them over into
-    /// memory once they are applied.
+    /// Changes the tables: `plan` computes rows from the in-memory state, and `commit` updates that state once they are
+    /// applied.
     pub(super) async fn change<T>(
         &self,
         plan: impl FnOnce(&Lead) -> Result<(Vec<Row>, T), ServerError>,
@@ -346,7 +349,7 @@ impl Place {
         Ok(outcome)
     }
 
-    /// Persists the next window before the present one runs out.
+    /// Persists the next timestamp window before the current one runs out.
     pub(super) async fn renew_window(&self) -> Result<(), ServerError> {
         let (now, wall) = (self.parts().runtime.now(), self.time_ms());
         let needed = self.with_lead(|lead| lead.advanced_tso(now, wall).window_needed(wall))?;
@@ -369,7 +372,7 @@ impl Place {
         Ok(())
     }
 
-    /// The last of `count` new timestamps, all in one millisecond.
+    /// Allocates `count` timestamps within one millisecond, and returns the last.
     pub(super) async fn take_timestamps(&self, count: u32) -> Result<Timestamp, ServerError> {
         use cribwork_placement::{PlacementError, TsoError};
         if count >= LARGE_COUNT {
@@ -394,8 +397,8 @@ impl Place {
         Ok(batch.last())
     }
 
-    /// Lets large requests through one at a time while the oracle is ahead of the clock. Each may use up a millisecond, so
-    /// a fast caller could otherwise drive cluster time ahead, and with it expiry and garbage collection.
+    /// Admits large requests one at a time while the oracle is ahead of the clock. Each may consume a millisecond, so a
+    /// fast caller could otherwise push cluster time ahead, and with it TTL expiry and garbage collection.
     async fn pace_large_count(&self) -> Result<(), ServerError> {
         if self.with_lead(|lead| lead.tso.physical_ms())? > self.time_ms() {
             let _turn = self.inner.large_counts.lock().await;
@@ -404,7 +407,8 @@ impl Place {
         Ok(())
     }
 
-    /// This node still leads in `term`, by a clock read that comes after this call began.
+    /// Checks that this node is still the leader in `term`, by its leader lease or a ReadIndex. The check happens after
+    /// this call began.
     async fn prove_leadership(&self, term: u64) -> Result<(), ServerError> {
         if has(Bug::TsoUnproven) {
             return Ok(());
@@ -420,7 +424,7 @@ impl Place {
         }
     }
 
-    /// The first of `count` new ids.
+    /// Allocates `count` consecutive ids, and returns the first.
     pub(super) async fn reserve_ids(&self, kind: IdKind, count: u32) -> Result<u64, ServerError> {
         let reserve = |lead: &Lead| {
             let mut ids = lead.ids.clone();
@@ -431,7 +435,7 @@ impl Place {
         Ok(first)
     }
 
-    /// Ranges that have moved lately.
+    /// The ranges that are still in their cool-down after a move.
     pub(super) fn recently_moved(lead: &mut Lead, now: Duration) -> BTreeSet<RangeId> {
         lead.moved.retain(|_, until| *until > now);
         lead.moved.keys().copied().collect()

@@ -1,10 +1,9 @@
-//! Merging two ranges: a transaction of their groups, of which placement is the coordinator.
+//! Range merges: a two-phase commit between two Raft groups, coordinated by the placement leader.
 //!
-//! A row is written before anybody is asked for anything, and says how far the merge has come. Whoever leads
-//! placement drives all rows that there are, so a merge that was begun ends, one way or the other, whichever
-//! node dies. What is asked of ranges and stores may be repeated. The decision is the row's change
-//! from *preparing* to *decided* or *abandoned*, which one leader makes once; see
-//! `cribwork_multiraft::merge` for what the ranges promise.
+//! The leader persists a row with the merge's state before it sends any request. Every placement leader drives all such
+//! rows, so a merge that has started either commits or rolls back, whichever node dies. All requests to ranges and
+//! stores are idempotent. The commit point is the row's change from *preparing* to *decided* or *abandoned*, which
+//! happens exactly once. See the merge documentation of `cribwork-multiraft` for what a prepared range guarantees.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,17 +20,17 @@ use super::lead::Lead;
 use super::rows::{self, MergeRow, MergeState};
 use cribwork_rpc::ServerError;
 
-/// How long the left range may take to promise: it goes on serving.
+/// How long the target (left) range may take to prepare. It keeps serving meanwhile.
 const PIN_PATIENCE: Duration = Duration::from_secs(2);
-/// How long the right range may be frozen before it is decided that there is no merge.
+/// How long the source (right) range may be frozen before the merge is rolled back.
 const FREEZE_PATIENCE: Duration = Duration::from_millis(600);
-/// How long one question may take.
+/// Timeout of one request.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
-/// Ranges that together take more are not merged: one replica of it has to fit into a snapshot.
+/// Maximum size of a merged range: a replica must fit into a snapshot.
 const MERGED_BYTES_MAX: u64 = 256 << 20;
-/// Pause before a question is asked again.
+/// Pause before a request is retried.
 const PAUSE: Duration = Duration::from_millis(20);
-/// The same once the merge is decided and its range does not answer.
+/// Maximum pause between retries once the merge is decided.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// One of the two ranges.
@@ -49,7 +48,7 @@ impl MergeRow {
         }
     }
 
-    /// The right one as it is once it is frozen.
+    /// The source's descriptor after it is frozen.
     fn frozen(&self) -> RangeDescriptor {
         let mut frozen = self.source.clone();
         frozen.epoch.version += 1;
@@ -77,7 +76,7 @@ impl MergeRow {
 }
 
 impl Lead {
-    /// Both ranges as they are, if they can be merged and nothing else is done to them.
+    /// Plans a merge from the current descriptors, if the ranges can be merged and are not in another merge.
     fn plan_merge(&self, source: RangeId, target: RangeId) -> Result<MergeRow, ServerError> {
         self.check_feature(Feature::Merge)?;
         let known = |range: RangeId| {
@@ -89,11 +88,11 @@ impl Lead {
         let ids = [target.id, source.id];
         if self.merges.values().any(|it| ids.contains(&it.target.id) || ids.contains(&it.source.id))
         {
-            return Err(ServerError::Busy { what: "the list of what is done to these ranges" });
+            return Err(ServerError::Busy { what: "the operator queue of these ranges" });
         }
         let size = |range| self.sizes.get(&range).copied().unwrap_or_default();
         if size(target.id) + size(source.id) > MERGED_BYTES_MAX {
-            let why = "both together take more than 256 MiB".to_owned();
+            let why = "the merged range would be larger than 256 MiB".to_owned();
             return Err(ServerError::Invalid(why));
         }
         cribwork_router::merge(&target, &source)
@@ -106,7 +105,7 @@ impl Lead {
         self.driven.remove(&id);
     }
 
-    /// Takes in that the merge has taken place.
+    /// Updates the in-memory state after a merge has committed.
     fn merged(&mut self, row: &MergeRow, now: &RangeDescriptor) {
         let (target, source) = (row.target.id, row.source.id);
         self.end_merge(row.id);
@@ -123,7 +122,7 @@ impl Lead {
 }
 
 impl Place {
-    /// Merges `source` into its left neighbour `target`; returns when that is done, or will not be.
+    /// Merges `source` into its left neighbour `target`. Returns once the merge has committed or rolled back.
     pub(super) async fn merge_now(
         &self,
         source: RangeId,
@@ -142,14 +141,14 @@ impl Place {
         .await?;
         let (tell, told) = oneshot::channel();
         let place = self.clone();
-        // To its end, even if whoever asked has given up.
+        // A separate task, so that the merge finishes even if the caller is cancelled.
         self.parts().runtime.spawn(Box::pin(async move {
             drop(tell.send(place.drive(id).await));
         }));
         told.await.unwrap_or(Err(ServerError::Shutdown))
     }
 
-    /// Drives the merges that nobody drives: those that an earlier leader has begun.
+    /// Resumes the merges that no task is driving: those that an earlier leader started.
     pub(super) fn drive_merges(&self) {
         let found = self.with_lead(|lead| {
             let ids = lead.merges.keys().copied();
@@ -161,17 +160,17 @@ impl Place {
             let place = self.clone();
             self.parts().runtime.spawn(Box::pin(async move {
                 if let Err(error) = place.drive(id).await {
-                    tracing::info!(merge = id, %error, "a merge that was begun earlier");
+                    tracing::info!(merge = id, %error, "a resumed merge did not commit");
                 }
             }));
         }
     }
 
-    /// Takes a merge to its end. An error before that means that this node does not lead placement any more.
+    /// Drives a merge until it commits or rolls back. An earlier error means that this node is no longer the leader.
     async fn drive(&self, id: u64) -> Result<(), ServerError> {
         let row = |lead: &mut Lead| lead.merges.get(&id).cloned();
         let gone = || ServerError::NotFound(format!("merge {id}"));
-        let mut why = ServerError::Timeout { what: "what both ranges promise" };
+        let mut why = ServerError::Timeout { what: "preparing the merge" };
         loop {
             let row = self.with_lead(row)?.ok_or_else(gone)?;
             match row.state {
@@ -194,8 +193,8 @@ impl Place {
         }
     }
 
-    /// Has both sides promise, and every store confirm. The one that goes on serving comes first, so that the
-    /// other one stands still for no longer than it has to.
+    /// Prepares both ranges and waits for every store to confirm. The target goes first because it keeps serving, which
+    /// keeps the source frozen as briefly as possible.
     async fn prepare(&self, row: &MergeRow) -> Result<(), ServerError> {
         let runtime = &self.parts().runtime;
         let until = runtime.now() + PIN_PATIENCE;
@@ -204,12 +203,12 @@ impl Place {
         let until = runtime.now() + FREEZE_PATIENCE;
         let frozen = self.ask_leader(row, MergeStepKind::Freeze, Side::Source, Some(until)).await?;
         if frozen != row.frozen() {
-            return Err(ServerError::Invalid("the range is another one than was planned".into()));
+            return Err(ServerError::Invalid("the range changed after the merge was planned".into()));
         }
         self.ask_all(row, Side::Source, until).await
     }
 
-    /// Until every store has applied what one side has promised.
+    /// Waits until every store has applied the prepare command of one side.
     async fn ask_all(
         &self,
         row: &MergeRow,
@@ -239,7 +238,7 @@ impl Place {
         }
     }
 
-    /// Decides a merge that is not decided yet.
+    /// Persists the decision, unless the merge is already decided.
     async fn decide(&self, id: u64, state: MergeState) -> Result<(), ServerError> {
         let plan = |lead: &Lead| {
             let row = lead.merges.get(&id).filter(|row| row.state == MergeState::Preparing);
@@ -252,7 +251,7 @@ impl Place {
         self.change(plan, keep).await.map(drop)
     }
 
-    /// Has the target absorb the source, which nothing can prevent any more, and notes it.
+    /// Commits the merge on the target, which nothing can prevent any more, and records the result.
     async fn complete(&self, row: &MergeRow) -> Result<(), ServerError> {
         let now = self.ask_leader(row, MergeStepKind::Absorb, Side::Target, None).await?;
         let news = |lead: &Lead| {
@@ -277,7 +276,7 @@ impl Place {
                     newer.id != range.id && newer.epoch.version > range.epoch.version
                 })
             })?;
-            // Merged away by another merge.
+            // A range that another merge has absorbed needs no rollback.
             if !is_gone {
                 self.ask_leader(row, MergeStepKind::Abandon, side, None).await?;
             }
@@ -288,8 +287,8 @@ impl Place {
         Ok(())
     }
 
-    /// Asks the leader of one side, whoever that is, again until it has done so; without a time limit for as
-    /// long as this node leads placement.
+    /// Sends a step to the current leader of one side, and retries until it succeeds. Without a deadline, it retries
+    /// for as long as this node is the placement leader.
     async fn ask_leader(
         &self,
         row: &MergeRow,
@@ -304,7 +303,7 @@ impl Place {
             let left = until.map_or(ASK_TIMEOUT, |until| until.saturating_sub(runtime.now()));
             let leader = self.with_lead(|lead| {
                 if !lead.merges.contains_key(&row.id) {
-                    // Somebody else has taken it to its end.
+                    // Another task has finished the merge.
                     return Err(ServerError::NotFound(format!("merge {}", row.id)));
                 }
                 let entry = lead.directory.map().get_by_id(range);
@@ -342,7 +341,7 @@ impl Place {
             let mut client = self.parts().peers.node_client(&self.address(store)?).await?;
             Ok::<_, ServerError>(client.merge_step(forwarded(request)).await?.into_inner())
         };
-        let late = ServerError::Timeout { what: "a step of a merge" };
+        let late = ServerError::Timeout { what: "a merge step" };
         let answer =
             self.parts().runtime.timeout(limit.min(ASK_TIMEOUT), ask).await.unwrap_or(Err(late))?;
         Ok(RangeDescriptor::decode(answer.descriptor)?)

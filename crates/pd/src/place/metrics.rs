@@ -1,10 +1,10 @@
-//! Counters of the placement host.
+//! Metrics of the placement driver.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// One set a node.
+/// The placement driver's metrics, one set per node.
 #[derive(Clone, Debug, Default)]
 pub struct PlaceMetrics {
     pub(super) timestamps: Counter,
@@ -24,37 +24,37 @@ pub struct PlaceMetrics {
 }
 
 impl PlaceMetrics {
-    /// Declares every metric in `registry`.
+    /// Creates the metrics and registers them in `registry`.
     pub fn register(registry: &mut Registry) -> Self {
         let m = Self::default();
         let counters = [
-            ("timestamps", "Timestamps handed out", &m.timestamps),
-            ("timestamp_requests", "Requests that asked for them", &m.timestamp_requests),
-            ("heartbeats", "Store heartbeats taken in", &m.heartbeats),
-            ("forwarded", "Requests passed on to the placement leader", &m.forwarded),
-            ("transfers_started", "Leader transfers ordered", &m.transfers_started),
-            ("transfers_failed", "Leader transfers that failed", &m.transfers_failed),
-            ("changes_started", "Steps of replica changes ordered", &m.changes_started),
+            ("timestamps", "Timestamps issued", &m.timestamps),
+            ("timestamp_requests", "Timestamp requests served", &m.timestamp_requests),
+            ("heartbeats", "Store heartbeats received", &m.heartbeats),
+            ("forwarded", "Requests forwarded to the placement leader", &m.forwarded),
+            ("transfers_started", "Leadership transfers started", &m.transfers_started),
+            ("transfers_failed", "Leadership transfers that failed", &m.transfers_failed),
+            ("changes_started", "Steps of replica changes started", &m.changes_started),
             ("changes_failed", "Steps of replica changes that failed", &m.changes_failed),
             ("merges_done", "Ranges merged into their neighbours", &m.merges_done),
-            ("merges_abandoned", "Merges that were begun and given up", &m.merges_abandoned),
+            ("merges_abandoned", "Merges that were rolled back", &m.merges_abandoned),
             (
                 "differing_replaced",
-                "Replicas that went because they differed from the others",
+                "Replacements started for replicas that failed a consistency check",
                 &m.differing_replaced,
             ),
             (
                 "clock_refused",
-                "Looks at this node's wall clock that found it more than an hour off",
+                "Checks that found this node's wall clock to be wrong",
                 &m.clock_refused,
             ),
         ];
         for (name, help, counter) in counters {
             registry.register(format!("cribwork_placement_{name}"), help, counter.clone());
         }
-        let help = "Stores that lead nothing because their disks are slow";
+        let help = "Stores whose leaders are evicted because their disks are slow";
         registry.register("cribwork_placement_slow_disks", help, m.slow_disks.clone());
-        let help = "1 while this node leads the placement group";
+        let help = "1 while this node is the placement leader";
         registry.register("cribwork_placement_leading", help, m.leading.clone());
         m
     }

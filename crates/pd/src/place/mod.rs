@@ -1,36 +1,58 @@
-//! The placement host: the group that knows where everything is and what time it is.
+//! The placement driver's state and logic: timestamps, ids, the range directory, store heartbeats and operators.
 //!
-//! Group 0 is an ordinary Raft group whose commands write the `meta` family. Its leader keeps the
-//! tables in memory ([`lead`](self)), evaluates a change, proposes the rows, and changes the memory
-//! only once they are applied. After anything that leaves doubt, the memory is thrown away and read
-//! again. Every node answers for placement: it leads, or it passes the request on, once.
+//! The placement group (range 0) is an ordinary Raft group whose commands write the `meta` column family. Its leader,
+//! the placement leader, caches the tables in memory. To change them, it computes the new rows, proposes them, and
+//! updates the cache only after they are applied. If the outcome of a write is unknown, it drops the cache and loads it
+//! again. Every node serves placement requests: it either leads, or forwards the request over one hop.
 //!
-//! Timestamps: a window of physical time is persisted ahead, timestamps are taken from memory, and
-//! leadership is proven AFTER they are taken, so a leader that was paused hands out nothing. A wall clock
-//! that is wrong is not followed (`wall_clock`).
+//! | File | Role |
+//! |---|---|
+//! | `meta_storage` | Encoding of the rows in the `meta` column family |
+//! | `settings` | Cluster settings |
+//! | `state` | The leader's in-memory state: loading it and changing it |
+//! | `forward` | Forwarding of requests to the placement leader |
+//! | `wall_clock` | Detection of a wrong wall clock |
+//! | `tso`, `external_ts` | The timestamp oracle, and the external timestamp |
+//! | `ids` | Allocation of store, range and replica ids |
+//! | `register`, `heartbeat` | Store registration and store heartbeats |
+//! | `features` | The cluster's feature level |
+//! | `queries` | Lookups of ranges and stores |
+//! | `schedule` | Runs the schedulers of `cribwork-placement`, which create operators |
+//! | `operator_controller` | Executes operators step by step |
+//! | `merge` | Coordinates range merges |
+//! | `scatter` | Tracks the ranges that are being scattered |
+//! | `inconsistent_replicas` | Replaces replicas that failed a consistency check |
+//! | `admin_ops`, `explain` | Operations that administrators request, and `cribwork explain` |
+//! | `gc_safe_point`, `retention` | The GC safe point, and how long old versions are kept |
+//! | `deadlock` | The deadlock detector |
+//! | `recovery` | Rewrites the tables in a loss-of-quorum recovery |
+//! | `metrics` | Metrics |
 
-mod carry;
-mod external;
+mod admin_ops;
+mod deadlock;
+mod explain;
+mod external_ts;
 mod features;
-pub mod forward;
-mod garbage;
-mod heal;
-mod lead;
+mod forward;
+mod gc_safe_point;
+mod heartbeat;
+mod ids;
+mod inconsistent_replicas;
 mod merge;
+mod meta_storage;
 mod metrics;
-mod orders;
-pub mod recover;
+mod operator_controller;
+mod queries;
+mod recovery;
 mod register;
 mod retention;
-mod rows;
 mod scatter;
 mod schedule;
-mod serve;
 mod settings;
+mod state;
 #[cfg(test)]
 pub(crate) mod tests;
-pub mod view;
-pub mod waits;
+mod tso;
 mod wall_clock;
 
 use std::sync::Arc;
@@ -43,72 +65,77 @@ use cribwork_types::{ClusterId, RangeId, Runtime, StoreId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
+pub use deadlock::OpenWaits;
+pub(crate) use forward::forwarded;
+pub use forward::is_forwarded;
 pub use metrics::PlaceMetrics;
+pub use queries::{Findings, StoreRow};
+pub(crate) use queries::{RangeRow, encoded};
+pub use recovery::{Next, Tables};
 pub use register::AWAITS_INIT;
 pub use settings::{SPLIT_LOAD, SPLIT_SIZE_BYTES};
-pub use view::RangeRow;
 
 use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
-use lead::Lead;
-use waits::OpenWaits;
+use state::Lead;
 
-/// Period of the host's own work while something is under way: transfers, a take-over.
+/// Tick interval while there is work in progress, such as operators or loading the tables.
 const TICK: Duration = Duration::from_millis(100);
-/// Period while nothing is: the leader renews its window and looks at its stores. Well below half of
-/// the window, so that a request seldom finds it used up.
+/// Tick interval while idle: the leader only renews its timestamp window and checks its stores. Well below half of the
+/// window, so that a request rarely finds the window exhausted.
 const QUIET_TICK: Duration = Duration::from_millis(500);
 
-/// What the placement host is built on.
+/// The dependencies of a [`Place`].
 pub struct PlaceParts {
     /// This store.
     pub store: StoreId,
     /// Its cluster.
     pub cluster: ClusterId,
-    /// How the cluster began: members of group 0, and its first rows.
+    /// The bootstrap plan: the first members of the placement group, and its initial rows.
     pub plan: BootstrapPlan,
-    /// The node's groups, group 0 among them on a placement member.
+    /// The node's Raft groups. On a member of the placement group, they include that group.
     pub multi: MultiRaft,
     /// Clock, randomness and tasks.
     pub runtime: Arc<dyn Runtime>,
-    /// Told of every timestamp.
+    /// The node's clock, which observes every timestamp.
     pub clock: Arc<HybridClock>,
-    /// Where the other nodes are.
+    /// The addresses of the other nodes.
     pub addresses: Arc<AddressBook>,
     /// Connections to them.
     pub peers: Arc<PeerClients>,
-    /// Registered by the caller.
+    /// Metrics, which the caller registers.
     pub metrics: PlaceMetrics,
 }
 
 struct Inner {
     parts: PlaceParts,
-    /// Present while this node leads placement.
+    /// Present while this node is the placement leader.
     lead: Mutex<Option<Lead>>,
-    /// Runtime clock: when a wrong wall clock may be logged again.
+    /// When a wrong wall clock may next be logged, by the runtime clock.
     clock_error_at: Mutex<Duration>,
-    /// Held while rows are changed: one change at a time.
+    /// Serialises changes to the tables.
     writing: tokio::sync::Mutex<()>,
-    /// Held by the large request for timestamps whose turn it is.
+    /// Serialises large timestamp requests while they are paced.
     large_counts: tokio::sync::Mutex<()>,
     news: Notify,
-    /// Members of group 0 as its leader last told.
+    /// The members of the placement group, as last reported by its leader.
     members: Mutex<Vec<StoreId>>,
-    /// Store that said last that it leads placement; 0 for none.
+    /// The store that last reported being the placement leader; 0 for none.
     heard_leader: AtomicU64,
-    /// Transactions of the cluster that wait for each other, as told to this node while it led.
+    /// The lock waits that were reported to this node while it was the leader.
     waits: OpenWaits,
-    /// Places for calls that tell another leader of waits.
+    /// Limits the open calls that report lock waits to a remote leader.
     wait_calls: Semaphore,
 }
 
-/// A node's share in placement. Cheap to clone.
+/// A node's placement driver. It serves requests if the node is the placement leader, and forwards them otherwise.
+/// Cheap to clone.
 #[derive(Clone)]
 pub struct Place {
     inner: Arc<Inner>,
 }
 
 impl Place {
-    /// Starts the host's task; it runs with the node.
+    /// Creates the driver and spawns its background task, which ends when the last clone is dropped.
     pub fn new(parts: PlaceParts) -> Self {
         let runtime = parts.runtime.clone();
         let members = Mutex::new(parts.plan.placement_members.clone());
@@ -137,12 +164,12 @@ impl Place {
         place
     }
 
-    /// The leader of group 0 may have changed: look at once.
+    /// Wakes the background task, for example because the placement leader may have changed.
     pub fn leader_changed(&self) {
         self.inner.news.notify_one();
     }
 
-    /// The cluster.
+    /// The cluster's id.
     pub fn cluster(&self) -> ClusterId {
         self.parts().cluster
     }
@@ -155,12 +182,12 @@ impl Place {
         self.parts().multi.replica(RangeId::PLACEMENT)
     }
 
-    /// The local replica of group 0, if it has data.
+    /// The local replica of the placement group, if it is initialised.
     fn holder(&self) -> Option<Arc<Replica>> {
         self.replica().filter(|replica| replica.is_initialised())
     }
 
-    /// The stores that hold group 0, as far as is known here.
+    /// The stores with a voter of the placement group, as far as this node knows.
     pub fn members(&self) -> Vec<StoreId> {
         match self.holder() {
             Some(holder) => holder.descriptor().voters().map(|voter| voter.store).collect(),
@@ -168,7 +195,7 @@ impl Place {
         }
     }
 
-    /// The leader of placement, `leader`, says who holds group 0.
+    /// Records the placement leader and the group's members, from a heartbeat response.
     pub fn heard(&self, leader: StoreId, members: Vec<StoreId>) {
         self.inner.heard_leader.store(leader.get(), Ordering::Relaxed);
         if !members.is_empty() {
@@ -176,7 +203,7 @@ impl Place {
         }
     }
 
-    /// The local replica of group 0 leads it.
+    /// True if the local replica is the Raft leader of the placement group.
     fn serves(&self) -> bool {
         self.replica().is_some_and(|replica| replica.leads())
     }
@@ -194,7 +221,7 @@ impl Place {
         let _ = self.parts().runtime.timeout(pause, self.inner.news.notified()).await;
     }
 
-    /// A write of the leader fails routinely when its leadership moves or its node stops.
+    /// Logs a failed write, at info level if it is routine: leadership is moving, or the node is stopping.
     fn log_failure(&self, what: &str, error: &ServerError) {
         match error.is_transient() || !self.serves() {
             true => tracing::info!(%error, "{what}"),
@@ -202,23 +229,23 @@ impl Place {
         }
     }
 
-    /// One look at everything that is due.
+    /// Runs the periodic work that is due.
     async fn tick(&self) {
         self.look_at_clock();
         if !self.serves() {
             self.parts().metrics.slow_disks.set(0);
             if self.inner.lead.lock().take().is_some() {
                 self.parts().metrics.leading.set(0);
-                tracing::info!("this node does not lead placement any more");
+                tracing::info!("this node is no longer the placement leader");
             }
             return;
         }
         if self.inner.lead.lock().is_none() {
             if let Err(error) = self.take_over().await {
-                self.log_failure("cannot take over placement yet", &error);
+                self.log_failure("cannot take over as placement leader yet", &error);
                 return;
             }
-            tracing::info!("this node leads placement");
+            tracing::info!("this node is now the placement leader");
         }
         if let Err(error) = self.renew_window().await {
             self.log_failure("cannot extend the timestamp window", &error);

@@ -1,5 +1,5 @@
-//! What people order, and what they ask about it. Orders that take a while are begun, and asked again
-//! until they are done.
+//! Operations that administrators request: moving replicas, merging, draining, decommissioning and changing settings. A
+//! long operation is started by one request, and then polled until it is done.
 
 use std::time::Duration;
 
@@ -18,9 +18,9 @@ use super::lead::{Lead, Running};
 use super::rows;
 use cribwork_rpc::ServerError;
 
-/// The name under which orders of people are remembered.
+/// The scheduler name of operators that an administrator requested.
 const ORDERED: &str = "ordered";
-/// The name under which `explain` says since when its leader remembers decisions.
+/// The scheduler name under which `explain` shows when this leader's history begins.
 const LEADERSHIP: &str = "placement";
 
 pub(super) fn done(text: String) -> Progress {
@@ -32,7 +32,7 @@ pub(super) fn under_way(text: String) -> Progress {
 }
 
 impl Place {
-    /// Begins to move a replica, or says how far that is.
+    /// Starts moving a replica, or reports the progress.
     pub(crate) fn move_replica(&self, ask: &MoveReplicaRequest) -> Result<Progress, ServerError> {
         let (now, wall_ms) = (self.parts().runtime.now(), self.parts().runtime.wall_ms());
         let progress = self.with_lead(|lead| lead.move_replica(ask, now, wall_ms))?;
@@ -40,7 +40,7 @@ impl Place {
         progress
     }
 
-    /// Begins to merge a range with its right neighbour, or says how far that is.
+    /// Starts merging a range with its right neighbour, or reports the progress.
     pub(crate) fn merge(&self, ask: &MergeRequest) -> Result<Progress, ServerError> {
         let (now, wall_ms) = (self.parts().runtime.now(), self.parts().runtime.wall_ms());
         let (range, watched) = (RangeId(ask.range), RangeId(ask.watched));
@@ -52,7 +52,7 @@ impl Place {
         progress
     }
 
-    /// Puts a store out of service for a while, or back; how many leaders it has left.
+    /// Drains a store, or returns it to service. Reports how many leaders it still has.
     pub(crate) async fn drain(&self, store: StoreId, undo: bool) -> Result<Progress, ServerError> {
         let told = self.told(store)?;
         if told == StoreState::Decommissioned || (told == StoreState::Decommissioning && !undo) {
@@ -68,16 +68,16 @@ impl Place {
             let entries = lead.directory.map().iter();
             entries.filter(|it| it.leader.is_some_and(|it| it.store == store)).count()
         };
-        // Whoever answers leads placement.
+        // This node is the placement leader, since it serves the request.
         let leads_placement = store == self.parts().store && self.members().len() > 1;
         Ok(match self.with_lead(led)? {
-            0 if leads_placement => under_way(format!("store {store} leads placement")),
-            0 => done(format!("store {store} leads nothing: it can be stopped")),
+            0 if leads_placement => under_way(format!("store {store} is the placement leader")),
+            0 => done(format!("store {store} leads no ranges: it can be stopped")),
             count => under_way(format!("store {store} leads {count} ranges")),
         })
     }
 
-    /// Has a store leave for good; how many replicas it has left.
+    /// Starts removing a store permanently, or reports how many replicas it still has.
     pub async fn decommission(&self, store: StoreId) -> Result<Progress, ServerError> {
         let told = self.told(store)?;
         if told == StoreState::Decommissioned {
@@ -105,7 +105,7 @@ impl Place {
             entries.filter(|entry| entry.descriptor.replica_on(store).is_some()).count()
         };
         let held = self.with_lead(held)?;
-        let group = if self.members().contains(&store) { " and a member of placement" } else { "" };
+        let group = if self.members().contains(&store) { " and is a placement member" } else { "" };
         Ok(under_way(format!("store {store} holds {held} replicas{group}")))
     }
 
@@ -114,7 +114,7 @@ impl Place {
         known.ok_or_else(|| ServerError::NotFound(format!("store {store}")))
     }
 
-    /// The settings of the cluster, one of them changed first if `value` says so.
+    /// Returns the setting `key`, or all settings if `key` is empty. With a `value`, changes the setting first.
     pub async fn config(
         &self,
         key: &str,
@@ -136,7 +136,7 @@ impl Place {
         self.with_lead(|lead| lead.settings.list(key))?
     }
 
-    /// What was decided about a range lately, and what each scheduler thinks of it now.
+    /// The recent decisions about a range, and each scheduler's current assessment of it.
     pub fn explain_range(&self, range: RangeId) -> Result<ExplainResponse, ServerError> {
         let (now, wall_ms) = (self.parts().runtime.now(), self.parts().runtime.wall_ms());
         let decisions = self.with_lead(|lead| {
@@ -165,7 +165,7 @@ impl Place {
             }
             if lead.scattering.moves(range) {
                 let summary =
-                    "is being scattered: until it has come to rest, balance leaves it alone";
+                    "is being scattered: the balance schedulers skip it until that is done";
                 decisions.push(about(SCATTER, format!("range {range}: {summary}"), wall_ms));
             }
             known.then_some(decisions)
@@ -174,7 +174,7 @@ impl Place {
         Ok(ExplainResponse { subject: format!("range {range}"), decisions })
     }
 
-    /// What was decided lately that concerns a store, and what each scheduler thinks of it now.
+    /// The recent decisions that involve a store, and each scheduler's current assessment of it.
     pub(crate) fn explain_store(&self, store: StoreId) -> Result<ExplainResponse, ServerError> {
         let (now, wall_ms) = (self.parts().runtime.now(), self.parts().runtime.wall_ms());
         let decisions = self.with_lead(|lead| {
@@ -199,41 +199,41 @@ impl Place {
 }
 
 impl Lead {
-    /// Since when decisions are remembered: by `leader`, which is this store, and by no other.
+    /// States when the history begins. It is in the memory of `leader`, which is this store, and nowhere else.
     fn about_history(&self, leader: StoreId, now: Duration, wall_ms: u64) -> DecisionInfo {
         let age = now.saturating_sub(self.since).as_millis() as u64;
         let summary = format!(
-            "store {leader} took over and decides anew: what was decided before is not known"
+            "store {leader} became the placement leader: earlier decisions are not known"
         );
         about(LEADERSHIP, summary, wall_ms.saturating_sub(age))
     }
 
-    /// Why a range is not split, or that it will be.
+    /// Explains whether a range will be split by size.
     fn about_size(&self, range: RangeId, wall_ms: u64) -> DecisionInfo {
         let limit = self.settings.split_size_bytes();
         let size = self.sizes.get(&range).copied().unwrap_or_default();
         let summary = match self.kept_whole.get(&range) {
-            _ if size <= limit => format!("not split: {size} bytes of {limit}"),
-            None => format!("to be split by its leader: {size} bytes of {limit}"),
-            Some(why) => format!("not split, although {size} bytes of {limit}: {why}"),
+            _ if size <= limit => format!("not split: {size} bytes, threshold {limit}"),
+            None => format!("its leader will split it: {size} bytes, threshold {limit}"),
+            Some(why) => format!("not split despite {size} bytes, threshold {limit}: {why}"),
         };
         about("split", summary, wall_ms)
     }
 
-    /// The same of what it serves.
+    /// Explains whether a range will be split by load.
     fn about_load(&self, range: RangeId, wall_ms: u64) -> DecisionInfo {
         let load = self.loads.get(&range).copied().unwrap_or_default();
         let summary = match (self.settings.split_load(), self.busy_whole.get(&range)) {
-            (0, _) => format!("not split, however much it serves: {load} a second"),
+            (0, _) => format!("not split: {load} requests/s, but load-based splits are off"),
             (limit, Some(why)) => {
-                format!("not split, although it serves more than {limit} a second: {why}")
+                format!("not split despite more than {limit} requests/s: {why}")
             }
             (limit, None) if load > limit => {
                 format!(
-                    "to be split by its leader if it stays so: serves {load} a second of {limit}"
+                    "its leader will split it if the load persists: {load} requests/s, threshold {limit}"
                 )
             }
-            (limit, None) => format!("not split: serves {load} a second of {limit}"),
+            (limit, None) => format!("not split: {load} requests/s, threshold {limit}"),
         };
         about("load-split", summary, wall_ms)
     }
@@ -254,13 +254,13 @@ impl Lead {
             return match running.operator == operator {
                 true => Ok(under_way(format!("range {id}: {}", running.last))),
                 false if ask.watch => {
-                    Ok(under_way(format!("range {id}: something else is done first")))
+                    Ok(under_way(format!("range {id}: waiting for another operator")))
                 }
-                false => Err(ServerError::Busy { what: "the list of what is done to this range" }),
+                false => Err(ServerError::Busy { what: "the operator queue of this range" }),
             };
         }
         if voter.is_some() && !leaves {
-            return Ok(done(format!("range {id}: store {to} holds what store {from} held")));
+            return Ok(done(format!("range {id}: replica moved from store {from} to store {to}")));
         }
         if ask.watch {
             let why = self.last_end(operator);
@@ -268,7 +268,7 @@ impl Lead {
         }
         if voter.is_some() || !leaves {
             let why = match leaves {
-                true => format!("store {to} holds a replica of range {id} already"),
+                true => format!("store {to} already holds a replica of range {id}"),
                 false => format!("store {from} holds no replica of range {id}"),
             };
             return Err(ServerError::Invalid(why));
@@ -284,12 +284,12 @@ impl Lead {
             chosen: Some(to),
             candidates: Vec::new(),
             summary: format!(
-                "range {id}: replica on store {from} to store {to}, as somebody asked"
+                "range {id}: move replica from store {from} to store {to}, on request"
             ),
         };
         self.begin(decision, now, wall_ms);
         self.schedule_at = now;
-        Ok(under_way(format!("range {id}: begun")))
+        Ok(under_way(format!("range {id}: started")))
     }
 
     fn begin_merge(
@@ -307,13 +307,13 @@ impl Lead {
             return Err(ServerError::Invalid(format!("range {range} has no right neighbour")));
         };
         if *end == key::top_bound() {
-            let why = format!("range {range} is the last one that holds keys of users");
+            let why = format!("range {range} is the last range with user keys");
             return Err(ServerError::Invalid(why));
         }
         self.check_feature(Feature::Merge)?;
         let concerned = |it: &Operator| it.ranges().any(|it| it == range || it == right);
         if self.running.iter().any(|it| concerned(&it.operator)) {
-            return Err(ServerError::Busy { what: "the list of what is done to these ranges" });
+            return Err(ServerError::Busy { what: "the operator queue of these ranges" });
         }
         let decision = Decision {
             subject: right,
@@ -321,11 +321,11 @@ impl Lead {
             operator: Some(Operator::Merge { range: right, into: range }),
             chosen: None,
             candidates: Vec::new(),
-            summary: format!("range {right}: range {range} absorbs it, as somebody asked"),
+            summary: format!("range {right}: merge into range {range}, on request"),
         };
         self.begin(decision, now, wall_ms);
         self.schedule_at = now;
-        Ok(Progress { other_range: right.get(), ..under_way(format!("range {right}: begun")) })
+        Ok(Progress { other_range: right.get(), ..under_way(format!("range {right}: started")) })
     }
 
     fn watch_merge(&self, range: RangeId, right: RangeId) -> Result<Progress, ServerError> {
@@ -334,19 +334,19 @@ impl Lead {
             return Ok(under_way(format!("range {right}: {}", running.last)));
         }
         if self.directory.map().get_by_id(right).is_none() {
-            return Ok(done(format!("range {range} has absorbed range {right}")));
+            return Ok(done(format!("range {right} was merged into range {range}")));
         }
         let why = self.last_end(merging);
         Err(ServerError::Invalid(format!("the ranges were not merged: {why}")))
     }
 
-    /// Operators under way, as decisions.
+    /// The running operators, formatted as decisions.
     fn in_flight(&self, wall_ms: u64, concerns: impl Fn(&Running) -> bool) -> Vec<DecisionInfo> {
         let running = self.running.iter().filter(|running| concerns(running));
         let info = |running: &Running| DecisionInfo {
             time_ms: wall_ms,
             scheduler: running.scheduler.to_owned(),
-            summary: format!("range {}: under way: {}", running.operator.range(), running.last),
+            summary: format!("range {}: in progress: {}", running.operator.range(), running.last),
             ..DecisionInfo::default()
         };
         running.map(info).collect()

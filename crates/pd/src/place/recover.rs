@@ -1,8 +1,8 @@
-//! The tables of placement after most of the cluster was lost for good.
+//! Rewrites the placement tables in a loss-of-quorum recovery.
 //!
-//! What is counted, ids and time, goes on above all that the lost stores may have handed out since. They themselves
-//! are gone for good: what they held is made anew elsewhere, and a node that comes to one of their addresses is a new
-//! one. Merges are forgotten, as their ranges forget them.
+//! Ids and timestamps continue above anything that the lost stores may have issued. The lost stores are marked as
+//! decommissioned: their ranges are re-replicated, and a node that starts at one of their addresses becomes a new
+//! store. Merges in progress are dropped, as the ranges drop them too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,29 +16,30 @@ use cribwork_types::{
 use super::rows::{self, Stored};
 use cribwork_rpc::{ServerError, StoreInfo};
 
-/// Ids of each kind that are left out.
+/// How many ids of each kind are skipped.
 const IDS_SKIPPED: u64 = 1000;
-/// By how much the clock of a lost node may have been ahead of this one's, milliseconds. Until that time has
-/// come, the physical part of timestamps stands still.
+/// How far a lost node's clock may have been ahead of this node's, in milliseconds. Timestamps resume that far ahead.
 const CLOCKS_APART_MS: u64 = 10_000;
 
-/// What is left of the tables.
+/// The surviving placement tables, which a loss-of-quorum recovery amends and writes back.
 pub struct Tables {
     stored: Stored,
 }
 
-/// What the cluster is from then on.
+/// The cluster that a recovery produces.
 pub struct Next<'a> {
-    pub(crate) cluster: ClusterId,
-    /// The stores that are left.
-    pub(crate) left: &'a BTreeSet<StoreId>,
-    pub(crate) ranges: &'a [RecoveredRange],
-    /// Wall clock.
-    pub(crate) now_ms: u64,
+    /// The cluster's id after the recovery.
+    pub cluster: ClusterId,
+    /// The surviving stores.
+    pub left: &'a BTreeSet<StoreId>,
+    /// The ranges after the recovery.
+    pub ranges: &'a [RecoveredRange],
+    /// Wall clock, in Unix milliseconds.
+    pub now_ms: u64,
 }
 
 impl Tables {
-    /// Takes in the rows that are left. Without any, the tables begin anew, with all settings at their defaults.
+    /// Decodes the surviving rows. Without any, the tables start empty, with all settings at their defaults.
     pub fn read(rows: &[(Bytes, Bytes)]) -> Result<Self, ServerError> {
         let mut stored = Stored::default();
         for (key, value) in rows {
@@ -47,7 +48,7 @@ impl Tables {
         Ok(Self { stored })
     }
 
-    /// Takes in a store that is not in the tables.
+    /// Adds a store, unless it is already in the tables.
     pub fn learn(&mut self, store: StoreInfo) {
         if self.stored.stores.iter().all(|known| known.id != store.id) {
             self.stored.stores.push(store);
@@ -59,14 +60,14 @@ impl Tables {
         self.stored.ranges.iter().map(|range| (range.id, range.epoch)).collect()
     }
 
-    /// The stores that are lost and were not gone for good before.
+    /// The stores that did not survive and were not already decommissioned.
     pub fn lost(&self, left: &BTreeSet<StoreId>) -> Vec<StoreId> {
         let stores = self.stored.stores.iter();
         let lost = stores.filter(|it| !left.contains(&it.id));
         lost.filter(|it| it.state != StoreState::Decommissioned).map(|it| it.id).collect()
     }
 
-    /// Counts on above every id that is `named` anywhere; from where on ids are free.
+    /// Advances the id counters past the highest ids found on any store. Returns the first free ids.
     pub fn skip_ids(&mut self, named: HighestIds) -> Result<FreeIds, ServerError> {
         let known = self.stored.stores.iter().map(|it| it.id).max().unwrap_or_default();
         let ids = self.stored.ids.get_or_insert_default();
@@ -82,11 +83,11 @@ impl Tables {
         Ok(FreeIds { range: RangeId(range), replica: ReplicaId(replica) })
     }
 
-    /// Adds to `batch` what takes the place of all rows.
+    /// Adds mutations to `batch` that replace all rows.
     pub fn write(self, next: &Next<'_>, batch: &mut WriteBatch) -> Result<(), ServerError> {
         let stored = self.stored;
         let mut ids = stored.ids.unwrap_or_default();
-        // Each range that begins anew has taken one of both.
+        // Each range that is recreated empty has used one range id and one replica id.
         let begun = next.ranges.iter().filter(|it| it.goes_on == Continuation::Empty).count();
         ids.reserve(IdKind::Range, begun as u64)?;
         ids.reserve(IdKind::Replica, begun as u64)?;
@@ -147,7 +148,7 @@ mod tests {
         Next { cluster: ClusterId(8), left, ranges, now_ms }
     }
 
-    /// The tables as somebody reads them who takes them over.
+    /// The tables as the next placement leader loads them.
     fn taken_over(tables: Tables, next: &Next<'_>) -> Stored {
         let mut batch = WriteBatch::new();
         tables.write(next, &mut batch).unwrap();
@@ -193,13 +194,13 @@ mod tests {
         assert_eq!((stored.cluster, stored.window_ms), (Some(8), Some(60_000)));
         assert_eq!(stored.features, FeatureLevel(2));
         let mut ids = stored.ids.unwrap();
-        assert_eq!(ids.reserve(IdKind::Store, 0), Ok(1007), "none that anybody has heard of");
+        assert_eq!(ids.reserve(IdKind::Store, 0), Ok(1007), "above every known id");
         assert_eq!(ids.reserve(IdKind::Range, 0), Ok(1022), "one was taken");
         let states: Vec<_> = stored.stores.iter().map(|it| (it.id.get(), it.state)).collect();
         let gone = StoreState::Decommissioned;
         assert_eq!(states, [(1, gone), (2, StoreState::Up), (3, gone), (6, gone)]);
         let ranges: Vec<_> = stored.ranges.iter().map(|it| it.id.get()).collect();
-        assert_eq!(ranges, [9], "what was known before is told anew");
+        assert_eq!(ranges, [9], "the old descriptors are replaced");
     }
 
     #[test]

@@ -1,5 +1,4 @@
-//! Who the stores of the cluster are: nodes that join, members that move to another address, and nodes that
-//! come back without their data.
+//! Store registration: nodes that join, change their address, or return without their data.
 
 use cribwork_placement::{IdAllocator, IdKind, StoreState};
 use cribwork_proto::cribwork::admin::{RegisterRequest, RegisterResponse};
@@ -13,15 +12,16 @@ use super::rows;
 use super::schedule::DOWN_AFTER;
 use cribwork_rpc::{ServerError, StoreInfo};
 
-/// In place of a process that registered: a store of the cluster's first plan, which has been heard of.
+/// Stands in for the registering process of a store from the bootstrap plan, once that store has sent a heartbeat.
 const PLANNED: u64 = 0;
 
-/// Why a store of the first plan cannot register as a newcomer.
+/// Part of the error for a store of the bootstrap plan that tries to register as a new store. Joining nodes match on
+/// it, including those of released builds, so it must not change.
 pub const AWAITS_INIT: &str = "waits for its part of `init`";
-/// Longest zone and HTTP address, in bytes. Every answer to a heartbeat repeats those of all stores.
+/// Maximum length of a zone or HTTP address, in bytes. Every heartbeat response repeats those of all stores.
 const LABEL_BYTES_MAX: usize = 300;
 
-/// Refuses a zone or an HTTP address that is too long, unless the store has it already.
+/// Rejects a zone or HTTP address that is too long, unless the store already has it.
 fn check_labels(said: &StoreInfo, known: Option<&StoreInfo>) -> Result<(), ServerError> {
     let labels = [
         ("zone", &said.zone, known.map(|it| &it.zone)),
@@ -38,20 +38,20 @@ fn check_labels(said: &StoreInfo, known: Option<&StoreInfo>) -> Result<(), Serve
     Ok(())
 }
 
-/// Refuses what cannot be an address of another node.
+/// Rejects an address that other nodes could not connect to.
 fn check_address(address: &str) -> Result<(), ServerError> {
     let port = address.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>()));
     match port {
         Some((host, Ok(port))) if !host.is_empty() && port != 0 && address.len() <= 300 => Ok(()),
-        _ => Err(ServerError::Invalid(format!("{address:?} is no address, which is HOST:PORT"))),
+        _ => Err(ServerError::Invalid(format!("{address:?} is not a HOST:PORT address"))),
     }
 }
 
-/// Whom a request to register is from.
+/// The sender of a registration request.
 enum Caller {
-    /// A store that has an id.
+    /// A store that already has an id.
     Known(StoreInfo),
-    /// One that gets an id. At its address there was a store that has lost its data with it.
+    /// A node that needs an id. `replaces` is the previous store at its address, whose data is lost.
     New { replaces: Option<StoreInfo> },
 }
 
@@ -64,8 +64,7 @@ struct Registered {
 }
 
 impl Lead {
-    /// True if nothing was heard of a store for as long as it takes to call it down. A leader that took
-    /// over a moment ago cannot tell yet.
+    /// True if a store has been silent long enough to count as down. False on a leader that only just took over.
     fn is_silent(&self, store: StoreId, now: std::time::Duration) -> bool {
         let heard = self.heard.get(&store).map(|heard| heard.at).unwrap_or_default();
         let arrived = self.arrived.get(&store).copied().unwrap_or_default();
@@ -85,15 +84,15 @@ impl Lead {
         let stays = |it: &&StoreInfo| {
             it.address == request.address && it.state != StoreState::Decommissioned
         };
-        // Of several at one address only the last can be there.
+        // Of several stores with the same address, only the newest can still be there.
         let Some(last) = self.stores.values().rev().find(stays) else {
             return Ok(Caller::New { replaces: None });
         };
         let (id, address) = (last.id, &last.address);
         match self.newcomers.get(&id) {
             None => Err(ServerError::Invalid(format!(
-                "{address} is store {id} of this cluster and {AWAITS_INIT}; if it had that and has \
-                 lost it, decommission store {id}"
+                "{address} is store {id} of this cluster and {AWAITS_INIT}; if it was initialised \
+                 and has lost its data, decommission store {id}"
             ))),
             Some(instance) if *instance == request.instance && *instance != PLANNED => {
                 Ok(Caller::Known(last.clone()))
@@ -103,8 +102,8 @@ impl Lead {
                 false => Ok(Caller::New { replaces: Some(last.clone()) }),
             },
             Some(_) => Err(ServerError::Invalid(format!(
-                "{address} is store {id} of this cluster, which was heard of a moment ago: a node \
-                 that has lost its data is taken in once its store is silent"
+                "{address} is store {id} of this cluster, which was live a moment ago: a node that \
+                 has lost its data can rejoin once its old store is down"
             ))),
         }
     }
@@ -117,7 +116,7 @@ impl Lead {
         self.check_build(FeatureLevel(request.feature_level))?;
         let mut ids = self.ids.clone();
         let (id, state, replaces, is_new) = match self.caller(request, now)? {
-            // A node that comes back is where it was in its life.
+            // A returning node keeps its state.
             Caller::Known(known) => (known.id, known.state, None, false),
             Caller::New { replaces } => {
                 let id = StoreId(ids.reserve(IdKind::Store, 1)?);
@@ -127,17 +126,17 @@ impl Lead {
         let (address, http) = (request.address.clone(), request.http.clone());
         let info = StoreInfo { id, address, http, zone: request.zone.clone(), state };
         check_labels(&info, self.stores.get(&id))?;
-        // What it held is made anew from the others, under new replica ids.
+        // The old store's ranges are re-replicated from the other stores, with new replica ids.
         let replaced = replaces.map(|it| StoreInfo { state: StoreState::Decommissioning, ..it });
         Ok(Registered { info, replaced, ids, is_new })
     }
 }
 
 impl Place {
-    /// Makes a node that is no member a store of this cluster, or notes a member's new address.
+    /// Registers a new node as a store of this cluster, or records a known store's new address.
     ///
     /// # Errors
-    /// [`ServerError::NotFound`] for a store id that was never given out.
+    /// [`ServerError::NotFound`] for a store id that was never allocated.
     pub async fn register(
         &self,
         request: RegisterRequest,
@@ -145,6 +144,7 @@ impl Place {
         self.serve_register(request, false).await
     }
 
+    /// Serves the `Register` RPC, as [`Self::register`]. A request that was already forwarded is not forwarded again.
     pub async fn serve_register(
         &self,
         request: RegisterRequest,
@@ -171,7 +171,7 @@ impl Place {
     ) -> Result<RegisterResponse, ServerError> {
         check_address(&request.address)?;
         let now = self.parts().runtime.now();
-        // One change: of two requests of one newcomer, the second finds the row of the first.
+        // A single change, so that the second of two requests from a new node finds the row written for the first.
         let plan = |lead: &Lead| {
             let registered = lead.registered(request, now)?;
             let (info, replaced) = (&registered.info, registered.replaced.iter());
@@ -215,7 +215,7 @@ impl Place {
         })
     }
 
-    /// Notes where a store is; what it was told to do is not its own to say.
+    /// Updates a store's addresses and zone. A store cannot change its own administrative state.
     pub(super) async fn note_store(&self, said: StoreInfo) -> Result<(), ServerError> {
         check_address(&said.address)?;
         self.with_lead(|lead| check_labels(&said, lead.stores.get(&said.id)))??;
@@ -231,8 +231,8 @@ impl Place {
         Ok(())
     }
 
-    /// Notes that a store of the cluster's first plan has taken its part: a node under its address that
-    /// has no data has lost it from now on.
+    /// Records that a store of the bootstrap plan has been initialised. From now on, an empty node at its address is
+    /// treated as having lost its data.
     pub(super) async fn note_arrival(&self, store: StoreId) -> Result<(), ServerError> {
         let row = |lead: &Lead| {
             let news = !lead.newcomers.contains_key(&store);

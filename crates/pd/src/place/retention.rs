@@ -1,7 +1,8 @@
 //! How long old versions are kept.
 //!
-//! TiKV collects nothing until a client moves the safe point, and its applications count on that: JuiceFS keeps three hours
-//! of history, and reads a whole dump from one snapshot. So while `gc_life_time` is not set, it grows for such clients:
+//! TiKV collects nothing until a client advances the safe point, and its applications rely on that: JuiceFS keeps three
+//! hours of history, and reads a whole dump from one snapshot. So while `gc_life_time` is not set, it grows for such
+//! clients:
 //!
 //! * to [`CLIENT_GO_LIFE`] while a transactional client-go is connected, which polls the safe point every 10 s;
 //! * to the age of the last safe point that a client has set, for [`MANAGED_FOR`] after that call.
@@ -18,7 +19,8 @@ use cribwork_rpc::ServerError;
 
 /// What JuiceFS keeps by default. It first moves the safe point an hour after it has started.
 const CLIENT_GO_LIFE: Duration = Duration::from_secs(3 * 3600);
-/// A client that has not polled for this long is gone. client-go stops reading after 100 s without an answer.
+/// A client that has not polled for this long is considered gone. client-go stops reading after 100 s without a
+/// response.
 const POLL_TIMEOUT: Duration = Duration::from_secs(120);
 /// A new placement leader waits this long for a poll before it concludes that there is no such client.
 const FIRST_POLL_WAIT: Duration = Duration::from_secs(30);
@@ -26,7 +28,7 @@ const FIRST_POLL_WAIT: Duration = Duration::from_secs(30);
 const MANAGED_FOR: Duration = Duration::from_secs(24 * 3600);
 
 impl Lead {
-    /// How long versions that were overwritten stay; zero keeps all. `now` is the runtime clock, `now_ms` the cluster's.
+    /// The effective GC life time; zero keeps all versions. `now` is the runtime clock, and `now_ms` is cluster time.
     pub(super) fn life_time(&self, now: Duration, now_ms: u64) -> Duration {
         let life = self.settings.gc_life_time();
         if self.settings.has_gc_life_time() {
@@ -46,13 +48,14 @@ impl Lead {
 }
 
 impl Place {
-    /// A client has asked for the safe point, as client-go does periodically.
+    /// Records that a client has polled the safe point, as client-go does periodically.
     pub(crate) fn note_gc_poll(&self) -> Result<(), ServerError> {
         let now = self.parts().runtime.now();
         self.with_lead(|lead| lead.gc_polled_at = Some(now))
     }
 
-    /// Moves the safe point up to `to` for a client, and notes how much history that client keeps. Returns the safe point.
+    /// Advances the safe point to `to` for a client, and records how much history that client keeps. Returns the safe
+    /// point.
     pub(crate) async fn advance_for_client(&self, to: u64) -> Result<u64, ServerError> {
         if to != 0 {
             let now_ms = self.time_ms();
@@ -77,7 +80,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
     const DEFAULT: Duration = Duration::from_secs(600);
 
-    /// The life time `later` from now.
+    /// The GC life time at `later` from now.
     fn life_time(life: &Life, later: Duration) -> Duration {
         let (now, now_ms) = (life.place.parts().runtime.now(), life.place.time_ms());
         let at = |lead: &mut Lead| lead.life_time(now + later, now_ms + later.as_millis() as u64);
@@ -88,7 +91,7 @@ mod tests {
     fn history_is_kept_for_client_go_while_it_polls() {
         let life = Life::first(1);
         life.wait(life.place.tso(1)).unwrap();
-        assert_eq!(life_time(&life, Duration::ZERO), 3 * HOUR, "a poll may be on its way");
+        assert_eq!(life_time(&life, Duration::ZERO), 3 * HOUR, "the first poll may still come");
         assert_eq!(life_time(&life, FIRST_POLL_WAIT), DEFAULT);
         life.place.note_gc_poll().unwrap();
         assert_eq!(life_time(&life, FIRST_POLL_WAIT), 3 * HOUR);

@@ -1,5 +1,5 @@
-//! Rows of the `meta` family: `kind u8 ++ id u64 BE` -> `version u8, fields`. RocksDB checks sums of
-//! its blocks and its log; rows carry none of their own.
+//! The rows of the `meta` column family: `kind u8 ++ id u64 BE` -> `version u8, fields`. Rows have no checksums,
+//! because RocksDB checksums its blocks and its log.
 
 use std::collections::BTreeMap;
 
@@ -26,10 +26,10 @@ const NEWCOMER: u8 = b'n';
 const RANGE: u8 = b'r';
 const SETTINGS: u8 = b'f';
 const MERGE: u8 = b'm';
-/// Only there once every store knows this kind of row: [`FeatureLevel`] says so.
+/// Written only once every store supports this kind of row, according to the [`FeatureLevel`].
 const FEATURES: u8 = b'v';
 
-/// One row as it is written: key, and value; none to delete the row.
+/// A row to write: its key and value. `None` deletes the row.
 pub(super) type Row = (Vec<u8>, Option<Bytes>);
 
 fn key(kind: u8, id: u64) -> Vec<u8> {
@@ -53,7 +53,7 @@ fn read_number(bytes: Bytes) -> Result<u64, CodecError> {
     Ok(value)
 }
 
-/// The cluster exists: its id.
+/// The cluster's id. Its presence marks the tables as initialised.
 pub(super) fn cluster(id: u64) -> Row {
     (key(CLUSTER, 0), Some(number(id)))
 }
@@ -68,18 +68,17 @@ pub(super) fn window(upper_ms: u64) -> Row {
     (key(WINDOW, 0), Some(number(upper_ms)))
 }
 
-/// The features that all stores know.
+/// The feature level that all stores support.
 pub(super) fn features(level: FeatureLevel) -> Row {
     (key(FEATURES, 0), Some(number(u64::from(level.0))))
 }
 
-/// The garbage collection safe point.
+/// The GC safe point.
 pub(super) fn safe_point(ts: u64) -> Row {
     (key(SAFE_POINT, 0), Some(number(ts)))
 }
 
-/// The process that registered as a new store: what tells a repeated request from a node that has
-/// lost its data.
+/// The process instance that registered a store. It distinguishes a retried request from a node that has lost its data.
 pub(super) fn newcomer(store: StoreId, instance: u64) -> Row {
     (key(NEWCOMER, store.get()), Some(number(instance)))
 }
@@ -100,26 +99,26 @@ pub(super) fn store(info: &StoreInfo) -> Row {
     (key(STORE, info.id.get()), Some(out.freeze()))
 }
 
-/// A merge of two ranges that is under way: a transaction of their groups, as far as it has come.
+/// The persistent state of a merge in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct MergeRow {
-    /// Its name: an id of the ranges' counter, used for nothing else.
+    /// The merge's id. It is taken from the range id counter and used for nothing else.
     pub(super) id: u64,
     pub(super) state: MergeState,
-    /// The left one, as it was planned.
+    /// The left range, when the merge was planned.
     pub(super) target: RangeDescriptor,
-    /// The right one, as it was planned.
+    /// The right range, when the merge was planned.
     pub(super) source: RangeDescriptor,
 }
 
-/// How far a merge has come. Once it has left the first state it never returns, nor changes between the others.
+/// The state of a merge. The only transitions are from `Preparing` to one of the other two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MergeState {
-    /// Both are asked for their promises.
+    /// Both ranges are being prepared.
     Preparing,
-    /// It takes place.
+    /// The merge will commit.
     Decided,
-    /// It does not.
+    /// The merge will roll back.
     Abandoned,
 }
 
@@ -137,12 +136,12 @@ pub(super) fn merge(row: &MergeRow) -> Row {
     (key(MERGE, row.id), Some(out.freeze()))
 }
 
-/// A merge is over.
+/// Deletes a finished merge.
 pub(super) fn no_merge(id: u64) -> Row {
     (key(MERGE, id), None)
 }
 
-/// A range is no more.
+/// Deletes a range's descriptor.
 pub(super) fn no_range(id: RangeId) -> Row {
     (key(RANGE, id.get()), None)
 }
@@ -154,7 +153,7 @@ fn read_merge(id: u64, bytes: Bytes) -> Result<MergeRow, CodecError> {
         1 => MergeState::Preparing,
         2 => MergeState::Decided,
         3 => MergeState::Abandoned,
-        _ => return Err(reader.malformed("unknown state of a merge")),
+        _ => return Err(reader.malformed("unknown merge state")),
     };
     let target = RangeDescriptor::decode(reader.bytes()?)?;
     let source = RangeDescriptor::decode(reader.bytes()?)?;
@@ -162,7 +161,7 @@ fn read_merge(id: u64, bytes: Bytes) -> Result<MergeRow, CodecError> {
     Ok(MergeRow { id, state, target, source })
 }
 
-/// What was set for the cluster: names and values as text.
+/// The cluster settings, with names and values as text.
 pub(super) fn settings(set: &BTreeMap<String, String>) -> Row {
     let mut out = BytesMut::new();
     out.put_u8(VERSION);
@@ -189,7 +188,7 @@ fn read_settings(bytes: Bytes) -> Result<BTreeMap<String, String>, CodecError> {
     Ok(set)
 }
 
-/// A service's own safe point: holds the cluster's back until it expires.
+/// A service safe point. The cluster's GC safe point cannot pass it until it expires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ServicePoint {
     pub(super) service: Bytes,
@@ -202,7 +201,7 @@ fn service_key(service: &[u8]) -> Vec<u8> {
     [&[SERVICE], service].concat()
 }
 
-/// A service's safe point is gone.
+/// Deletes a service safe point.
 pub(super) fn no_service(service: &[u8]) -> Row {
     (service_key(service), None)
 }
@@ -237,7 +236,7 @@ fn read_store(id: u64, bytes: Bytes) -> Result<StoreInfo, CodecError> {
     Ok(StoreInfo { id: StoreId(id), address, http, zone, state: StoreInfo::state_named(&state) })
 }
 
-/// Everything that is stored.
+/// The decoded contents of all rows.
 #[derive(Debug, Default)]
 pub(super) struct Stored {
     pub(super) cluster: Option<u64>,
@@ -246,14 +245,14 @@ pub(super) struct Stored {
     pub(super) safe_point: u64,
     pub(super) services: Vec<ServicePoint>,
     pub(super) stores: Vec<StoreInfo>,
-    /// By store: the process that registered it.
+    /// The process instance that registered each store.
     pub(super) newcomers: BTreeMap<StoreId, u64>,
     pub(super) ranges: Vec<RangeDescriptor>,
-    /// Merges that are under way.
+    /// Merges in progress.
     pub(super) merges: Vec<MergeRow>,
-    /// The features that all stores know.
+    /// The feature level that all stores support.
     pub(super) features: FeatureLevel,
-    /// What was set for the cluster, by name.
+    /// The explicitly set cluster settings, by name.
     pub(super) settings: BTreeMap<String, String>,
 }
 
@@ -270,7 +269,7 @@ impl Stored {
         Ok(stored)
     }
 
-    /// Takes in one row.
+    /// Decodes one row and adds it.
     pub(super) fn row(&mut self, key: &[u8], value: Bytes) -> Result<(), CodecError> {
         const WHAT: &str = "placement row";
         let kind = *key.first().ok_or(CodecError::Truncated { what: WHAT })?;
@@ -286,7 +285,7 @@ impl Stored {
             WINDOW => self.window_ms = Some(read_number(value)?),
             FEATURES => {
                 let level = u32::try_from(read_number(value)?);
-                let why = "no feature level";
+                let why = "invalid feature level";
                 let level = level.map_err(|_| CodecError::Malformed { what: WHAT, why })?;
                 self.features = FeatureLevel(level);
             }

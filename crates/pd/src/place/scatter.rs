@@ -1,9 +1,9 @@
-//! Ranges that people and clients want apart from each other, before load comes to them.
+//! Tracks the ranges that administrators and clients want scattered across the stores before load arrives.
 //!
-//! Clients name ranges of one table one after the other, so those that have come to rest are remembered
-//! for a while, and counted with the next ones. Until a range has come to rest, nobody moves it for the sake
-//! of balance: that counts other ranges, and would undo it. All this is in memory only; after a change
-//! of placement's leader, whoever waits asks again.
+//! Clients submit the ranges of one table one after another, so ranges that have settled are remembered for a while and
+//! counted together with later ones. Until a range has settled, the balance schedulers do not move it: they count all
+//! ranges, and would undo the scatter. This state is in memory only. After a change of placement leader, callers must
+//! repeat their requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,15 +21,15 @@ use super::lead::Lead;
 use super::orders::{done, under_way};
 use cribwork_rpc::ServerError;
 
-/// How long a range is on the list: for what is not at rest by then, there is no room.
+/// How long a range stays on the list. A range that has not settled by then has nowhere to go.
 const PATIENCE: Duration = Duration::from_secs(600);
-/// Ranges on the list.
+/// Maximum number of ranges on the list.
 const RANGES_MAX: usize = 65_536;
-/// Bytes of a group's name.
+/// Maximum length of a group's name, in bytes.
 const GROUP_BYTES_MAX: usize = 256;
-/// Groups that one look is about: each costs a walk over all ranges.
+/// Maximum number of groups per scheduling pass. Each costs a scan of all ranges.
 const GROUPS_AT_ONCE: usize = 4;
-/// The group of what people order. They have one: a later order takes the place of the one before.
+/// The single group for admin requests. A later request replaces the earlier one.
 const PEOPLE: &str = "ordered by people";
 
 /// A range on the list.
@@ -37,17 +37,17 @@ const PEOPLE: &str = "ordered by people";
 struct Asked {
     /// Ranges of one group are counted together.
     group: Arc<str>,
-    /// Runtime clock.
+    /// When the entry expires, by the runtime clock.
     until: Duration,
-    /// It has come to rest, and is only counted.
+    /// The range has settled: it is counted, but no longer moved.
     rests: bool,
 }
 
-/// The list.
+/// The ranges that are being scattered, or recently were.
 #[derive(Debug, Default)]
 pub(super) struct Scattering {
     ranges: BTreeMap<RangeId, Asked>,
-    /// The group that was looked at last.
+    /// The group that was scheduled last.
     last: Arc<str>,
 }
 
@@ -59,7 +59,7 @@ impl Scattering {
         now: Duration,
     ) -> Result<(), ServerError> {
         if group.len() > GROUP_BYTES_MAX {
-            let why = format!("the name of a group has more than {GROUP_BYTES_MAX} bytes");
+            let why = format!("the group name is longer than {GROUP_BYTES_MAX} bytes");
             return Err(ServerError::Invalid(why));
         }
         self.ranges.retain(|_, asked| asked.until > now);
@@ -75,18 +75,18 @@ impl Scattering {
         Ok(())
     }
 
-    /// True if `range` is on its way, or is about to be.
+    /// True if `range` is on the list and has not settled.
     pub(super) fn moves(&self, range: RangeId) -> bool {
         self.ranges.get(&range).is_some_and(|asked| !asked.rests)
     }
 
-    /// True if a decision would move a range for the sake of balance that is being scattered.
+    /// True if a balance scheduler's decision would move a range that is being scattered.
     pub(super) fn forbids(&self, decision: &Decision) -> bool {
         let balances = [REPLICA_BALANCE, LEADER_BALANCE, HOT_RANGES];
         balances.contains(&decision.scheduler) && self.moves(decision.subject)
     }
 
-    /// Some groups with ranges that are not at rest, in turns.
+    /// The next groups with unsettled ranges, in round-robin order.
     fn next_groups(&mut self) -> Vec<Arc<str>> {
         let moving = self.ranges.values().filter(|asked| !asked.rests);
         let groups: BTreeSet<Arc<str>> = moving.map(|asked| asked.group.clone()).collect();
@@ -99,7 +99,7 @@ impl Scattering {
         next
     }
 
-    /// Ranges of a group: those that are at rest, or the others.
+    /// The settled or the unsettled ranges of a group.
     fn of(&self, group: &Arc<str>, rests: bool) -> BTreeSet<RangeId> {
         let ranges = self.ranges.iter();
         let wanted = ranges.filter(|(_, asked)| asked.group == *group && asked.rests == rests);
@@ -107,7 +107,8 @@ impl Scattering {
     }
 }
 
-/// True if nothing keeps these ranges from moving for now: only then does it mean something that none does.
+/// True if nothing temporarily blocks these ranges from moving. Only then does the lack of a move mean that they have
+/// settled.
 fn is_calm(view: &ClusterView, ranges: &BTreeSet<RangeId>) -> bool {
     let disturbs = |operator: &Operator| {
         matches!(operator, Operator::ChangeReplicas { .. })
@@ -117,7 +118,7 @@ fn is_calm(view: &ClusterView, ranges: &BTreeSet<RangeId>) -> bool {
 }
 
 impl Lead {
-    /// What brings ranges on the list further apart now; its operators are in the view afterwards.
+    /// Returns the decisions that scatter the listed ranges further, and adds their operators to `view`.
     pub(super) fn scatter(
         &mut self,
         view: &mut ClusterView,
@@ -131,8 +132,8 @@ impl Lead {
             let (moving, resting) = (scattering.of(&group, false), scattering.of(&group, true));
             let decisions = scatter(view, policy, &moving, &resting);
             if decisions.is_empty() && is_calm(view, &moving) {
-                // One that was split off a moment ago may not have been reported yet, and without a leader
-                // none moves.
+                // A range that was just split off may not have been reported yet, and a range without a leader cannot
+                // move.
                 let map = self.directory.map();
                 let is_led =
                     |range: &&RangeId| map.get_by_id(**range).is_some_and(|it| it.leader.is_some());
@@ -168,21 +169,21 @@ impl Lead {
         let asked = self.scattering.ranges.iter().filter(|(_, asked)| &*asked.group == PEOPLE);
         let asked: Vec<_> = asked.collect();
         if asked.is_empty() {
-            let why = "nothing is being scattered any more: it took too long, or placement has a new \
-                       leader";
+            let why = "nothing is being scattered any more: the request timed out, or the \
+                       placement leader changed";
             return Err(ServerError::Invalid(why.to_owned()));
         }
-        // One that was merged away meanwhile never comes to rest.
+        // A range that was merged away in the meantime never settles.
         let there = |range: &RangeId| self.directory.map().get_by_id(*range).is_some();
         match asked.iter().filter(|(range, asked)| !asked.rests && there(range)).count() {
-            0 => Ok(done("the ranges are as far apart as they can be".to_owned())),
-            left => Ok(under_way(format!("ranges that are not at rest yet: {left}"))),
+            0 => Ok(done("the ranges are spread as evenly as possible".to_owned())),
+            left => Ok(under_way(format!("ranges still being scattered: {left}"))),
         }
     }
 }
 
 impl Place {
-    /// Begins to scatter ranges, or says how far that is.
+    /// Starts scattering ranges, or reports the progress.
     pub(crate) fn scatter(&self, ask: &ScatterRequest) -> Result<Progress, ServerError> {
         let now = self.parts().runtime.now();
         let progress = self.with_lead(|lead| match ask.watch {
@@ -193,8 +194,8 @@ impl Place {
         progress
     }
 
-    /// Puts ranges on the list, to go apart from each other and from what `group` had there before. Nobody
-    /// has to know them yet.
+    /// Lists ranges to be scattered away from each other and from the earlier ranges of `group`. They need not be in
+    /// the directory yet.
     pub(crate) fn scatter_group(
         &self,
         group: &str,
@@ -209,7 +210,7 @@ impl Place {
         Ok(())
     }
 
-    /// Whether a range is being scattered; else the scheduler whose operator changes it, if one does.
+    /// The scatter scheduler if the range is being scattered, or else the scheduler whose operator is changing it.
     pub(crate) fn changed_by(&self, range: RangeId) -> Result<Option<&'static str>, ServerError> {
         self.with_lead(|lead| {
             if lead.scattering.moves(range) && lead.directory.map().get_by_id(range).is_some() {

@@ -1,5 +1,5 @@
-//! The schedulers' eyes: the cluster is shown to the pure policy once a period, and what that decides
-//! becomes operators, which [`carry`](super::carry) carries out.
+//! The scheduling pass: periodically builds a view of the cluster, runs the pure schedulers of `cribwork-placement` on
+//! it, and passes their operators to the [operator controller](super::operator_controller).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,22 +17,22 @@ use super::lead::{Lead, Past, Running};
 use super::rows;
 use cribwork_rpc::{ServerError, StoreInfo};
 
-/// Period of the schedulers.
+/// Interval between scheduling passes.
 pub(super) const PERIOD: Duration = Duration::from_millis(500);
-/// As long after a look that found nothing to do.
+/// The interval after a pass that found nothing to do.
 const QUIET_PERIOD: Duration = Duration::from_secs(2);
-/// A store not heard from for longer is down.
+/// A store without a heartbeat for this long is down.
 pub(super) const DOWN_AFTER: Duration = Duration::from_secs(3);
 
 impl Lead {
-    /// True if a store was heard of a moment ago, whatever it is about to do.
+    /// True if a store has sent a heartbeat recently, whatever its administrative state.
     pub(super) fn hears(&self, store: StoreId, now: Duration) -> bool {
         let heard = self.heard.get(&store);
         heard.is_some_and(|heard| now.saturating_sub(heard.at) < DOWN_AFTER)
     }
 
-    /// The state that a store is in now. One that leaves for good does so also while it is silent; one
-    /// that was drained is down once it has stopped.
+    /// A store's effective state. Decommissioning continues while the store is silent, but a drained store is down once
+    /// it stops.
     pub(super) fn state(&self, store: StoreId, now: Duration) -> StoreState {
         let told = self.stores.get(&store).map(|info| info.state).unwrap_or_default();
         match told {
@@ -44,9 +44,9 @@ impl Lead {
 
     fn store_view(&self, info: &StoreInfo, now: Duration) -> StoreView {
         let heard = self.heard.get(&info.id).copied().unwrap_or_default();
-        // This leader cannot know of silence before it began to listen.
+        // This leader cannot know about silence before it took over.
         let age = now.saturating_sub(heard.at.max(self.since));
-        // A store that has not been heard of yet is not live, however short the time.
+        // A store that has not sent this leader a heartbeat is not live, however recent the takeover.
         let not_yet = DOWN_AFTER.as_millis() as u64 + 1;
         let age_ms = age.as_millis() as u64;
         StoreView {
@@ -95,8 +95,8 @@ impl Lead {
         ClusterView { stores, ranges, operators, recently_moved, differing }
     }
 
-    /// Looks once: takes operators a step further and begins new ones. What is to be asked of nodes,
-    /// and stores that have nothing left to do before they are gone.
+    /// Runs one pass: advances the running operators and starts new ones. Returns the steps to send, and the stores
+    /// whose decommissioning is complete.
     fn look(&mut self, now: Duration, wall_ms: u64) -> (Vec<Order>, Vec<StoreId>) {
         let policy = self.policy();
         let mut view = self.view(now);
@@ -109,7 +109,7 @@ impl Lead {
         });
         let mut decisions: Vec<Decision> = group.filter(|it| it.operator.is_some()).collect();
         decisions.extend(self.heal(&mut view, &policy));
-        // What somebody asked for comes before order, and leaves half of the room to repairs.
+        // Requested scatters come before routine scheduling, but leave half of the operator budget to repairs.
         decisions.extend(self.scatter(&mut view, &policy, now));
         let planned = schedule(&view, &policy).into_iter();
         decisions.extend(planned.filter(|decision| !self.scattering.forbids(decision)));
@@ -126,7 +126,7 @@ impl Lead {
         (orders, gone)
     }
 
-    /// Shows the schedulers the placement group, which is no part of the directory.
+    /// Updates the schedulers' view of the placement group, which is not in the directory.
     fn see_group(&mut self, holder: &Replica, now: Duration) {
         let (id, descriptor) = (RangeId::PLACEMENT, holder.descriptor());
         let view = holder.leader();
@@ -145,7 +145,7 @@ impl Lead {
         });
     }
 
-    /// Remembers a decision and begins its operator.
+    /// Records a decision in the history and starts its operator.
     pub(super) fn begin(&mut self, decision: Decision, now: Duration, wall_ms: u64) {
         let operator = decision.operator;
         let stores = operator.map(|operator| self.stores_of(&operator)).unwrap_or_default();
@@ -155,7 +155,7 @@ impl Lead {
         self.remember(Past { at_ms: wall_ms, decision, operator, stores });
     }
 
-    /// The stores that take part in an operator: in a merge all that hold one of the two.
+    /// The stores involved in an operator. For a merge, those are all stores with a replica of either range.
     fn stores_of(&self, operator: &Operator) -> Vec<StoreId> {
         if !matches!(operator, Operator::Merge { .. }) {
             return operator.stores().collect();
@@ -166,14 +166,14 @@ impl Lead {
         stores.into_iter().collect()
     }
 
-    /// What everybody decides by.
+    /// The inputs of the schedulers.
     pub(super) fn decide_by(&mut self, now: Duration) -> (ClusterView, PlacementPolicy) {
         (self.view(now), self.policy())
     }
 }
 
 impl Place {
-    /// Looks once a period at what is to be done, and has it done.
+    /// Runs a scheduling pass if one is due, and sends the resulting steps.
     pub(super) async fn schedule(&self) {
         let (now, wall_ms) = (self.parts().runtime.now(), self.parts().runtime.wall_ms());
         let (holder, metrics) = (self.holder(), &self.parts().metrics);
@@ -193,12 +193,12 @@ impl Place {
         orders.into_iter().for_each(|order| self.carry_out(order));
         for store in gone {
             if let Err(error) = self.set_state(store, StoreState::Decommissioned).await {
-                self.log_failure(&format!("cannot note that store {store} is gone"), &error);
+                self.log_failure(&format!("cannot mark store {store} as decommissioned"), &error);
             }
         }
     }
 
-    /// Notes what a store was told to do; it is in the tables when this returns.
+    /// Persists a store's administrative state.
     pub(super) async fn set_state(
         &self,
         store: StoreId,

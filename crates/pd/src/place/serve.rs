@@ -23,11 +23,11 @@ fn wire_kind(kind: IdKind) -> admin::IdKind {
 }
 
 impl Place {
-    /// The last of `count` new timestamps, all in one millisecond.
+    /// Allocates `count` timestamps within one millisecond, and returns the last.
     ///
     /// # Errors
-    /// [`ServerError::Placement`] for a count of none or too many; [`ServerError`] if placement has
-    /// no leader for long.
+    /// [`ServerError::Placement`] if `count` is zero or too large; [`ServerError`] if there is no placement leader for
+    /// too long.
     pub async fn tso(&self, count: u32) -> Result<Timestamp, ServerError> {
         self.serve_tso(count, false).await
     }
@@ -60,14 +60,15 @@ impl Place {
         Ok(ts)
     }
 
-    /// The first of `count` ids that nobody ever had.
+    /// Allocates `count` consecutive ids that were never used, and returns the first.
     ///
     /// # Errors
-    /// [`ServerError`] if placement has no leader for long.
+    /// [`ServerError`] if there is no placement leader for too long.
     pub async fn alloc_ids(&self, kind: IdKind, count: u32) -> Result<u64, ServerError> {
         self.serve_alloc_ids(kind, count, false).await
     }
 
+    /// Serves the `AllocIds` RPC, as [`Self::alloc_ids`]. A request that was already forwarded is not forwarded again.
     pub async fn serve_alloc_ids(
         &self,
         kind: IdKind,
@@ -90,10 +91,10 @@ impl Place {
         self.route(passed_on, local, remote).await
     }
 
-    /// Takes in what a store tells, and says what it is to do.
+    /// Processes a store heartbeat. The response has the store's operators, the cluster settings and the store list.
     ///
     /// # Errors
-    /// [`ServerError`] if placement has no leader for long.
+    /// [`ServerError`] if there is no placement leader for too long.
     pub async fn heartbeat(
         &self,
         request: HeartbeatRequest,
@@ -101,6 +102,7 @@ impl Place {
         self.serve_heartbeat(request, false).await
     }
 
+    /// Serves the `Heartbeat` RPC, as [`Self::heartbeat`]. A request that was already forwarded is not forwarded again.
     pub async fn serve_heartbeat(
         &self,
         request: HeartbeatRequest,
@@ -190,14 +192,13 @@ impl Place {
     }
 }
 
-/// Stores that have said last that their disks are full.
+/// The stores whose last heartbeat reported a full disk.
 fn full_stores(lead: &Lead) -> Vec<u64> {
     let full = lead.heard.iter().filter(|(_, heard)| heard.disk_full);
     full.map(|(store, _)| store.get()).collect()
 }
 
-/// The present descriptors of those ranges that have lost a member of which its store doubts that it
-/// is one.
+/// The stale peer check: returns the current descriptor for each of the given replicas that was removed from its range.
 fn gone(lead: &Lead, doubtful: &[admin::DoubtfulReplica]) -> Vec<bytes::Bytes> {
     let now = |it: &admin::DoubtfulReplica| {
         let now = match (RangeId(it.range), &lead.group) {
@@ -210,8 +211,8 @@ fn gone(lead: &Lead, doubtful: &[admin::DoubtfulReplica]) -> Vec<bytes::Bytes> {
     doubtful.iter().filter_map(now).collect()
 }
 
-/// What became of doubtful replicas' ranges that are no more: a range never loses its first key but by a
-/// merge.
+/// For each of the given replicas whose range was merged away, the range that now has its first key. Only a merge takes
+/// a range's first key from it.
 fn merged(lead: &Lead, doubtful: &[admin::DoubtfulReplica]) -> Vec<admin::MergedRange> {
     let now = |it: &admin::DoubtfulReplica| {
         let newer = &lead.directory.map().get(it.start.as_ref()?)?.descriptor;
@@ -222,7 +223,7 @@ fn merged(lead: &Lead, doubtful: &[admin::DoubtfulReplica]) -> Vec<admin::Merged
     doubtful.iter().filter_map(now).collect()
 }
 
-/// Descriptors that are news.
+/// Applies a heartbeat's range reports to the directory, and returns the descriptors that changed.
 fn take_reports(
     lead: &mut Lead,
     request: &HeartbeatRequest,
@@ -233,7 +234,7 @@ fn take_reports(
     for report in &request.ranges {
         let descriptor = Arc::new(RangeDescriptor::decode(report.descriptor.clone())?);
         let id = descriptor.id;
-        // Only a leader speaks for its leadership: a follower may be behind.
+        // Only a leader's report of the leadership counts, because a follower may be behind.
         let leader = match report.is_leader {
             true => descriptor.replica(ReplicaId(report.leader_replica)),
             false => None,
@@ -241,7 +242,7 @@ fn take_reports(
         let term = if report.is_leader { report.term } else { 0 };
         let before = lead.directory.map().get_by_id(id).map(|entry| entry.descriptor.clone());
         let reported = lead.directory.report(descriptor.clone(), leader, term);
-        // A range that was merged away may still be reported by whoever does not know.
+        // A stale replica may still report a range that was merged away.
         if report.is_leader && !matches!(reported, Reported::Stale | Reported::Refused) {
             lead.sizes.insert(id, report.size_bytes);
             if let Some(load) = report.load {
@@ -269,7 +270,7 @@ fn take_reports(
     Ok(changed)
 }
 
-/// Keeps a reason, or forgets it if it is empty.
+/// Stores a reason, or removes it if it is empty.
 fn note(reasons: &mut BTreeMap<RangeId, String>, range: RangeId, why: &str) {
     match why {
         "" => reasons.remove(&range),
@@ -277,7 +278,7 @@ fn note(reasons: &mut BTreeMap<RangeId, String>, range: RangeId, why: &str) {
     };
 }
 
-/// A transfer is done once its target leads.
+/// Ends the leadership transfers of `range` whose target is now the leader.
 fn settle(lead: &mut Lead, range: RangeId, leader: Option<StoreId>, wall_ms: u64) {
     let is_done = |running: &Running| match running.operator {
         Operator::TransferLeader { range: moving, to, .. } => moving == range && leader == Some(to),

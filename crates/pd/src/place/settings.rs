@@ -1,4 +1,4 @@
-//! Settings of the whole cluster, kept by placement. Only what has an effect is here.
+//! Cluster-wide settings, which the placement driver stores. Every setting here has an effect.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -17,57 +17,59 @@ use cribwork_rpc::{ServerError, parse_duration, parse_size};
 
 const REPLICATION_FACTOR: &str = "replication_factor";
 const REPAIR_AFTER: &str = "repair_after";
-/// Shorter, and a pause of a healthy node would cost copies of all its data.
+/// With less, a pause of a healthy node would re-replicate all its data.
 const REPAIR_AFTER_MIN: Duration = Duration::from_secs(5);
 
 const SPLIT_SIZE: &str = "split_size";
-/// Smaller, and ranges cost more than what they hold.
+/// With less, the overhead of a range would outweigh its data.
 const SPLIT_SIZE_MIN: u64 = 1 << 20;
-/// Larger, and a range could outgrow what a snapshot may carry before it is split.
+/// With more, a range could outgrow the snapshot size limit before it is split.
 const SPLIT_SIZE_MAX: u64 = 256 << 20;
 
-/// Above this a range is split, unless placement says otherwise.
+/// The default of `split_size`: a larger range is split.
 pub const SPLIT_SIZE_BYTES: u64 = 96 << 20;
-/// Requests a second above which a range is split, unless placement says otherwise; every 4 KiB of data count as
-/// one more. On two cores a node serves some tens of thousands in all, and does so best from few ranges, whose
-/// entries carry many commands each. A range has to be most of what a node can do before a second node
-/// would do half of it better.
+/// The default of `split_load`: a range with more requests per second is split. Every 4 KiB of data count as one more
+/// request.
+///
+/// On two cores, a node serves some tens of thousands of requests per second, and does best with few ranges, whose log
+/// entries each batch many commands. Moving half of a range to another node only pays off once the range uses most of a
+/// node's capacity.
 pub const SPLIT_LOAD: u64 = 20_000;
 
 const SPLIT_LOAD_NAME: &str = "split_load";
-/// Less, and clients that come and go would tear the key space to pieces.
+/// With less, short-lived clients would fragment the keyspace.
 const SPLIT_LOAD_MIN: u64 = 100;
 
 const MERGE: &str = "merge";
 const MERGE_BELOW: &str = "merge_below";
-/// More, and what was merged could be split again by its size at once: half of it.
+/// A merged range may reach this fraction (a half) of the split thresholds. With more, it could be split again at once.
 const MERGE_PART_MAX: u64 = 2;
 
 const MERGE_AFTER: &str = "merge_after";
-/// Shorter, and a split could be undone before its ranges are used.
+/// With less, a split could be undone before its ranges are used.
 const MERGE_AFTER_MIN: Duration = Duration::from_secs(1);
 
 const COLD_AFTER_NAME: &str = "cold_after";
-/// Shorter, and a range that is used now and then would be woken each time.
+/// With less, a range that is used occasionally would have to wake up for every request.
 const COLD_AFTER_MIN: Duration = Duration::from_secs(1);
 
 const GC_LIFE_TIME: &str = "gc_life_time";
-/// As TiDB has it.
+/// The same as TiDB's default.
 const GC_LIFE_TIME_DEFAULT: Duration = Duration::from_secs(600);
-/// Shorter, and transactions would lose what they read while they run.
+/// With less, running transactions would lose the versions that they read.
 const GC_LIFE_TIME_MIN: Duration = Duration::from_secs(1);
 
-/// Stored among the settings and none for people: builds that do not know the name leave it as it is, while a
-/// row of a new kind would stop them.
+/// An internal value, stored as a hidden setting: older builds ignore an unknown setting, but fail on an unknown kind
+/// of row.
 const EXTERNAL_TS: &str = "external_ts";
-/// Stored in the same way: a [`ClientRetention`], as two numbers.
+/// Another hidden setting: a [`ClientRetention`], as two numbers.
 const CLIENT_RETENTION: &str = "gc_client_retention";
 
 const DISK_RESERVE: &str = "disk_reserve";
 const REPLACE_DIFFERING: &str = "replace_differing";
 
 const SLOW_SYNC: &str = "slow_sync";
-/// Shorter, and disks would count as slow that nobody waits for.
+/// With less, disks would count as slow although they cause no noticeable delay.
 const SLOW_SYNC_MIN: Duration = Duration::from_millis(10);
 
 /// A build that does not know this name keeps the stored value and ignores it. That is safe, because a leader never
@@ -77,66 +79,66 @@ const HOLD_FEATURES: &str = "hold_features";
 const ON: &str = "on";
 const OFF: &str = "off";
 
-/// Leaves the reserve to each node.
+/// Lets each node choose its reserve.
 const AUTO: &str = "auto";
 
-/// Name, and what it means.
+/// The name and description of each setting.
 const ALL: [(&str, &str); 13] = [
     (REPLICATION_FACTOR, "Replicas of each range: 1, 3 or 5."),
     (
         REPAIR_AFTER,
-        "How long a node may be silent before its replicas are made anew elsewhere; 5s or more.",
+        "How long a node may be down before its ranges are re-replicated to other nodes; 5s or more.",
     ),
-    (SPLIT_SIZE, "From which size on a range is split by itself; 1MiB to 256MiB."),
+    (SPLIT_SIZE, "Size above which a range is split automatically; 1MiB to 256MiB."),
     (
         SPLIT_LOAD_NAME,
-        "From how many requests a second on (4KiB count as one) a range is split by itself; 100 or more, 0 for never.",
+        "Requests per second (each 4KiB counts as one) above which a range is split automatically; 100 or more, 0 to disable.",
     ),
-    (MERGE, "Whether small neighbours are merged by themselves; on or off."),
+    (MERGE, "Whether small adjacent ranges are merged automatically; on or off."),
     (
         MERGE_BELOW,
-        "Neighbours that together take less are merged by themselves; at most half of split_size, 0B for never.",
+        "Combined size below which adjacent ranges are merged automatically; at most half of split_size, 0B to disable.",
     ),
     (
         MERGE_AFTER,
-        "How long ago such neighbours must have been split before they are merged; 1s or more.",
+        "How long after a split a range may be merged automatically; 1s or more.",
     ),
     (
         COLD_AFTER_NAME,
-        "How long a replica is idle before it gives up its Raft instance until it is needed; 1s or more, 0s for never.",
+        "How long a replica is idle before it is quiesced, which stops its Raft instance until it is needed; 1s or more, 0s to disable.",
     ),
     (
         GC_LIFE_TIME,
-        "How long overwritten versions stay readable; 1s or more, 0s to keep all. Until it is set, it grows to 3h while client-go is connected, or to what a client that moves the safe point keeps.",
+        "How long overwritten versions stay readable; 1s or more, 0s to keep all. While unset, it grows to 3h when client-go is connected, or to the retention of a client that advances the GC safe point.",
     ),
     (
         DISK_RESERVE,
-        "What a node leaves free on its disk: with less it takes no new data; auto is 1GiB, or 5 % of a smaller disk.",
+        "Disk space that a node keeps free; with less, it rejects new data. auto is 1GiB, or 5 % of a smaller disk.",
     ),
     (
         REPLACE_DIFFERING,
-        "Whether a replica that differs from most others of its range is deleted and made anew from them; on or off.",
+        "Whether a replica that is inconsistent with the majority of its range is deleted and re-replicated; on or off.",
     ),
     (
         SLOW_SYNC,
-        "A node whose syncs take longer leads nothing while others are several times as fast; 10ms or more, 0s for never.",
+        "Disk sync time above which a node's leaders move to nodes that are several times as fast; 10ms or more, 0s to disable.",
     ),
     (
         HOLD_FEATURES,
-        "Whether the feature level stays as it is after an upgrade, so that nodes can go back to the previous build; on or off.",
+        "Whether the feature level stays unchanged after an upgrade, so that nodes can be rolled back to the previous build; on or off.",
     ),
 ];
 
-/// How much history a client keeps that moves the safe point itself.
+/// How much history is kept by a client that advances the GC safe point itself.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClientRetention {
-    /// The age of the safe point that it asked for last.
+    /// The age of the last safe point that it requested.
     pub(super) age_ms: u64,
-    /// Until when that counts, Unix milliseconds.
+    /// When this expires, in Unix milliseconds.
     pub(super) until_ms: u64,
 }
 
-/// What was set, by name; the rest has its default.
+/// The explicitly set values, by name. All other settings have their defaults.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Settings {
     set: BTreeMap<String, String>,
@@ -147,13 +149,13 @@ impl Settings {
         Self { set }
     }
 
-    /// What is stored: names of a later build stay.
+    /// The values to persist, including those that only a later build knows.
     pub(super) fn stored(&self) -> &BTreeMap<String, String> {
         &self.set
     }
 
-    /// The same with one setting changed. The value is stored in a spelling that released builds read too, because one
-    /// of them may lead placement later, and would use the default instead.
+    /// Returns a copy with one setting changed. The value is stored in a form that released builds can parse, because
+    /// one of them may become the placement leader, and would otherwise fall back to the default.
     pub(super) fn with(&self, key: &str, value: &str) -> Result<Self, ServerError> {
         let duration = |allowed: &dyn Fn(Duration) -> bool, rule: &str| match allowed(
             parse_duration(value)?,
@@ -176,10 +178,10 @@ impl Settings {
                 _ => Err(format!("{value:?} is not 1, 3 or 5")),
             },
             REPAIR_AFTER => duration(&|after| after >= REPAIR_AFTER_MIN, "shorter than 5s"),
-            SPLIT_SIZE => size(SPLIT_SIZE_MIN..=SPLIT_SIZE_MAX, "not from 1MiB to 256MiB"),
+            SPLIT_SIZE => size(SPLIT_SIZE_MIN..=SPLIT_SIZE_MAX, "not between 1MiB and 256MiB"),
             SPLIT_LOAD_NAME => match value.trim().parse() {
                 Ok(0 | SPLIT_LOAD_MIN..) => Ok(value.trim().to_owned()),
-                _ => Err(format!("{value:?} is neither 0 nor a number from 100 on")),
+                _ => Err(format!("{value:?} is neither 0 nor 100 or more")),
             },
             MERGE_BELOW => {
                 size(0..=self.split_size_bytes() / MERGE_PART_MAX, "more than half of split_size")
@@ -201,7 +203,7 @@ impl Settings {
         Ok(Self { set })
     }
 
-    /// The same with another external timestamp.
+    /// Returns a copy with another external timestamp.
     pub(super) fn with_external_ts(&self, ts: u64) -> Self {
         let mut set = self.set.clone();
         set.insert(EXTERNAL_TS.to_owned(), ts.to_string());
@@ -213,7 +215,7 @@ impl Settings {
         self.set.get(EXTERNAL_TS).and_then(|ts| ts.parse().ok()).unwrap_or(0)
     }
 
-    /// The same with another client retention.
+    /// Returns a copy with another client retention.
     pub(super) fn with_client_retention(&self, retention: ClientRetention) -> Self {
         let mut set = self.set.clone();
         set.insert(
@@ -223,13 +225,13 @@ impl Settings {
         Self { set }
     }
 
-    /// What the last client to move the safe point keeps.
+    /// The retention of the last client that advanced the safe point.
     pub(super) fn client_retention(&self) -> Option<ClientRetention> {
         let (age_ms, until_ms) = self.set.get(CLIENT_RETENTION)?.split_once(' ')?;
         Some(ClientRetention { age_ms: age_ms.parse().ok()?, until_ms: until_ms.parse().ok()? })
     }
 
-    /// True if an operator has set `gc_life_time`.
+    /// True if an administrator has set `gc_life_time`.
     pub(super) fn has_gc_life_time(&self) -> bool {
         self.set.contains_key(GC_LIFE_TIME)
     }
@@ -268,17 +270,17 @@ impl Settings {
         self.set.get(name).cloned().unwrap_or(default)
     }
 
-    /// From which size on a range is split.
+    /// The size above which a range is split.
     pub(super) fn split_size_bytes(&self) -> u64 {
         parse_size(&self.value(SPLIT_SIZE)).unwrap_or(SPLIT_SIZE_BYTES)
     }
 
-    /// From which load on a range is split; 0 for never.
+    /// The load above which a range is split; 0 disables load-based splits.
     pub(super) fn split_load(&self) -> u64 {
         self.value(SPLIT_LOAD_NAME).parse().unwrap_or(SPLIT_LOAD)
     }
 
-    /// Neighbours that together serve more are not merged: they would soon be split again.
+    /// Adjacent ranges with a higher combined load are not merged, because they would soon be split again.
     fn merge_load_max(&self) -> u64 {
         match self.split_load() {
             0 => u64::MAX,
@@ -286,8 +288,8 @@ impl Settings {
         }
     }
 
-    /// Neighbours that together take less are merged; 0 for never. A later `split_size` may have made what is
-    /// set too much.
+    /// The combined size below which adjacent ranges are merged; 0 disables merges. It is capped here because
+    /// `split_size` may have been lowered since it was set.
     fn merge_below_bytes(&self) -> u64 {
         if self.value(MERGE) == OFF {
             return 0;
@@ -296,23 +298,23 @@ impl Settings {
         set.min(self.split_size_bytes() / MERGE_PART_MAX)
     }
 
-    /// How long a replica is idle before it goes cold; zero for never.
+    /// How long a replica is idle before it is quiesced; zero disables quiescence.
     pub(super) fn cold_after(&self) -> Duration {
         parse_duration(&self.value(COLD_AFTER_NAME)).unwrap_or(COLD_AFTER)
     }
 
-    /// How long versions that were overwritten stay; zero for ever.
+    /// How long overwritten versions are kept; zero keeps them forever.
     pub(super) fn gc_life_time(&self) -> Duration {
         parse_duration(&self.value(GC_LIFE_TIME)).unwrap_or(GC_LIFE_TIME_DEFAULT)
     }
 
-    /// What each node leaves free on its disk; `None` leaves it to the node.
+    /// The disk space that each node keeps free; `None` lets the node choose.
     pub(super) fn disk_reserve_bytes(&self) -> Option<u64> {
         parse_size(&self.value(DISK_RESERVE)).ok()
     }
 
-    /// Whether replicas that differ from the others may be deleted. Not unless somebody says so: a damaged
-    /// replica may have handed its damage on with a snapshot, and then the odd one is the last that is whole.
+    /// Whether inconsistent replicas may be deleted. Off by default: a corrupt replica may have spread its corruption
+    /// through a snapshot, and then the minority replica is the last intact one.
     pub(super) fn replaces_differing(&self) -> bool {
         self.value(REPLACE_DIFFERING) == ON
     }
@@ -322,9 +324,9 @@ impl Settings {
         self.set.get(HOLD_FEATURES).is_some_and(|value| value == ON)
     }
 
-    /// What the schedulers may do.
+    /// The scheduling policy that follows from the settings.
     pub(super) fn policy(&self) -> PlacementPolicy {
-        // What is stored was checked; a value that this build cannot read counts as not set.
+        // Stored values were validated. One that this build cannot parse counts as unset.
         let after = parse_duration(&self.value(REPAIR_AFTER)).ok();
         let after = after.map(|after| after.as_millis() as u64);
         PlacementPolicy {
@@ -341,14 +343,14 @@ impl Settings {
         }
     }
 
-    /// Asked for with each range that is looked up, so no other setting is parsed for it.
+    /// Called for every range lookup, so it parses no other setting.
     pub(super) fn replication_factor(&self) -> ReplicationFactor {
         let factor = self.set.get(REPLICATION_FACTOR).and_then(|factor| factor.parse().ok());
         factor.and_then(|factor| ReplicationFactor::new(factor).ok()).unwrap_or_default()
     }
 }
 
-/// How leaders are balanced: simulated clients are few.
+/// The leader balance policy. The buggify site lowers the hot range threshold, because the simulator has few clients.
 fn leaders() -> BalancePolicy {
     let usual = BalancePolicy::default();
     match at_work(Quirk::BusyRanges) {
@@ -364,7 +366,7 @@ fn stored_name(key: &str) -> String {
 
 fn unknown(key: &str) -> ServerError {
     let names: Vec<&str> = ALL.iter().map(|(name, _)| *name).collect();
-    ServerError::Invalid(format!("{key:?} is no setting: there are {}", names.join(", ")))
+    ServerError::Invalid(format!("unknown setting {key:?}; the settings are {}", names.join(", ")))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Looking things up in the leader's tables.
+//! Lookups of ranges and stores in the placement leader's state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,38 +14,39 @@ use super::lead::Lead;
 use super::schedule::DOWN_AFTER;
 use cribwork_rpc::{ServerError, StoreInfo};
 
-/// For how long the same voter is named for a range without a leader, seconds.
+/// How long the same voter is suggested as leader of a leaderless range, in seconds.
 const HEIR_TURN_S: u64 = 2;
 
-/// How long a new leader waits for a store that it does not hear otherwise: a little over one heartbeat period.
+/// How long a new leader waits for a store that store liveness does not report as live: a little over one heartbeat
+/// period.
 const FIRST_HEARTBEAT_WITHIN: Duration = Duration::from_millis(1200);
 /// Pause between two checks for those heartbeats.
 const HEARTBEAT_POLL: Duration = Duration::from_millis(20);
 
-/// What the leader has found by asking the stores. It changes what is reported, not what is scheduled.
+/// What the placement leader found by polling the stores. It affects status reports, but not scheduling.
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// Stores that send heartbeats, but do not answer at their addresses.
-    pub(crate) unreachable: BTreeSet<StoreId>,
-    /// Voters that do not keep up with their leaders.
-    pub(crate) lagging: BTreeSet<(RangeId, StoreId)>,
+    /// Stores that send heartbeats, but do not respond at their advertised addresses.
+    pub unreachable: BTreeSet<StoreId>,
+    /// Voters that lag behind their leaders.
+    pub lagging: BTreeSet<(RangeId, StoreId)>,
 }
 
-/// A range as the directory knows it.
+/// A range's entry in the directory, with its health.
 #[derive(Clone, Debug)]
-pub struct RangeRow {
+pub(crate) struct RangeRow {
     pub(crate) descriptor: Arc<RangeDescriptor>,
-    /// On a live store, or none.
+    /// The leader, if it is on a live store.
     pub(crate) leader: Option<ReplicaDescriptor>,
-    /// Without a leader: a voter on a live store, which campaigns first for whom somebody asks.
+    /// If there is no leader, a voter on a live store to send clients to. A request makes its range campaign first.
     pub(crate) heir: Option<ReplicaDescriptor>,
     pub(crate) size_bytes: u64,
-    /// Voters that do not work, and voters that there should be.
+    /// The number of unhealthy voters, plus the voters missing from the replication factor.
     pub(crate) missing: usize,
 }
 
 impl RangeRow {
-    /// The word shown to people and scripts.
+    /// The state as shown by the admin API.
     pub(crate) fn state(&self) -> &'static str {
         match (self.leader, self.missing) {
             (None, _) => "leaderless",
@@ -55,18 +56,19 @@ impl RangeRow {
     }
 }
 
-/// A store as the registry knows it.
+/// A store's registration, with its statistics.
 #[derive(Clone, Debug)]
 pub struct StoreRow {
     pub(crate) info: StoreInfo,
-    /// It was heard of a moment ago.
+    /// A heartbeat arrived recently.
     pub(crate) is_live: bool,
-    /// It is live, but does not answer at its address.
+    /// The store is live, but does not respond at its address.
     pub(crate) is_unreachable: bool,
     pub(crate) leaders: u64,
     pub(crate) replicas: u64,
     pub(crate) used_bytes: u64,
     pub(crate) capacity_bytes: u64,
+    /// The store rejects new data because its disk is full.
     pub disk_full: bool,
 }
 
@@ -79,10 +81,10 @@ fn row(lead: &Lead, entry: &RangeEntry, now: Duration) -> RangeRow {
     let leader = entry.leader.filter(|leader| up(leader.store));
     let heir = match leader {
         Some(_) => None,
-        // In turns: one may be unable to win. By range, too, so that no store gets them all.
+        // Rotate over time, because a voter may be unable to win. Offset by range, so that no store gets all ranges.
         None => {
             let mut live: Vec<_> = descriptor.voters().filter(|it| up(it.store)).collect();
-            // A new placement leader has heard no store yet, and client-go fails on a scan without any leader.
+            // A new placement leader has no heartbeats yet, and client-go fails on a scan without any leader.
             if live.is_empty() && now < lead.since + DOWN_AFTER {
                 live = descriptor.voters().collect();
             }
@@ -95,7 +97,7 @@ fn row(lead: &Lead, entry: &RangeEntry, now: Duration) -> RangeRow {
 }
 
 impl Lead {
-    /// True if a range can count on its replica on `store`.
+    /// True if the replica of `range` on `store` is healthy.
     fn works(&self, range: RangeId, store: StoreId, now: Duration) -> bool {
         let differs = self.differing.get(&range).is_some_and(|it| it.replica.store == store);
         self.hears(store, now)
@@ -104,7 +106,7 @@ impl Lead {
             && !differs
     }
 
-    /// How many voters a range lacks that has `voters`.
+    /// How many more voters a range with `voters` voters needs.
     fn lacking(&self, voters: usize) -> usize {
         let gone = |info: &&StoreInfo| info.state != StoreState::Decommissioned;
         let stores = self.stores.values().filter(gone).count();
@@ -112,7 +114,8 @@ impl Lead {
     }
 }
 
-/// No more than there are stores, and not two on the way to more: two voters fail twice as often as one.
+/// The replication factor, limited by the number of stores. Two stores on the way to a higher factor get one voter,
+/// because two voters lose quorum twice as often as one.
 fn wanted_voters(factor: usize, stores: usize) -> usize {
     match factor.min(stores) {
         2 if factor > 2 => 1,
@@ -126,10 +129,10 @@ impl Place {
         self.with_lead(|lead| find(lead, now))
     }
 
-    /// The range that holds an encoded key (the first one for the empty key).
+    /// The range that contains an encoded key. The empty key gives the first range.
     ///
     /// # Errors
-    /// [`ServerError::DirectoryGap`] for a moment while the range is split.
+    /// [`ServerError::DirectoryGap`], briefly, while the range is being split.
     pub(crate) fn range_of(&self, encoded_key: &[u8]) -> Result<RangeRow, ServerError> {
         let find = |lead: &Lead, now| {
             lead.directory.map().get(encoded_key).map(|entry| row(lead, entry, now))
@@ -137,7 +140,7 @@ impl Place {
         self.look(find)?.ok_or(ServerError::DirectoryGap)
     }
 
-    /// The range before the one that holds a key.
+    /// The range before the one that contains a key.
     pub(crate) fn range_before(&self, encoded_key: &[u8]) -> Result<Option<RangeRow>, ServerError> {
         self.look(|lead, now| {
             lead.directory.map().previous(encoded_key).map(|entry| row(lead, entry, now))
@@ -161,18 +164,18 @@ impl Place {
         })
     }
 
-    /// Ranges of the whole key space.
+    /// All ranges, in key order.
     pub(crate) fn all_ranges(&self) -> Result<Vec<RangeRow>, ServerError> {
         self.ranges(&KeyRange::all(), usize::MAX)
     }
 
-    /// Where each store is and what it was told to do, by id. Costs the same for any number of ranges: every client asks
-    /// when a store has died.
+    /// The address and administrative state of each store, ordered by id. The cost is independent of the number of
+    /// ranges, which matters because every client calls this when a store dies.
     pub fn store_infos(&self) -> Result<Vec<StoreInfo>, ServerError> {
         self.look(|lead, _| lead.stores.values().cloned().collect())
     }
 
-    /// All stores, by id, with what they hold.
+    /// All stores with their statistics, ordered by id.
     pub fn stores(&self) -> Result<Vec<StoreRow>, ServerError> {
         self.look(|lead, now| {
             let mut led = std::collections::BTreeMap::<StoreId, u64>::new();
@@ -200,19 +203,19 @@ impl Place {
         })
     }
 
-    /// True if this node leads placement and gets the heartbeats of `store`.
+    /// True if this node is the placement leader and has a recent heartbeat from `store`.
     pub fn hears(&self, store: StoreId) -> bool {
         self.look(|lead, now| lead.hears(store, now)).unwrap_or(false)
     }
 
-    /// Returns once a new leader has had the time to hear all stores, and at once on other nodes. Before that,
-    /// its tables would show running stores as down and their ranges as leaderless.
+    /// Waits until a new leader has had time to receive a heartbeat from every store. Until then, it would show running
+    /// stores as down and their ranges as leaderless. Returns at once on other nodes.
     pub async fn await_heartbeats(&self) {
         let is_awaited = |lead: &Lead, info: &StoreInfo, now| {
             let has_reported = lead.heard.get(&info.id).is_some_and(|heard| heard.full);
             let is_live = self.parts().multi.store_is_live(info.id);
             let limit = if is_live { DOWN_AFTER } else { FIRST_HEARTBEAT_WITHIN };
-            // A store that has just registered is no more down than those of a new leader are.
+            // A newly registered store gets the same grace period.
             let since = lead.arrived.get(&info.id).copied().unwrap_or(lead.since);
             !has_reported && info.state != StoreState::Decommissioned && now < since + limit
         };
@@ -224,12 +227,12 @@ impl Place {
         }
     }
 
-    /// Replaces what the last poll of the stores found.
+    /// Replaces the results of the last poll of the stores.
     pub fn set_findings(&self, findings: Findings) -> Result<(), ServerError> {
         self.with_lead(|lead| lead.findings = findings)
     }
 
-    /// The leader's part of a node's report.
+    /// The placement leader's part of a node's health report.
     pub fn figures(&self) -> Result<PlacementFigures, ServerError> {
         self.look(|lead, now| {
             let factor = lead.settings.replication_factor().get();
@@ -248,23 +251,23 @@ impl Place {
         })
     }
 
-    /// How many replicas each range shall have.
+    /// The configured number of replicas per range.
     pub(crate) fn replication_factor(&self) -> Result<usize, ServerError> {
         self.look(|lead, _| lead.settings.replication_factor().get())
     }
 
-    /// Operators under way, and the physical part of the newest timestamp.
+    /// The number of running operators, and the physical part of the newest timestamp.
     pub(crate) fn running(&self) -> Result<(u64, u64), ServerError> {
         self.look(|lead, _| (lead.running.len() as u64, lead.tso.physical_ms()))
     }
 
-    /// The garbage collection safe point.
+    /// The GC safe point.
     pub(crate) fn safe_point(&self) -> Result<u64, ServerError> {
         self.look(|lead, _| lead.safe_point)
     }
 }
 
-/// The encoded form of a user's key.
+/// Encodes a user key.
 pub(crate) fn encoded(user_key: &[u8]) -> bytes::Bytes {
     bytes::Bytes::from(key::encode(user_key))
 }

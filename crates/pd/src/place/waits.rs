@@ -1,11 +1,11 @@
-//! Deadlocks: the leader of placement hears of every wait for a lock in the cluster.
+//! The deadlock detector. Every lock wait in the cluster is reported to the placement leader.
 //!
-//! The call that tells of a wait stays open while the wait goes on. It is answered if the wait has to end because it
-//! has closed a cycle, or a later one has. If the wait ends by itself, the call is dropped, and the leader forgets the
-//! wait, as it does when the node that told of it dies.
+//! The call that reports a wait stays open for as long as the wait lasts. It gets a response if the waiter is chosen as
+//! the victim of a cycle, closed by this wait or a later one. If the wait ends normally, or its node dies, the call is
+//! dropped and the leader removes the wait.
 //!
-//! What it knows is in memory only. After a change of leaders, waits that began before are not known; they
-//! are short, and whoever goes on waiting begins another one.
+//! The wait-for graph is in memory only, so a new leader does not know earlier waits. Waits are short, and a
+//! transaction that is still blocked starts a new one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,10 +20,10 @@ use super::Place;
 use super::forward::forwarded;
 use cribwork_rpc::ServerError;
 
-/// Longest wait that is remembered.
+/// Maximum duration of a tracked wait.
 const LIMIT_MAX: Duration = Duration::from_secs(10);
-/// Most calls that stay open at a time; further ones wait for a place. Other calls to the leader share their
-/// connection, which may have twice as many open.
+/// Maximum number of open calls; further ones queue. They share their connection with other calls to the leader, and it
+/// allows twice as many.
 pub(super) const CALLS_MAX: usize = 512;
 
 fn to_wire(wait: Wait) -> LockWait {
@@ -34,7 +34,7 @@ fn from_wire(wait: LockWait) -> Wait {
     Wait { waiter: Timestamp(wait.waiter), holder: Timestamp(wait.holder), key: wait.key }
 }
 
-/// The waits that go on, and how each of them is told that it has to end.
+/// The current lock waits, each with a channel that notifies it if it is chosen as a deadlock victim.
 #[derive(Debug, Default)]
 pub struct OpenWaits(Mutex<Table>);
 
@@ -44,15 +44,15 @@ struct Table {
     open: BTreeMap<WaitId, oneshot::Sender<Vec<Wait>>>,
 }
 
-/// A wait that goes on until this is dropped.
+/// Keeps a wait in the graph until dropped.
 struct OpenWait<'w> {
     waits: &'w OpenWaits,
     id: WaitId,
 }
 
 impl OpenWaits {
-    /// `wait` goes on until this is dropped. Gives the waits that lead back to it as soon as it has to give way to
-    /// them, and none if there is no room for it.
+    /// Tracks `wait` until the future is dropped. If the waiter is chosen as a deadlock victim, returns the other waits
+    /// of the cycle. Returns an empty list if the graph is full.
     pub async fn wait(&self, wait: Wait) -> Vec<Wait> {
         let (sender, refused) = oneshot::channel();
         let Some(_open) = self.open(wait, sender) else { return Vec::new() };
@@ -65,7 +65,7 @@ impl OpenWaits {
         open.insert(id, sender);
         for Refused { id, cycle } in refused {
             if let Some(sender) = open.remove(&id) {
-                // Whoever has left meanwhile does not wait any more.
+                // If the receiver is gone, its wait has already ended.
                 drop(sender.send(cycle));
             }
         }
@@ -82,11 +82,11 @@ impl Drop for OpenWait<'_> {
 }
 
 impl Place {
-    /// Tells that a transaction waits for another one, for at most `limit`: until this is dropped. Gives the waits
-    /// that lead back to it as soon as it has to give way to them, and none if the leader cannot tell.
+    /// Reports a lock wait, which lasts until the future is dropped and at most for `limit`. If the waiter is chosen as
+    /// a deadlock victim, returns the other waits of the cycle. Returns an empty list if the leader cannot tell.
     ///
     /// # Errors
-    /// [`ServerError`] if placement has no leader for long.
+    /// [`ServerError`] if there is no placement leader for too long.
     pub async fn begin_wait(&self, wait: Wait, limit: Duration) -> Result<Vec<Wait>, ServerError> {
         let request = BeginWaitRequest {
             cluster_id: self.cluster().get(),
@@ -98,6 +98,7 @@ impl Place {
         Ok(answer.cycle.into_iter().map(from_wire).collect())
     }
 
+    /// Serves the `BeginWait` RPC, as [`Self::begin_wait`]. A request that was already forwarded is not forwarded again.
     pub async fn serve_begin_wait(
         &self,
         request: BeginWaitRequest,
@@ -115,7 +116,8 @@ impl Place {
             let (place, request) = (self.clone(), request.clone());
             Box::pin(async move { Ok(place.begin_wait_here(request).await) })
         };
-        // Its caller lets go before that. A call that came to its limit would cost all others their connection.
+        // The caller cancels before this timeout. A call that timed out would drop the connection that all others
+        // share.
         self.route_slow(passed_on, 2 * LIMIT_MAX, local, remote).await
     }
 
@@ -123,8 +125,8 @@ impl Place {
         if !request.stays {
             return BeginWaitResponse::default();
         }
-        // Its caller ends the wait, as a rule: an answer that crosses the end of its call counts as a fault of the
-        // connection, which ends after many of them.
+        // Let the caller end the wait first. A response that races with the call's cancellation counts as a stream
+        // error, and the connection is closed after too many of those.
         let limit = Duration::from_millis(request.limit_ms).min(LIMIT_MAX) + Duration::from_secs(1);
         let wait = self.inner.waits.wait(from_wire(request.wait.unwrap_or_default()));
         let cycle = self.parts().runtime.timeout(limit, wait).await.unwrap_or_default();

@@ -1,8 +1,8 @@
-//! What time it is for placement, on a node whose wall clock may be wrong.
+//! The placement driver's time, on a node whose wall clock may be wrong.
 //!
-//! The node's clock ([`HybridClock`](cribwork_rpc::HybridClock)) goes on without a wall clock that is wrong. The node then logs an
-//! error and tells placement in its heartbeats. If it leads placement, it transfers leadership to a member whose clock is
-//! right (`cribwork_placement::placement_handover`).
+//! The node's [`HybridClock`](cribwork_rpc::HybridClock) keeps running without a wrong wall clock. The node then logs
+//! an error and reports the problem in its heartbeats. If it is the placement leader, it transfers leadership to a
+//! member whose clock is correct (`cribwork_placement::placement_handover`).
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use cribwork_types::StoreId;
 
 use super::Place;
 
-/// Time between two errors in the log.
+/// Minimum interval between two logged errors.
 const LOG_PERIOD: Duration = Duration::from_secs(60);
 
 impl Place {
@@ -19,8 +19,8 @@ impl Place {
         self.parts().clock.checked_ms()
     }
 
-    /// The leader of placement says what time it is, Unix milliseconds; 0 if its build does not. This is all that a
-    /// store without replicas, or among older builds, learns of other clocks.
+    /// Records the placement leader's time in Unix milliseconds; 0 if its build does not send it. For a store without
+    /// replicas, or among older builds, this is the only reading of another node's clock.
     pub fn hear_time(&self, leader: StoreId, time_ms: u64) {
         if time_ms > 0 && leader != self.parts().store {
             self.parts().clock.observe_peer(leader, time_ms);

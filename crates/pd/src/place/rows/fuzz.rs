@@ -1,4 +1,4 @@
-//! Hostile bytes for the rows of the placement group.
+//! Fuzzes the decoding of the placement group's rows.
 
 use cribwork_fuzz::{Shape, target};
 use cribwork_types::RangeId;
@@ -6,7 +6,7 @@ use cribwork_types::RangeId;
 use super::*;
 use crate::place::settings::Settings;
 
-/// A row as one input: length of the key, key, value.
+/// Encodes a row as one fuzz input: key length, key, value.
 fn joined((key, value): Row) -> Vec<u8> {
     [&[key.len() as u8], &key[..], &value.unwrap_or_default()].concat()
 }
@@ -64,7 +64,7 @@ fn placement_rows() {
             let (_, encoded) = settings(&stored.settings);
             assert_eq!(encoded.as_deref(), Some(value), "settings have one encoding");
         }
-        // Whatever is stored has a meaning: what cannot be read counts as not set.
+        // Any stored settings give a valid policy: a value that cannot be parsed counts as unset.
         let policy = Settings::new(stored.settings).policy();
         assert!(matches!(policy.replication_factor.get(), 1 | 3 | 5));
         let kind = key.first().copied().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! A rolling upgrade, as placement sees it.
+//! The feature level during a rolling upgrade.
 
 use cribwork_proto::cribwork::admin::{MergeRequest, RegisterRequest};
 use cribwork_types::{CodedError, FeatureLevel, StoreId};
@@ -6,7 +6,7 @@ use cribwork_types::{CodedError, FeatureLevel, StoreId};
 use super::harness::Life;
 use cribwork_rpc::ServerError;
 
-/// Of builds from before merges.
+/// The level of builds without merges.
 const OLD: FeatureLevel = FeatureLevel(0);
 const NEW: FeatureLevel = FeatureLevel::OWN;
 
@@ -39,7 +39,7 @@ fn what_is_new_waits_for_the_last_node() {
     assert_eq!(life.beat_of_build(2, NEW).unwrap().feature_level, NEW.0, "the last one");
     merge(&life).unwrap();
 
-    // From now on the old build cannot come back, whoever leads placement.
+    // From now on the old build cannot rejoin, even after a change of placement leader.
     let life = life.crash();
     assert_eq!(life.beat_of_build(2, NEW).unwrap().feature_level, NEW.0);
     for refused in [life.beat_of_build(3, OLD).map(drop), register(&life, OLD.0).map(drop)] {

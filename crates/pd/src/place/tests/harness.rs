@@ -1,4 +1,4 @@
-//! One node's placement host over an in-memory store, for as long as a process lives.
+//! A test node: a placement driver on an in-memory engine.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ impl Sender for NoWire {
     }
 }
 
-/// Three stores, of which only the first holds the placement group. All are at `address`.
+/// Three stores, all at `address`. Only the first is a member of the placement group.
 fn plan(ranges: u32, address: SocketAddr) -> BootstrapPlan {
     let store = |id: u64| PlannedStore {
         id: StoreId(id),
@@ -36,7 +36,7 @@ fn plan(ranges: u32, address: SocketAddr) -> BootstrapPlan {
         http: format!("h{id}:1"),
     };
     let mut plan = BootstrapPlan::make(CLUSTER, (1..=3).map(store).collect(), ranges).unwrap();
-    // A plan names no address twice.
+    // Set afterwards, because a plan rejects duplicate addresses.
     for store in &mut plan.stores {
         store.address = address.to_string();
     }
@@ -45,7 +45,7 @@ fn plan(ranges: u32, address: SocketAddr) -> BootstrapPlan {
     plan
 }
 
-/// The groups of `store`, as its node opens them.
+/// Opens the Raft groups of `store`, as a node does.
 pub(crate) fn open_groups(
     engine: &Arc<MemoryEngine>,
     store: StoreId,
@@ -68,13 +68,12 @@ pub(crate) fn open_groups(
     MultiRaft::open(MultiRaftOptions::new(store), parts).unwrap()
 }
 
-/// Takes connections and never answers, like a node that is stopped: what placement sends there
-/// stays under way.
+/// Accepts connections and never responds, like a paused node, so that requests to it stay in flight.
 fn silent() -> TcpListener {
     TcpListener::bind("127.0.0.1:0").unwrap()
 }
 
-/// One life of the process.
+/// One incarnation of a node.
 pub(crate) struct Life {
     runtime: tokio::runtime::Runtime,
     engine: Arc<MemoryEngine>,
@@ -126,7 +125,7 @@ impl Life {
         Self { runtime, engine, place, plan, silent }
     }
 
-    /// The next life, after a power cut.
+    /// Simulates a power failure, and returns the next incarnation.
     pub(crate) fn crash(self) -> Self {
         let engine = self.engine.crash();
         self.runtime.shutdown_background();
@@ -142,15 +141,15 @@ impl Life {
         let limited = self
             .runtime
             .block_on(async { tokio::time::timeout(Duration::from_secs(20), future).await });
-        limited.expect("an answer in time")
+        limited.expect("timed out")
     }
 
-    /// What `store` reports of ranges, each with the index of its leader's replica and a term.
+    /// Sends a heartbeat from `store`, which leads the given ranges in the given terms.
     pub(crate) fn beat(&self, store: u64, full: bool, led: &[(RangeDescriptor, u64)]) -> Beat {
         self.beat_syncing(store, full, led, None)
     }
 
-    /// The same of a store whose syncs take `sync_ms`.
+    /// Sends a heartbeat that also reports a disk sync time.
     pub(crate) fn beat_syncing(
         &self,
         store: u64,
@@ -185,7 +184,7 @@ impl Life {
 }
 
 impl Life {
-    /// A sign of life of a store of the plan that runs another build.
+    /// Sends a heartbeat from a store of the bootstrap plan that runs another build.
     pub(crate) fn beat_of_build(
         &self,
         store: u64,
@@ -203,8 +202,8 @@ impl Life {
         self.wait(self.place.heartbeat(request))
     }
 
-    /// A sign of life of a store that has joined later. Its disk is nearly full, so that nothing moves
-    /// there unless somebody asks for it.
+    /// Sends a heartbeat from a store that joined later. Its disk is nearly full, so that nothing moves there except on
+    /// request.
     pub(crate) fn beat_of(&self, store: u64, address: &str) -> Beat {
         let request = HeartbeatRequest {
             cluster_id: CLUSTER.get(),
@@ -222,7 +221,7 @@ impl Life {
 
 pub(crate) type Beat = cribwork_proto::cribwork::admin::HeartbeatResponse;
 
-/// Asks until `condition` holds, 10 seconds at most.
+/// Polls until `condition` holds, for at most 10 seconds.
 pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(10);
     while !condition() {

@@ -1,4 +1,4 @@
-//! What stores report, and what follows from it.
+//! Store heartbeats and their effects.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use super::harness::{Beat, CLUSTER, Life, eventually};
 use crate::place::RangeRow;
 
 fn look(life: &Life, encoded: &[u8]) -> RangeRow {
-    // A new life has to take over first.
+    // A restarted node has to load the tables first.
     life.wait(life.place.tso(1)).unwrap();
     life.place.range_of(encoded).unwrap()
 }
@@ -43,7 +43,7 @@ fn a_split_is_found_after_a_restart() {
         parent.replicas.iter().zip(50..).map(|(it, id)| (it.store, ReplicaId(id))).collect();
     let (left, right) = split(&parent, &bound, RangeId(9), &ids).unwrap();
     life.beat(1, false, &[(left.clone(), 1), (right.clone(), 1)]);
-    // Late and repeated reports of the old shape change nothing.
+    // Late and repeated reports of the old descriptor change nothing.
     life.beat(1, false, &[(parent, 1)]);
 
     let below = key::encode(b"lzz");
@@ -51,7 +51,7 @@ fn a_split_is_found_after_a_restart() {
     for (asked, wanted) in [(&below[..], &left), (&bound[..], &right), (b"", &left)] {
         assert_eq!(*look(&life, asked).descriptor, *wanted);
     }
-    assert_eq!(leader(&life, &bound), None, "nobody has reported since");
+    assert_eq!(leader(&life, &bound), None, "no store has reported since the restart");
     let beat = life.beat(2, false, &[(right.clone(), 4)]);
     assert!(beat.want_full, "a new leader knows nothing of this store");
     assert!(!life.beat(2, true, &[(right.clone(), 4)]).want_full);
@@ -79,7 +79,7 @@ fn a_store_that_leads_too_much_is_told_to_hand_over() {
     assert!(transfers(&life.beat(2, false, &[])).is_empty(), "store 2 has nothing to give");
 }
 
-/// What `store` leads if three share the ranges.
+/// The ranges that `store` leads if three stores share them evenly.
 fn third(life: &Life, store: u64) -> Vec<(RangeDescriptor, u64)> {
     let ranges = user_ranges(life).into_iter().enumerate();
     let mine = ranges.filter(|(at, _)| *at as u64 % 3 + 1 == store);
@@ -159,7 +159,7 @@ fn stores_tell_a_new_leader_which_replicas_differ() {
     let life = life.crash();
     life.wait(life.place.tso(1)).unwrap();
     let beat = life.beat(2, false, &[]);
-    assert!(beat.want_full && beat.differing.is_empty(), "it has to ask first: {beat:?}");
+    assert!(beat.want_full && beat.differing.is_empty(), "it needs a full report: {beat:?}");
     let request = HeartbeatRequest {
         cluster_id: CLUSTER.get(),
         store: 2,
@@ -172,5 +172,5 @@ fn stores_tell_a_new_leader_which_replicas_differ() {
     };
     assert_eq!(life.wait(life.place.heartbeat(request)).unwrap().differing, told);
     life.wait(life.place.report_equal(RangeId(told[0].range))).unwrap();
-    assert_eq!(life.beat(3, true, &[]).differing, told[1..], "one is like the others again");
+    assert_eq!(life.beat(3, true, &[]).differing, told[1..], "one is consistent again");
 }

@@ -1,4 +1,4 @@
-//! What a store may say about itself has a size limit.
+//! Size limits on a store's zone and HTTP address.
 
 use cribwork_proto::cribwork::admin::{HeartbeatRequest, RegisterRequest};
 use cribwork_types::FeatureLevel;

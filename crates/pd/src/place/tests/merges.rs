@@ -1,11 +1,11 @@
-//! A merge outlives the leader of placement that began it. The ranges' stores are mute: nobody promises anything.
+//! A merge outlives the placement leader that started it. The stores never respond, so no range prepares.
 
 use cribwork_proto::cribwork::admin::MergeRequest;
 
 use super::harness::{Life, eventually};
 use crate::place::rows::MergeState;
 
-/// Store 1 leads all ranges; the others are heard.
+/// Sends heartbeats from all stores. Store 1 leads all ranges.
 fn all_beat(life: &Life) {
     let led: Vec<_> = life.plan.ranges.iter().map(|range| (range.clone(), 1)).collect();
     life.beat(1, true, &led);
@@ -29,13 +29,13 @@ fn a_merge_that_was_begun_is_driven_by_the_next_leader() {
         all_beat(&life);
         states(&life) == [MergeState::Preparing]
     });
-    // The row was applied, so that it is there whatever the power takes with it.
+    // The row was applied, so it survives a power failure.
     let life = life.crash();
     eventually("the row again", || {
         all_beat(&life);
         !states(&life).is_empty()
     });
-    // Nobody answers the next leader either, and it decides.
+    // The next leader gets no response either, and rolls the merge back.
     eventually("the decision", || {
         all_beat(&life);
         states(&life) == [MergeState::Abandoned]

@@ -1,10 +1,10 @@
-//! The placement host of one node, over restarts.
+//! Tests of one node's placement driver, including restarts.
 
 mod features;
 pub(crate) mod harness;
 mod heartbeats;
 mod labels;
 mod merges;
-mod orders;
+mod admin_ops;
+mod deadlock;
 mod tables;
-mod waits;

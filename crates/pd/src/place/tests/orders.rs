@@ -1,4 +1,4 @@
-//! What people order, and what they are told. The other stores are mute: what is ordered stays under way.
+//! Admin operations and `explain`. The other stores never respond, so operators stay in progress.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tonic::Code;
 
 use super::harness::{Life, eventually};
 
-/// A cluster of four stores, of which the fourth has joined later and holds nothing; all are heard.
+/// A cluster of four stores. The fourth joined later and has no replicas.
 fn four_stores(ranges: u32) -> Life {
     let life = Life::first(ranges);
     let request = RegisterRequest {
@@ -24,7 +24,7 @@ fn four_stores(ranges: u32) -> Life {
     life
 }
 
-/// All stores say that they live; store 1 leads everything.
+/// Sends heartbeats from all stores. Store 1 leads all ranges.
 fn all_beat(life: &Life) {
     let led: Vec<_> = life.plan.ranges.iter().map(|range| (range.clone(), 1)).collect();
     life.beat(1, true, &led);
@@ -50,7 +50,7 @@ fn a_move_is_begun_once_and_every_mistake_has_its_words() {
     assert_eq!(ask(move_replica(99, 1, 4, false)).unwrap_err().grpc_code(), Code::NotFound);
     for (from, to, words) in [
         (4, 77, "store 4 holds no replica"),
-        (1, 2, "holds a replica of range 1 already"),
+        (1, 2, "already holds a replica of range 1"),
         (1, 77, "store 77 is down"),
     ] {
         let error = ask(move_replica(1, from, to, false)).unwrap_err();
@@ -61,13 +61,13 @@ fn a_move_is_begun_once_and_every_mistake_has_its_words() {
 
     assert!(!ask(move_replica(1, 2, 4, false)).unwrap().done);
     let again = ask(move_replica(1, 2, 4, false)).unwrap();
-    assert!(!again.done, "the same order again: {again:?}");
+    assert!(!again.done, "the same request again: {again:?}");
     let other = ask(move_replica(1, 3, 4, false)).unwrap_err();
     assert_eq!(other.grpc_code(), Code::ResourceExhausted, "{other}");
     let explained = life.place.explain_range(RangeId(1)).unwrap();
     assert_eq!(explained.subject, "range 1");
-    assert!(says(&explained.decisions, "as somebody asked"), "{explained:?}");
-    assert!(says(&explained.decisions, "under way"), "{explained:?}");
+    assert!(says(&explained.decisions, "on request"), "{explained:?}");
+    assert!(says(&explained.decisions, "in progress"), "{explained:?}");
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn an_order_takes_its_first_step() {
     eventually("a step", || {
         all_beat(&life);
         let explained = life.place.explain_range(RangeId(1)).unwrap();
-        says(&explained.decisions, "takes in a replica without a vote")
+        says(&explained.decisions, "add a learner on store 4")
     });
 }
 
@@ -92,19 +92,19 @@ fn ranges_are_scattered_by_order_and_balance_waits() {
     assert_eq!(ask(vec![1, 99], false).unwrap_err().grpc_code(), Code::NotFound);
     assert!(!ask(Vec::new(), false).unwrap().done);
     let explained = life.place.explain_range(RangeId(1)).unwrap();
-    assert!(says(&explained.decisions, "balance leaves it alone"), "{explained:?}");
+    assert!(says(&explained.decisions, "the balance schedulers skip it"), "{explained:?}");
 
-    // Store 1 comes last, so that there is somewhere to go from it.
+    // Store 1 reports last, so that its leaders have live targets.
     life.beat(2, true, &[]);
     life.beat(3, true, &[]);
     let led: Vec<_> = life.plan.ranges.iter().map(|range| (range.clone(), 1)).collect();
-    eventually("a leader that is to go", || {
+    eventually("a leadership transfer", || {
         life.beat(1, true, &led);
         let explained = life.place.explain_range(RangeId(1)).unwrap();
         let mut decisions = explained.decisions.iter();
         decisions.any(|it| it.scheduler == "scatter" && it.summary.contains("leader from store 1"))
     });
-    assert!(!ask(Vec::new(), true).unwrap().done, "nobody carries it out");
+    assert!(!ask(Vec::new(), true).unwrap().done, "no store executes the transfer");
 }
 
 #[test]
@@ -118,16 +118,16 @@ fn what_has_ended_is_told_of_all_ranges_and_stores_that_took_part() {
         operator: Some(Operator::Merge { range, into }),
         chosen: None,
         candidates: Vec::new(),
-        summary: "range 2: goes into range 1".to_owned(),
+        summary: "range 2: merge into range 1".to_owned(),
     };
     let begun_and_ended = life.place.with_lead(|lead| {
         lead.begin(merge, Duration::ZERO, 1);
         let running = lead.running.pop().expect("it has begun");
-        lead.remember_end(&running, "given up: nobody answers", 2);
+        lead.remember_end(&running, "cancelled: no response", 2);
     });
     begun_and_ended.unwrap();
     let told = |decisions: &[DecisionInfo]| {
-        ["range 2: goes into range 1", "range 2: given up: nobody answers"]
+        ["range 2: merge into range 1", "range 2: cancelled: no response"]
             .map(|text| says(decisions, text))
     };
     for id in [range, into] {
@@ -138,13 +138,13 @@ fn what_has_ended_is_told_of_all_ranges_and_stores_that_took_part() {
         let explained = life.place.explain_store(StoreId(store)).unwrap();
         assert_eq!(told(&explained.decisions), [took_part; 2], "{explained:?}");
     }
-    eventually("a word about the placement group", || {
+    eventually("a note about the placement group", || {
         let explained = life.place.explain_store(StoreId(1)).unwrap();
         says(&explained.decisions, "leads the placement group")
     });
 }
 
-/// Else an explanation without history would look as if nothing had ever been decided.
+/// Otherwise an empty history would suggest that nothing was ever decided.
 #[test]
 fn a_new_leader_says_since_when_it_remembers() {
     let life = four_stores(1);
@@ -158,9 +158,9 @@ fn a_new_leader_says_since_when_it_remembers() {
     let of_store = life.place.explain_store(StoreId(2)).unwrap().decisions;
     let now_ms = life.place.parts().runtime.wall_ms();
     for decisions in [of_range, of_store] {
-        assert!(!says(&decisions, "as somebody asked"), "{decisions:?}");
+        assert!(!says(&decisions, "on request"), "{decisions:?}");
         let first = &decisions[0];
-        assert!(first.summary.contains("store 1 took over and decides anew"), "{first:?}");
+        assert!(first.summary.contains("store 1 became the placement leader"), "{first:?}");
         assert!((crashed_ms..=now_ms).contains(&first.time_ms), "{crashed_ms}: {first:?}");
     }
 }
@@ -172,7 +172,7 @@ fn a_store_stays_what_it_was_told_to_be() {
     let drained = life.wait(life.place.drain(StoreId(1), false)).unwrap();
     assert!(!drained.done && drained.text.contains("leads 5 ranges"), "{drained:?}");
     let mute = life.wait(life.place.drain(StoreId(2), false)).unwrap();
-    assert!(mute.done, "it leads nothing: {mute:?}");
+    assert!(mute.done, "it leads no ranges: {mute:?}");
     all_beat(&life);
     let state =
         |life: &Life, store: usize| life.place.stores().unwrap()[store - 1].info.state.name();

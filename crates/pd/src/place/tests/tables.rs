@@ -1,4 +1,4 @@
-//! What the tables promise over restarts.
+//! What the persistent tables guarantee across restarts.
 
 use std::time::{Duration, Instant};
 
@@ -84,7 +84,7 @@ fn a_newcomer_keeps_its_id() {
     assert_eq!(life.wait(life.place.register(newcomer("n:5", 10))).unwrap().store_id, 5);
 }
 
-/// The state that the tables have of a store, as a heartbeat's answer tells it.
+/// A store's persisted state, as a heartbeat response reports it.
 fn state(life: &Life, store: u64) -> String {
     let stores = life.beat_of(1, &life.plan.stores[0].address).stores;
     stores.into_iter().find(|it| it.id == store).expect("a store of the cluster").state
@@ -102,7 +102,7 @@ fn who_comes_back_without_data_is_a_new_store_once_the_old_one_is_silent() {
     eventually("store 4 is silent", || ask().is_ok());
     assert_eq!(ask().unwrap().store_id, 5, "the same process is the same store");
     assert!(state(&life, 4).starts_with("decommission"));
-    // It is all in the tables.
+    // All of this is persisted.
     let life = life.crash();
     let again = life.wait(life.place.register(newcomer("n:4", 77))).unwrap();
     assert_eq!(again.store_id, 5);
@@ -118,7 +118,7 @@ fn a_store_of_the_plan_is_replaced_only_after_it_has_been_there() {
         refused.to_string().contains("waits for its part of `init`")
     };
     assert!(said_so(&life));
-    // However long it takes: nobody else hears of store 3 meanwhile.
+    // However long it takes, as long as store 3 sends no heartbeat.
     let life = life.crash();
     assert!(said_so(&life));
     life.beat(3, true, &[]);
@@ -137,8 +137,8 @@ fn a_newcomer_that_asks_twice_at_once_becomes_one_store() {
     assert_eq!(one.unwrap().store_id, other.unwrap().store_id);
 }
 
-/// A caller's connection may break at any moment: whatever had begun, a new leader finds each
-/// newcomer once, under the id that it was told.
+/// A caller's connection may break at any moment. A new leader must still find each new store exactly once, with the id
+/// that was returned to it.
 #[test]
 fn a_caller_that_goes_away_leaves_memory_and_tables_equal() {
     let life = Life::first(1);

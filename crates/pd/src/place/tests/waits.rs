@@ -1,4 +1,4 @@
-//! Transactions that wait for each other.
+//! Deadlock detection.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use cribwork_types::Timestamp;
 use futures::poll;
 
 use super::harness::Life;
-use crate::place::waits::OpenWaits;
+use crate::place::OpenWaits;
 
 fn wait(waiter: u64, holder: u64) -> Wait {
     Wait { waiter: Timestamp(waiter), holder: Timestamp(holder), key: "key".into() }
@@ -20,18 +20,18 @@ async fn the_younger_one_is_told_and_whoever_has_left_is_forgotten() {
     let mut older = Box::pin(waits.wait(wait(1, 2)));
     assert!(poll!(older.as_mut()).is_pending());
     assert_eq!(waits.wait(wait(2, 1)).await, [wait(1, 2)]);
-    assert!(poll!(older.as_mut()).is_pending(), "it goes on");
+    assert!(poll!(older.as_mut()).is_pending(), "the older one keeps waiting");
     drop(older);
     let mut younger = Box::pin(waits.wait(wait(2, 1)));
     assert!(poll!(younger.as_mut()).is_pending());
     let mut older = Box::pin(waits.wait(wait(1, 2)));
     assert!(poll!(older.as_mut()).is_pending());
-    // It leaves before it hears that it has to.
+    // The victim leaves before it is notified.
     drop(younger);
     assert!(poll!(older.as_mut()).is_pending());
     drop(older);
     let mut younger = Box::pin(waits.wait(wait(2, 1)));
-    assert!(poll!(younger.as_mut()).is_pending(), "nobody waits for it");
+    assert!(poll!(younger.as_mut()).is_pending(), "no transaction waits for it");
 }
 
 #[test]
