@@ -13,20 +13,20 @@ use cribwork_proto::cribwork::admin::{
     SplitResponse, StatusRequest, StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
     VerifyRangeRequest, VerifyRangeResponse, explain_request,
 };
+use cribwork_rpc::ServerError;
 use cribwork_types::{BoxFuture, KeyRange, RangeId, StoreId, limits};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::status::{node_info, placement_view};
-use crate::place::{Place, RangeRow, encoded, forwarded, is_forwarded};
-use cribwork_rpc::ServerError;
+use crate::leader::{PlacementDriver, RangeSummary, encoded, forwarded, is_forwarded};
 
 /// Maximum number of ranges per response. The caller continues after the last one.
-const RANGES_PER_ANSWER_MAX: usize = 4096;
+const RANGES_PER_RESPONSE_MAX: usize = 4096;
 /// How long a split is retried while its range is changing.
-const SPLIT_PATIENCE: Duration = Duration::from_secs(5);
+const SPLIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a forwarded call: longer than any call takes on the leader.
-const ADMIN_PATIENCE: Duration = Duration::from_secs(8);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(8);
 /// Pause between two attempts.
 const SPLIT_PAUSE: Duration = Duration::from_millis(25);
 
@@ -43,7 +43,7 @@ pub trait InitHook: Send + Sync + 'static {
 /// Serves `cribwork.admin.Admin` on any node.
 #[derive(Clone)]
 pub struct AdminService {
-    place: Place,
+    driver: PlacementDriver,
     init: Arc<dyn InitHook>,
 }
 
@@ -51,11 +51,11 @@ type Call<R> = BoxFuture<Result<Response<R>, Status>>;
 
 impl AdminService {
     /// Creates the service on top of the node's placement driver.
-    pub fn new(place: Place, init: Arc<dyn InitHook>) -> Self {
-        Self { place, init }
+    pub fn new(driver: PlacementDriver, init: Arc<dyn InitHook>) -> Self {
+        Self { driver, init }
     }
 
-    async fn answer<Q, R>(
+    async fn serve<Q, R>(
         &self,
         request: Request<Q>,
         local: impl Fn(Self, Q) -> BoxFuture<Result<R, ServerError>> + Send + Sync,
@@ -65,22 +65,22 @@ impl AdminService {
         Q: Clone + Send + Sync + 'static,
         R: Send + 'static,
     {
-        let passed_on = is_forwarded(&request);
+        let was_forwarded = is_forwarded(&request);
         let query = request.into_inner();
-        let ask = |address: String| -> BoxFuture<Result<R, ServerError>> {
-            let (place, query) = (self.place.clone(), query.clone());
+        let remote_call = |address: String| -> BoxFuture<Result<R, ServerError>> {
+            let (driver, query) = (self.driver.clone(), query.clone());
             Box::pin(async move {
-                let channel = place.parts().peers.channel(&address).await?;
+                let channel = driver.parts().peers.channel(&address).await?;
                 let client =
                     AdminClient::new(channel).max_decoding_message_size(limits::MESSAGE_BYTES_MAX);
                 Ok(remote(client, forwarded(query)).await?.into_inner())
             })
         };
-        let answer = {
+        let response = {
             let here = || local(self.clone(), query.clone());
-            self.place.route_slow(passed_on, ADMIN_PATIENCE, here, ask).await?
+            self.driver.route_slow(was_forwarded, FORWARD_TIMEOUT, here, remote_call).await?
         };
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
     /// Splits at a user key: finds the range and asks its leader, retrying while the range is changing.
@@ -91,10 +91,10 @@ impl AdminService {
             return Err(ServerError::Invalid(why));
         }
         let bound = encoded(key);
-        let runtime = &self.place.parts().runtime;
-        let deadline = runtime.now() + SPLIT_PATIENCE;
+        let runtime = &self.driver.parts().runtime;
+        let deadline = runtime.now() + SPLIT_TIMEOUT;
         loop {
-            let row = match self.place.range_of(&bound) {
+            let row = match self.driver.range_of(&bound) {
                 Err(ServerError::DirectoryGap) if runtime.now() < deadline => {
                     runtime.sleep(SPLIT_PAUSE).await;
                     continue;
@@ -106,7 +106,7 @@ impl AdminService {
                 let why = format!("range {id} already starts at this key");
                 return Err(ServerError::Invalid(why));
             }
-            match self.ask_leader(&row, bound.clone()).await {
+            match self.request_split(&row, bound.clone()).await {
                 Err(error) if error.is_transient() && runtime.now() < deadline => {
                     runtime.sleep(SPLIT_PAUSE).await;
                 }
@@ -115,47 +115,47 @@ impl AdminService {
         }
     }
 
-    async fn ask_leader(
+    async fn request_split(
         &self,
-        row: &RangeRow,
+        row: &RangeSummary,
         bound: bytes::Bytes,
     ) -> Result<SplitResponse, ServerError> {
         let range = row.descriptor.id;
         let leaderless = cribwork_multiraft::RaftError::NotLeader { range, leader: None };
         let leader = row.leader.ok_or(leaderless)?;
-        let parts = self.place.parts();
+        let parts = self.driver.parts();
         let unknown = || ServerError::NotFound(format!("store {}", leader.store));
         let address = parts.addresses.get(leader.store).ok_or_else(unknown)?.address;
         let mut client = parts.peers.node_client(&address).await?;
         let request = SplitRangeRequest {
-            cluster_id: self.place.cluster().get(),
+            cluster_id: self.driver.cluster().get(),
             range_id: range.get(),
             conf_ver: row.descriptor.epoch.conf_ver,
             version: row.descriptor.epoch.version,
             bound,
         };
-        let answer = client.split_range(forwarded(request)).await?.into_inner();
-        Ok(SplitResponse { left: answer.left, right: answer.right })
+        let response = client.split_range(forwarded(request)).await?.into_inner();
+        Ok(SplitResponse { left: response.left, right: response.right })
     }
 
     /// Asks a range's leader to run a consistency check.
     async fn verify_here(&self, range: RangeId) -> Result<VerifyRangeResponse, ServerError> {
         let missing = || ServerError::NotFound(format!("range {range}"));
-        let row = self.place.range_by_id(range)?.ok_or_else(missing)?;
+        let row = self.driver.range_by_id(range)?.ok_or_else(missing)?;
         let leaderless = cribwork_multiraft::RaftError::NotLeader { range, leader: None };
         let leader = row.leader.ok_or(leaderless)?;
-        let parts = self.place.parts();
+        let parts = self.driver.parts();
         let unknown = || ServerError::NotFound(format!("store {}", leader.store));
         let address = parts.addresses.get(leader.store).ok_or_else(unknown)?.address;
         let mut client = parts.peers.node_client(&address).await?;
-        let (cluster_id, range) = (self.place.cluster().get(), range.get());
+        let (cluster_id, range) = (self.driver.cluster().get(), range.get());
         let request = CompareReplicasRequest { cluster_id, range };
         Ok(client.compare_replicas(forwarded(request)).await?.into_inner())
     }
 
     async fn transfer_here(&self, range: RangeId, to: StoreId) -> Result<(), ServerError> {
         let missing = || ServerError::NotFound(format!("range {range}"));
-        let row = self.place.range_by_id(range)?.ok_or_else(missing)?;
+        let row = self.driver.range_by_id(range)?.ok_or_else(missing)?;
         if row.descriptor.replica_on(to).is_none() {
             let why = format!("store {to} holds no replica of range {range}");
             return Err(ServerError::Invalid(why));
@@ -165,11 +165,11 @@ impl AdminService {
         if leader.store == to {
             return Ok(());
         }
-        self.place.order_transfer(range, leader.store, to).await
+        self.driver.request_transfer(range, leader.store, to).await
     }
 }
 
-fn range_info(row: &RangeRow) -> RangeInfo {
+fn range_info(row: &RangeSummary) -> RangeInfo {
     let replica = |replica: &cribwork_types::ReplicaDescriptor| ReplicaInfo {
         id: replica.id.get(),
         store: replica.store.get(),
@@ -214,10 +214,10 @@ impl Admin for AdminService {
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
         let local = local!(|it, _query: StatusRequest| {
-            it.place.await_heartbeats().await;
-            Ok(placement_view(&it.place)?.status)
+            it.driver.await_heartbeats().await;
+            Ok(placement_view(&it.driver)?.status)
         });
-        self.answer(request, local, remote!(status)).await
+        self.serve(request, local, remote!(status)).await
     }
 
     async fn nodes(
@@ -225,11 +225,11 @@ impl Admin for AdminService {
         request: Request<NodesRequest>,
     ) -> Result<Response<NodesResponse>, Status> {
         let local = local!(|it, _query: NodesRequest| {
-            it.place.await_heartbeats().await;
-            let nodes = it.place.stores()?.into_iter().map(node_info).collect();
+            it.driver.await_heartbeats().await;
+            let nodes = it.driver.stores()?.into_iter().map(node_info).collect();
             Ok(NodesResponse { nodes })
         });
-        self.answer(request, local, remote!(nodes)).await
+        self.serve(request, local, remote!(nodes)).await
     }
 
     async fn ranges(
@@ -238,15 +238,15 @@ impl Admin for AdminService {
     ) -> Result<Response<RangesResponse>, Status> {
         let local = local!(|it, query: RangesRequest| {
             let limit = match query.limit as usize {
-                0 => RANGES_PER_ANSWER_MAX,
-                limit => limit.min(RANGES_PER_ANSWER_MAX),
+                0 => RANGES_PER_RESPONSE_MAX,
+                limit => limit.min(RANGES_PER_RESPONSE_MAX),
             };
-            it.place.await_heartbeats().await;
+            it.driver.await_heartbeats().await;
             let span = KeyRange::new(query.start_key, bytes::Bytes::new());
-            let ranges = it.place.ranges(&span, limit)?.iter().map(range_info).collect();
+            let ranges = it.driver.ranges(&span, limit)?.iter().map(range_info).collect();
             Ok(RangesResponse { ranges })
         });
-        self.answer(request, local, remote!(ranges)).await
+        self.serve(request, local, remote!(ranges)).await
     }
 
     async fn get_range(
@@ -254,10 +254,10 @@ impl Admin for AdminService {
         request: Request<GetRangeRequest>,
     ) -> Result<Response<GetRangeResponse>, Status> {
         let local = local!(|it, query: GetRangeRequest| {
-            let row = it.place.range_by_id(RangeId(query.id))?;
+            let row = it.driver.range_by_id(RangeId(query.id))?;
             Ok(GetRangeResponse { range: row.as_ref().map(range_info) })
         });
-        self.answer(request, local, remote!(get_range)).await
+        self.serve(request, local, remote!(get_range)).await
     }
 
     async fn split(
@@ -265,7 +265,7 @@ impl Admin for AdminService {
         request: Request<SplitRequest>,
     ) -> Result<Response<SplitResponse>, Status> {
         let local = local!(|it, query: SplitRequest| it.split_here(&query.key).await);
-        self.answer(request, local, remote!(split)).await
+        self.serve(request, local, remote!(split)).await
     }
 
     async fn transfer_leader(
@@ -276,35 +276,35 @@ impl Admin for AdminService {
             it.transfer_here(RangeId(query.range), StoreId(query.store)).await?;
             Ok(TransferLeaderResponse {})
         });
-        self.answer(request, local, remote!(transfer_leader)).await
+        self.serve(request, local, remote!(transfer_leader)).await
     }
 
     async fn move_replica(
         &self,
         request: Request<MoveReplicaRequest>,
     ) -> Result<Response<Progress>, Status> {
-        let local = local!(|it, query: MoveReplicaRequest| it.place.move_replica(&query));
-        self.answer(request, local, remote!(move_replica)).await
+        let local = local!(|it, query: MoveReplicaRequest| it.driver.move_replica(&query));
+        self.serve(request, local, remote!(move_replica)).await
     }
 
     async fn merge(&self, request: Request<MergeRequest>) -> Result<Response<Progress>, Status> {
-        let local = local!(|it, query: MergeRequest| it.place.merge(&query));
-        self.answer(request, local, remote!(merge)).await
+        let local = local!(|it, query: MergeRequest| it.driver.merge(&query));
+        self.serve(request, local, remote!(merge)).await
     }
 
     async fn scatter(
         &self,
         request: Request<ScatterRequest>,
     ) -> Result<Response<Progress>, Status> {
-        let local = local!(|it, query: ScatterRequest| it.place.scatter(&query));
-        self.answer(request, local, remote!(scatter)).await
+        let local = local!(|it, query: ScatterRequest| it.driver.scatter(&query));
+        self.serve(request, local, remote!(scatter)).await
     }
 
     async fn drain(&self, request: Request<DrainRequest>) -> Result<Response<Progress>, Status> {
         let local = local!(|it, query: DrainRequest| {
-            it.place.drain(StoreId(query.store), query.undo).await
+            it.driver.drain(StoreId(query.store), query.undo).await
         });
-        self.answer(request, local, remote!(drain)).await
+        self.serve(request, local, remote!(drain)).await
     }
 
     async fn decommission(
@@ -312,9 +312,9 @@ impl Admin for AdminService {
         request: Request<DecommissionRequest>,
     ) -> Result<Response<Progress>, Status> {
         let local = local!(|it, query: DecommissionRequest| {
-            it.place.decommission(StoreId(query.store)).await
+            it.driver.decommission(StoreId(query.store)).await
         });
-        self.answer(request, local, remote!(decommission)).await
+        self.serve(request, local, remote!(decommission)).await
     }
 
     async fn explain(
@@ -322,11 +322,11 @@ impl Admin for AdminService {
         request: Request<ExplainRequest>,
     ) -> Result<Response<ExplainResponse>, Status> {
         let local = local!(|it, query: ExplainRequest| match query.subject {
-            Some(explain_request::Subject::Range(id)) => it.place.explain_range(RangeId(id)),
-            Some(explain_request::Subject::Store(id)) => it.place.explain_store(StoreId(id)),
+            Some(explain_request::Subject::Range(id)) => it.driver.explain_range(RangeId(id)),
+            Some(explain_request::Subject::Store(id)) => it.driver.explain_store(StoreId(id)),
             None => Err(ServerError::Invalid("name a range or a store to explain".to_owned())),
         });
-        self.answer(request, local, remote!(explain)).await
+        self.serve(request, local, remote!(explain)).await
     }
 
     async fn config(
@@ -334,10 +334,10 @@ impl Admin for AdminService {
         request: Request<ConfigRequest>,
     ) -> Result<Response<ConfigResponse>, Status> {
         let local = local!(|it, query: ConfigRequest| {
-            let settings = it.place.config(&query.key, query.value.as_deref()).await?;
+            let settings = it.driver.config(&query.key, query.value.as_deref()).await?;
             Ok(ConfigResponse { settings })
         });
-        self.answer(request, local, remote!(config)).await
+        self.serve(request, local, remote!(config)).await
     }
 
     async fn verify_range(
@@ -346,6 +346,6 @@ impl Admin for AdminService {
     ) -> Result<Response<VerifyRangeResponse>, Status> {
         let local =
             local!(|it, query: VerifyRangeRequest| it.verify_here(RangeId(query.range)).await);
-        self.answer(request, local, remote!(verify_range)).await
+        self.serve(request, local, remote!(verify_range)).await
     }
 }

@@ -2,10 +2,10 @@
 
 use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::admin::{NodeInfo, StatusResponse};
+use cribwork_rpc::ServerError;
 use cribwork_types::StoreId;
 
-use crate::place::{Place, RangeRow, StoreRow};
-use cribwork_rpc::ServerError;
+use crate::leader::{PlacementDriver, RangeSummary, StoreSummary};
 
 /// The state of a store that is running, but does not respond at its advertised address.
 pub const UNREACHABLE: &str = "unreachable";
@@ -20,14 +20,14 @@ pub struct PlacementView {
 }
 
 /// Builds the view. Fails on a node that is not the placement leader.
-pub fn placement_view(place: &Place) -> Result<PlacementView, ServerError> {
-    let (stores, ranges) = (place.stores()?, place.all_ranges()?);
-    let (operators, tso_physical_ms) = place.running()?;
+pub fn placement_view(driver: &PlacementDriver) -> Result<PlacementView, ServerError> {
+    let (stores, ranges) = (driver.stores()?, driver.all_ranges()?);
+    let (operators, tso_physical_ms) = driver.running()?;
     let staying = stores.iter().filter(|store| store.info.state != StoreState::Decommissioned);
-    let nodes = |wanted: fn(&&StoreRow) -> bool| staying.clone().filter(wanted).count() as u32;
-    let count = |wanted: fn(&&RangeRow) -> bool| ranges.iter().filter(wanted).count() as u64;
+    let nodes = |wanted: fn(&&StoreSummary) -> bool| staying.clone().filter(wanted).count() as u32;
+    let count = |wanted: fn(&&RangeSummary) -> bool| ranges.iter().filter(wanted).count() as u64;
     let status = StatusResponse {
-        cluster_id: place.cluster().get(),
+        cluster_id: driver.cluster().get(),
         nodes_up: nodes(|store| store.is_live && !store.is_unreachable),
         nodes_down: nodes(|store| !store.is_live || store.is_unreachable),
         ranges: ranges.len() as u64,
@@ -35,15 +35,15 @@ pub fn placement_view(place: &Place) -> Result<PlacementView, ServerError> {
         leaderless: count(|range| range.leader.is_none()),
         operators,
         tso_physical_ms,
-        placement_stores: place.members().into_iter().map(StoreId::get).collect(),
-        placement_leader: place.parts().store.get(),
+        placement_stores: driver.members().into_iter().map(StoreId::get).collect(),
+        placement_leader: driver.parts().store.get(),
         nodes_full: nodes(|store| store.disk_full),
-        feature_level: place.features()?.0,
+        feature_level: driver.features()?.0,
     };
     Ok(PlacementView { status, nodes: stores.into_iter().map(node_info).collect() })
 }
 
-pub(super) fn node_info(row: StoreRow) -> NodeInfo {
+pub(super) fn node_info(row: StoreSummary) -> NodeInfo {
     let state = match row.info.state {
         StoreState::Up | StoreState::Draining if row.is_unreachable => UNREACHABLE,
         state => state.name(),

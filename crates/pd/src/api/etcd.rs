@@ -12,7 +12,7 @@ use cribwork_proto::mvccpb::KeyValue;
 use cribwork_proto::pdpb::{self, pd_server::Pd};
 use tonic::{Request, Response, Status};
 
-use super::answers;
+use super::responses;
 use super::service::PdService;
 
 /// The only key. Its value is the GC safe point, in decimal.
@@ -29,7 +29,7 @@ fn asks_for(request: &RangeRequest, key: &[u8]) -> bool {
 
 impl PdService {
     fn etcd_header(&self) -> Option<ResponseHeader> {
-        Some(ResponseHeader { cluster_id: self.place.cluster().get() })
+        Some(ResponseHeader { cluster_id: self.driver.cluster().get() })
     }
 }
 
@@ -42,8 +42,9 @@ impl Kv for PdService {
         let mut kvs = Vec::new();
         if asks_for(request.get_ref(), SAFE_POINT) {
             // Go through `GetGCState`, so that the placement leader learns that client-go is connected.
-            let ask = pdpb::GetGcStateRequest { exclude_gc_barriers: true, ..Default::default() };
-            let state = self.get_gc_state(Request::new(ask)).await?.into_inner().gc_state;
+            let request =
+                pdpb::GetGcStateRequest { exclude_gc_barriers: true, ..Default::default() };
+            let state = self.get_gc_state(Request::new(request)).await?.into_inner().gc_state;
             let safe_point = state.map_or(0, |state| state.txn_safe_point);
             kvs.push(KeyValue { key: SAFE_POINT.into(), value: safe_point.to_string().into() });
         }
@@ -64,7 +65,7 @@ impl Cluster for PdService {
             peer_urls: member.peer_urls,
             client_urls: member.client_urls,
         };
-        let members = answers::members(&self.place).members.into_iter().map(member).collect();
+        let members = responses::members(&self.driver).members.into_iter().map(member).collect();
         Ok(Response::new(MemberListResponse { header: self.etcd_header(), members }))
     }
 }

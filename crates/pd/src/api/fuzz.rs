@@ -14,10 +14,10 @@ use cribwork_types::{RangeDescriptor, RangeId, StoreId, key};
 use prost::Message;
 use tonic::Request;
 
-use crate::place::tests::harness::{CLUSTER, Life};
+use crate::leader::tests::harness::{CLUSTER, TestNode};
 
 /// The leader is replaced after this many requests, so that their effects do not accumulate.
-const REQUESTS_PER_LIFE: usize = 2_000;
+const REQUESTS_PER_NODE: usize = 2_000;
 
 /// Decodes a message, if the bytes are valid.
 fn read<M: Message + Default>(bytes: &[u8]) -> Option<M> {
@@ -25,26 +25,26 @@ fn read<M: Message + Default>(bytes: &[u8]) -> Option<M> {
 }
 
 /// Keeps only letters and spaces, because numbers and keys would give every response a new shape.
-fn words(answer: &impl std::fmt::Debug) -> String {
-    let text = format!("{answer:?}");
+fn text(response: &impl std::fmt::Debug) -> String {
+    let text = format!("{response:?}");
     text.chars().filter(|letter| letter.is_ascii_alphabetic() || *letter == ' ').take(300).collect()
 }
 
 /// Sends the request of the given kind. Returns `None` if the bytes do not decode as that request.
-fn ask(life: &Life, kind: u8, bytes: &[u8]) -> Option<String> {
-    let place = &life.place;
-    let pd = life.pd();
+fn ask(node: &TestNode, kind: u8, bytes: &[u8]) -> Option<String> {
+    let driver = &node.driver;
+    let pd = node.pd();
     macro_rules! pd {
         ($method:ident) => {
-            words(&life.wait(pd.$method(Request::new(read(bytes)?))).map(|it| it.into_inner()))
+            text(&node.wait(pd.$method(Request::new(read(bytes)?))).map(|it| it.into_inner()))
         };
     }
     Some(match kind % 14 {
-        0 => words(&life.wait(place.heartbeat(HeartbeatRequest {
+        0 => text(&node.wait(driver.heartbeat(HeartbeatRequest {
             cluster_id: CLUSTER.get(),
             ..read::<HeartbeatRequest>(bytes)?
         }))),
-        1 => words(&life.wait(place.register(read::<RegisterRequest>(bytes)?))),
+        1 => text(&node.wait(driver.register(read::<RegisterRequest>(bytes)?))),
         2 => pd!(get_region),
         3 => pd!(get_prev_region),
         4 => pd!(get_region_by_id),
@@ -55,21 +55,21 @@ fn ask(life: &Life, kind: u8, bytes: &[u8]) -> Option<String> {
         9 => pd!(update_service_gc_safe_point),
         10 => {
             let ask = read::<ConfigRequest>(bytes)?;
-            words(&life.wait(place.config(&ask.key, ask.value.as_deref())))
+            text(&node.wait(driver.config(&ask.key, ask.value.as_deref())))
         }
-        11 => words(&place.move_replica(&read::<MoveReplicaRequest>(bytes)?)),
+        11 => text(&driver.move_replica(&read::<MoveReplicaRequest>(bytes)?)),
         12 => pd!(alloc_id),
         _ => {
             let ask = read::<DoubtfulReplica>(bytes)?;
             let count = ask.conf_ver as u32;
-            let ids = life.wait(place.alloc_ids(IdKind::Replica, count));
-            let range = place.explain_range(RangeId(ask.range));
-            words(&(ids.err(), range.err(), place.explain_store(StoreId(ask.replica)).err()))
+            let ids = node.wait(driver.alloc_ids(IdKind::Replica, count));
+            let range = driver.explain_range(RangeId(ask.range));
+            text(&(ids.err(), range.err(), driver.explain_store(StoreId(ask.replica)).err()))
         }
     })
 }
 
-fn heartbeat(life: &Life) -> HeartbeatRequest {
+fn heartbeat(node: &TestNode) -> HeartbeatRequest {
     let report = |range: &RangeDescriptor| RangeReport {
         descriptor: range.encode(),
         leader_replica: range.replicas[0].id.get(),
@@ -84,10 +84,10 @@ fn heartbeat(life: &Life) -> HeartbeatRequest {
     HeartbeatRequest {
         cluster_id: CLUSTER.get(),
         store: 1,
-        address: life.plan.stores[0].address.clone(),
+        address: node.plan.stores[0].address.clone(),
         http: "h1:1".into(),
         full: true,
-        ranges: life.plan.ranges.iter().map(report).collect(),
+        ranges: node.plan.ranges.iter().map(report).collect(),
         doubtful: vec![DoubtfulReplica {
             range: 1,
             replica: 2,
@@ -99,7 +99,7 @@ fn heartbeat(life: &Life) -> HeartbeatRequest {
     }
 }
 
-fn seeds(life: &Life) -> Vec<Vec<u8>> {
+fn seeds(node: &TestNode) -> Vec<Vec<u8>> {
     let encoded = |user: &[u8]| Bytes::from(key::encode(user));
     let span = pdpb::KeyRange { start_key: encoded(b"a"), end_key: encoded(b"m") };
     let register = RegisterRequest {
@@ -127,7 +127,7 @@ fn seeds(life: &Life) -> Vec<Vec<u8>> {
     let moved = MoveReplicaRequest { range: 1, from_store: 1, to_store: 2, watch: false };
     let region = region.encode_to_vec();
     let all = [
-        (0, heartbeat(life).encode_to_vec()),
+        (0, heartbeat(node).encode_to_vec()),
         (1, register.encode_to_vec()),
         (2, region.clone()),
         (3, region),
@@ -147,22 +147,22 @@ fn seeds(life: &Life) -> Vec<Vec<u8>> {
 
 #[test]
 fn placement_requests() {
-    let life: RefCell<Option<(Life, usize)>> = RefCell::new(Some((Life::first(1), 0)));
-    let seeds = life.borrow().as_ref().map(|(life, _)| seeds(life)).expect("it was just made");
+    let node: RefCell<Option<(TestNode, usize)>> = RefCell::new(Some((TestNode::first(1), 0)));
+    let seeds = node.borrow().as_ref().map(|(node, _)| seeds(node)).expect("it was just made");
     target("placement_requests").seeds(seeds).memory_unbounded().run(|bytes| {
         let Some((kind, bytes)) = bytes.split_first() else { return Shape::of(&0) };
-        let mut life = life.borrow_mut();
-        if life.as_ref().is_none_or(|(_, served)| *served >= REQUESTS_PER_LIFE) {
-            *life = Some((Life::first(1), 0));
+        let mut node = node.borrow_mut();
+        if node.as_ref().is_none_or(|(_, served)| *served >= REQUESTS_PER_NODE) {
+            *node = Some((TestNode::first(1), 0));
         }
-        let (life, served) = life.as_mut().expect("just made");
+        let (node, served) = node.as_mut().expect("just made");
         *served += 1;
-        let answer = ask(life, *kind, bytes);
-        if answer.is_some() {
+        let response = ask(node, *kind, bytes);
+        if response.is_some() {
             // After any request, the leader still issues timestamps and its tables can be read.
-            life.wait(life.place.tso(1)).expect("a timestamp");
-            life.place.all_ranges().and(life.place.stores().map(drop)).expect("the tables");
+            node.wait(node.driver.tso(1)).expect("a timestamp");
+            node.driver.all_ranges().and(node.driver.stores().map(drop)).expect("the tables");
         }
-        Shape::of(&(kind % 14, answer))
+        Shape::of(&(kind % 14, response))
     });
 }

@@ -5,32 +5,32 @@
 //! current point is not an error.
 
 use cribwork_proto::pdpb;
-
-use super::answers::{error_header, header};
-use crate::place::Place;
 use cribwork_rpc::ServerError;
+
+use super::responses::{error_header, header};
+use crate::leader::PlacementDriver;
 
 /// The keyspace id that stands for "no keyspace".
 const NULL_KEYSPACE: u32 = u32::MAX;
 
 pub(super) fn all_states(
-    place: &Place,
+    driver: &PlacementDriver,
     exclude_barriers: bool,
 ) -> Result<pdpb::GetAllKeyspacesGcStatesResponse, ServerError> {
-    let mut state = place.gc_state()?;
+    let mut state = driver.gc_state()?;
     state.keyspace_scope = Some(pdpb::KeyspaceScope { keyspace_id: NULL_KEYSPACE });
     if exclude_barriers {
         state.gc_barriers.clear();
     }
-    Ok(pdpb::GetAllKeyspacesGcStatesResponse { header: header(place), gc_states: vec![state] })
+    Ok(pdpb::GetAllKeyspacesGcStatesResponse { header: header(driver), gc_states: vec![state] })
 }
 
 pub(super) async fn advance_txn_safe_point(
-    place: &Place,
+    driver: &PlacementDriver,
     target: u64,
 ) -> Result<pdpb::AdvanceTxnSafePointResponse, ServerError> {
-    let before = place.gc_state()?;
-    let new_txn_safe_point = place.advance_for_client(target).await?;
+    let before = driver.gc_state()?;
+    let new_txn_safe_point = driver.advance_for_client(target).await?;
     let lowest = before.gc_barriers.iter().min_by_key(|barrier| barrier.barrier_ts);
     let blocker_description = match lowest.filter(|barrier| barrier.barrier_ts < target) {
         _ if new_txn_safe_point >= target => String::new(),
@@ -38,7 +38,7 @@ pub(super) async fn advance_txn_safe_point(
         None => "the target is above the newest timestamp".to_owned(),
     };
     Ok(pdpb::AdvanceTxnSafePointResponse {
-        header: header(place),
+        header: header(driver),
         old_txn_safe_point: before.txn_safe_point,
         new_txn_safe_point,
         blocker_description,
@@ -47,28 +47,28 @@ pub(super) async fn advance_txn_safe_point(
 
 /// Changes nothing: versions up to the transaction safe point are collected as soon as their locks are resolved.
 pub(super) fn advance_gc_safe_point(
-    place: &Place,
+    driver: &PlacementDriver,
     target: u64,
 ) -> Result<pdpb::AdvanceGcSafePointResponse, ServerError> {
-    let pdpb::GcState { txn_safe_point, gc_safe_point, .. } = place.gc_state()?;
+    let pdpb::GcState { txn_safe_point, gc_safe_point, .. } = driver.gc_state()?;
     if target > txn_safe_point {
         let why = format!(
             "[PD:gc:ErrGCSafePointExceedsTxnSafePoint] the target {target} is above the transaction safe point {txn_safe_point}"
         );
         return Ok(pdpb::AdvanceGcSafePointResponse {
-            header: error_header(place, why),
+            header: error_header(driver, why),
             ..Default::default()
         });
     }
     Ok(pdpb::AdvanceGcSafePointResponse {
-        header: header(place),
+        header: header(driver),
         old_gc_safe_point: gc_safe_point,
         new_gc_safe_point: gc_safe_point.max(target),
     })
 }
 
 pub(super) async fn set_barrier(
-    place: &Place,
+    driver: &PlacementDriver,
     barrier_id: String,
     barrier_ts: u64,
     ttl_seconds: i64,
@@ -80,26 +80,26 @@ pub(super) async fn set_barrier(
     }
     // The result is above this barrier only if the barrier was below the safe point, and so was not recorded.
     let lowest =
-        place.service_safe_point(barrier_id.clone().into(), ttl_seconds, barrier_ts).await?;
+        driver.service_safe_point(barrier_id.clone().into(), ttl_seconds, barrier_ts).await?;
     if lowest > barrier_ts {
         let why = format!(
             "[PD:gc:ErrGCBarrierTSBehindTxnSafePoint] the barrier {barrier_ts} is below the transaction safe point {lowest}"
         );
         return Ok(pdpb::SetGcBarrierResponse {
-            header: error_header(place, why),
+            header: error_header(driver, why),
             new_barrier_info: None,
         });
     }
     let new_barrier_info = Some(pdpb::GcBarrierInfo { barrier_id, barrier_ts, ttl_seconds });
-    Ok(pdpb::SetGcBarrierResponse { header: header(place), new_barrier_info })
+    Ok(pdpb::SetGcBarrierResponse { header: header(driver), new_barrier_info })
 }
 
 pub(super) async fn delete_barrier(
-    place: &Place,
+    driver: &PlacementDriver,
     barrier_id: String,
 ) -> Result<pdpb::DeleteGcBarrierResponse, ServerError> {
-    let mut barriers = place.gc_state()?.gc_barriers.into_iter();
+    let mut barriers = driver.gc_state()?.gc_barriers.into_iter();
     let deleted_barrier_info = barriers.find(|barrier| barrier.barrier_id == barrier_id);
-    place.service_safe_point(barrier_id.into(), 0, 0).await?;
-    Ok(pdpb::DeleteGcBarrierResponse { header: header(place), deleted_barrier_info })
+    driver.service_safe_point(barrier_id.into(), 0, 0).await?;
+    Ok(pdpb::DeleteGcBarrierResponse { header: header(driver), deleted_barrier_info })
 }

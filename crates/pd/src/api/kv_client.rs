@@ -8,21 +8,21 @@ use cribwork_proto::kvrpcpb::{Context, ReadIndexRequest, ReadIndexResponse};
 use cribwork_proto::pdpb::pd_server::Pd;
 use cribwork_proto::pdpb::{GetRegionRequest, ScanRegionsRequest};
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
+use cribwork_rpc::ServerError;
 use cribwork_types::{KeyRange, Runtime, RuntimeExt, StoreId, Timestamp};
 use tonic::Request;
 use tonic::transport::Channel;
 
-use crate::pd::PdService;
-use crate::place::Place;
-use cribwork_rpc::ServerError;
+use crate::api::PdService;
+use crate::leader::PlacementDriver;
 
 /// Timeout of one call.
 const CALL_LIMIT: Duration = Duration::from_secs(2);
 
 /// A minimal key-value client for the node's own background work. It makes one attempt per call and caches no routes.
 #[derive(Clone)]
-pub struct Leaders {
-    place: Place,
+pub struct InternalKvClient {
+    driver: PlacementDriver,
 }
 
 /// A connection to a range's leader, with the context that requests to it need.
@@ -35,26 +35,26 @@ pub struct Route {
     pub end: Bytes,
 }
 
-impl Leaders {
+impl InternalKvClient {
     /// Creates a client that looks up ranges through the given placement driver.
-    pub fn new(place: Place) -> Self {
-        Self { place }
+    pub fn new(driver: PlacementDriver) -> Self {
+        Self { driver }
     }
 
     /// Gets a new timestamp from the timestamp oracle.
     pub async fn now(&self) -> Result<Timestamp, ServerError> {
-        self.place.tso(1).await
+        self.driver.tso(1).await
     }
 
     /// The node's runtime.
     pub fn runtime(&self) -> &Arc<dyn Runtime> {
-        &self.place.parts().runtime
+        &self.driver.parts().runtime
     }
 
     /// Finds the leader of the range that contains the encoded key `bound`.
     pub async fn route(&self, bound: &Bytes) -> Result<Route, ServerError> {
         let request = GetRegionRequest { region_key: bound.clone(), ..GetRegionRequest::default() };
-        let pd = PdService::new(self.place.clone());
+        let pd = PdService::new(self.driver.clone());
         let found = pd.get_region(Request::new(request)).await?.into_inner();
         let missing = || ServerError::NotFound("the range's leader".to_owned());
         let (region, peer) = (found.region.ok_or_else(missing)?, found.leader.ok_or_else(missing)?);
@@ -75,7 +75,7 @@ impl Leaders {
             end_key: span.end.clone(),
             ..ScanRegionsRequest::default()
         };
-        let pd = PdService::new(self.place.clone());
+        let pd = PdService::new(self.driver.clone());
         let found = pd.scan_regions(Request::new(request)).await?.into_inner().regions;
         let starts = found.into_iter().filter_map(|it| it.region).map(|region| region.start_key);
         Ok(starts.filter(|start| *start > span.start).collect())
@@ -83,7 +83,7 @@ impl Leaders {
 
     /// A client of the key-value service of `store`.
     pub async fn client(&self, store: StoreId) -> Result<TikvClient<Channel>, ServerError> {
-        let parts = self.place.parts();
+        let parts = self.driver.parts();
         let missing = || ServerError::NotFound(format!("the address of store {store}"));
         let address = parts.addresses.get(store).ok_or_else(missing)?.address;
         Ok(TikvClient::new(parts.peers.channel(&address).await?))
@@ -99,13 +99,11 @@ impl Leaders {
     }
 
     /// Runs `call` with a timeout of two seconds.
-    pub async fn limited<T: Send>(
+    pub async fn with_timeout<T: Send>(
         &self,
         call: impl Future<Output = Result<T, ServerError>> + Send,
     ) -> Result<T, ServerError> {
-        let answer = self.runtime().timeout(CALL_LIMIT, call).await;
-        answer.unwrap_or(Err(ServerError::Timeout { what: "a request to a range's leader" }))
-    }
-}
+        let response = self.runtime().timeout(CALL_LIMIT, call).await;
+        response.unwrap_or(Err(ServerError::Timeout { what: "a request to a range's leader" }))
     }
 }

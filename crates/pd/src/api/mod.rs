@@ -12,16 +12,16 @@
 //! | `splits` | `SplitRegions` |
 //! | `etcd` | The few etcd calls that client-go makes |
 
-mod responses;
 mod etcd;
 #[cfg(test)]
 mod fuzz;
 mod gc;
 mod kv_client;
+mod responses;
 mod service;
 mod splits;
 #[cfg(test)]
 mod tests;
 
-pub use kv_client::{Leaders, Route};
+pub use kv_client::{InternalKvClient, Route};
 pub use service::PdService;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use cribwork_placement::{SCATTER, StoreState};
 use cribwork_proto::{metapb, pdpb};
+use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::limits::BATCH_KEYS_MAX;
 use cribwork_types::{KeyRange, RangeId, StoreId};
 
-use crate::place::{Place, RangeRow};
-use cribwork_rpc::{ServerError, StoreInfo};
+use crate::leader::{PlacementDriver, RangeSummary};
 
 /// Maximum number of ranges that one scan returns.
 const SCAN_RANGES_MAX: usize = 10_000;
@@ -17,36 +17,40 @@ const SCATTER_DESC: &str = "scatter-region";
 /// The version that this server reports. Clients compare it with TiKV's versions.
 const VERSION: &str = "8.5.0";
 
-pub(super) fn header(place: &Place) -> Option<pdpb::ResponseHeader> {
-    Some(pdpb::ResponseHeader { cluster_id: place.cluster().get(), error: None })
+pub(super) fn header(driver: &PlacementDriver) -> Option<pdpb::ResponseHeader> {
+    Some(pdpb::ResponseHeader { cluster_id: driver.cluster().get(), error: None })
 }
 
 /// A response header with an error.
-pub(super) fn error_header(place: &Place, message: String) -> Option<pdpb::ResponseHeader> {
+pub(super) fn error_header(
+    driver: &PlacementDriver,
+    message: String,
+) -> Option<pdpb::ResponseHeader> {
     let error = pdpb::Error { r#type: pdpb::ErrorType::Unknown.into(), message };
-    Some(pdpb::ResponseHeader { cluster_id: place.cluster().get(), error: Some(error) })
+    Some(pdpb::ResponseHeader { cluster_id: driver.cluster().get(), error: Some(error) })
 }
 
-pub(super) fn cluster_mismatch(place: &Place, theirs: u64) -> String {
-    format!("cluster mismatch: this is cluster {}, the request is for {theirs}", place.cluster())
+pub(super) fn cluster_mismatch(driver: &PlacementDriver, theirs: u64) -> String {
+    format!("cluster mismatch: this is cluster {}, the request is for {theirs}", driver.cluster())
 }
 
 /// The response header for a request that is meant for another cluster.
-pub(super) fn wrong_cluster(place: &Place, theirs: u64) -> Option<pdpb::ResponseHeader> {
-    error_header(place, cluster_mismatch(place, theirs))
+pub(super) fn wrong_cluster(driver: &PlacementDriver, theirs: u64) -> Option<pdpb::ResponseHeader> {
+    error_header(driver, cluster_mismatch(driver, theirs))
 }
 
 /// True if this node can reach neither a placement leader nor a quorum that could elect one.
-pub(super) fn is_cut_off(place: &Place) -> bool {
-    let (parts, members) = (place.parts(), place.members());
+pub(super) fn is_partitioned(driver: &PlacementDriver) -> bool {
+    let (parts, members) = (driver.parts(), driver.members());
     let is_live = |store: StoreId| store == parts.store || parts.multi.store_is_live(store);
-    let hears_leader = place.leader_store().is_some_and(|it| it != parts.store && is_live(it));
-    !hears_leader && members.iter().filter(|member| is_live(**member)).count() <= members.len() / 2
+    let leader_is_live = driver.leader_store().is_some_and(|it| it != parts.store && is_live(it));
+    !leader_is_live
+        && members.iter().filter(|member| is_live(**member)).count() <= members.len() / 2
 }
 
 /// The members of the placement group. The leader's entry is identical to one of the members' entries.
-pub(super) fn members(place: &Place) -> pdpb::GetMembersResponse {
-    let parts = place.parts();
+pub(super) fn members(driver: &PlacementDriver) -> pdpb::GetMembersResponse {
+    let parts = driver.parts();
     let member = |store: StoreId| {
         let info = parts.addresses.get(store)?;
         let url = format!("http://{}", info.address);
@@ -59,25 +63,30 @@ pub(super) fn members(place: &Place) -> pdpb::GetMembersResponse {
             ..pdpb::Member::default()
         })
     };
-    let mut stores = place.members();
+    let mut stores = driver.members();
     let is_live = |store: &StoreId| *store == parts.store || parts.multi.store_is_live(*store);
-    let leading = place.leader_store().filter(is_live);
+    let leading = driver.leader_store().filter(is_live);
     // The leader may have become a member only just now.
     stores.extend(leading.filter(|leader| !stores.contains(leader)));
     let members: Vec<pdpb::Member> = stores.iter().filter_map(|store| member(*store)).collect();
     // Clients need a leader. If none is known, name any live member, which forwards requests.
     let live = stores.iter().copied().find(is_live);
     let leader = leading.or(live).and_then(member).or_else(|| members.first().cloned());
-    pdpb::GetMembersResponse { header: header(place), etcd_leader: leader.clone(), leader, members }
+    pdpb::GetMembersResponse {
+        header: header(driver),
+        etcd_leader: leader.clone(),
+        leader,
+        members,
+    }
 }
 
 /// A range and its leader. Clients need a leader, so a leaderless range names a voter, which campaigns as soon as it
 /// gets a request.
-fn region(row: &RangeRow) -> (metapb::Region, Option<metapb::Peer>) {
-    (row.descriptor.as_ref().into(), row.leader.or(row.heir).map(Into::into))
+fn region(row: &RangeSummary) -> (metapb::Region, Option<metapb::Peer>) {
+    (row.descriptor.as_ref().into(), row.leader.or(row.fallback).map(Into::into))
 }
 
-pub(super) fn one(place: &Place, row: Option<RangeRow>) -> pdpb::GetRegionResponse {
+pub(super) fn one(driver: &PlacementDriver, row: Option<RangeSummary>) -> pdpb::GetRegionResponse {
     let (region, leader) = match &row {
         Some(row) => {
             let (region, leader) = region(row);
@@ -85,15 +94,18 @@ pub(super) fn one(place: &Place, row: Option<RangeRow>) -> pdpb::GetRegionRespon
         }
         None => (None, None),
     };
-    pdpb::GetRegionResponse { header: header(place), region, leader, ..Default::default() }
+    pdpb::GetRegionResponse { header: header(driver), region, leader, ..Default::default() }
 }
 
-pub(super) fn by_id(place: &Place, id: u64) -> Result<pdpb::GetRegionResponse, ServerError> {
-    Ok(one(place, place.range_by_id(RangeId(id))?))
+pub(super) fn by_id(
+    driver: &PlacementDriver,
+    id: u64,
+) -> Result<pdpb::GetRegionResponse, ServerError> {
+    Ok(one(driver, driver.range_by_id(RangeId(id))?))
 }
 
 pub(super) fn query(
-    place: &Place,
+    driver: &PlacementDriver,
     request: &pdpb::QueryRegionRequest,
 ) -> Result<pdpb::QueryRegionResponse, ServerError> {
     let count = request.ids.len() + request.keys.len() + request.prev_keys.len();
@@ -103,33 +115,37 @@ pub(super) fn query(
         )));
     }
     let mut found = BTreeMap::new();
-    let mut note = |row: Option<RangeRow>| {
+    let mut note = |row: Option<RangeSummary>| {
         let Some(row) = row else { return 0 };
         let id = row.descriptor.id.get();
         found.entry(id).or_insert_with(|| wire_region(region(&row)));
         id
     };
-    let mut answer = pdpb::QueryRegionResponse { header: header(place), ..Default::default() };
+    let mut response = pdpb::QueryRegionResponse { header: header(driver), ..Default::default() };
     for key in &request.keys {
-        answer.key_id_map.push(note(Some(place.range_of(key)?)));
+        response.key_id_map.push(note(Some(driver.range_of(key)?)));
     }
     for key in &request.prev_keys {
-        answer.prev_key_id_map.push(note(place.range_before(key)?));
+        response.prev_key_id_map.push(note(driver.range_before(key)?));
     }
     for id in &request.ids {
-        note(place.range_by_id(RangeId(*id))?);
+        note(driver.range_by_id(RangeId(*id))?);
     }
     let entry = |(id, region)| pdpb::RegionById { id, region: Some(region) };
-    answer.regions_by_id = found.into_iter().map(entry).collect();
-    Ok(answer)
+    response.regions_by_id = found.into_iter().map(entry).collect();
+    Ok(response)
 }
 
 /// The ranges that overlap `span`, at most `limit`.
 ///
 /// # Errors
 /// [`ServerError::DirectoryGap`] while a split is only half reported. Clients would skip the missing keys, or fail.
-fn contiguous(place: &Place, span: &KeyRange, limit: usize) -> Result<Vec<RangeRow>, ServerError> {
-    let rows = place.ranges(span, limit)?;
+fn contiguous(
+    driver: &PlacementDriver,
+    span: &KeyRange,
+    limit: usize,
+) -> Result<Vec<RangeSummary>, ServerError> {
+    let rows = driver.ranges(span, limit)?;
     let spans: Vec<&KeyRange> = rows.iter().map(|row| &row.descriptor.span).collect();
     let reaches_end =
         |last: &&KeyRange| last.end.is_empty() || (!span.end.is_empty() && last.end >= span.end);
@@ -147,14 +163,14 @@ fn limit(asked: i32) -> usize {
 }
 
 pub(super) fn scan(
-    place: &Place,
+    driver: &PlacementDriver,
     request: &pdpb::ScanRegionsRequest,
 ) -> Result<pdpb::ScanRegionsResponse, ServerError> {
     let span = KeyRange::new(request.start_key.clone(), request.end_key.clone());
-    let rows = contiguous(place, &span, limit(request.limit))?;
+    let rows = contiguous(driver, &span, limit(request.limit))?;
     let found: Vec<_> = rows.iter().map(region).collect();
     Ok(pdpb::ScanRegionsResponse {
-        header: header(place),
+        header: header(driver),
         region_metas: found.iter().map(|(region, _)| region.clone()).collect(),
         leaders: found.iter().map(|(_, leader)| leader.unwrap_or_default()).collect(),
         regions: found.into_iter().map(wire_region).collect(),
@@ -166,7 +182,7 @@ fn wire_region((region, leader): (metapb::Region, Option<metapb::Peer>)) -> pdpb
 }
 
 pub(super) fn batch_scan(
-    place: &Place,
+    driver: &PlacementDriver,
     request: &pdpb::BatchScanRegionsRequest,
 ) -> Result<pdpb::BatchScanRegionsResponse, ServerError> {
     let mut regions: Vec<pdpb::Region> = Vec::new();
@@ -178,7 +194,7 @@ pub(super) fn batch_scan(
             break;
         }
         // One extra, because the first range may be the last one of the previous span.
-        for row in contiguous(place, &span, left + 1)? {
+        for row in contiguous(driver, &span, left + 1)? {
             // Neighbouring spans may share a range.
             if row.descriptor.id != last {
                 last = row.descriptor.id;
@@ -187,7 +203,7 @@ pub(super) fn batch_scan(
         }
     }
     regions.truncate(limit(request.limit));
-    Ok(pdpb::BatchScanRegionsResponse { header: header(place), regions })
+    Ok(pdpb::BatchScanRegionsResponse { header: header(driver), regions })
 }
 
 fn store(info: &StoreInfo) -> metapb::Store {
@@ -211,50 +227,55 @@ fn store(info: &StoreInfo) -> metapb::Store {
     }
 }
 
-pub(super) fn get_store(place: &Place, id: u64) -> Result<pdpb::GetStoreResponse, ServerError> {
-    let found = place.store_infos()?.iter().find(|info| info.id.get() == id).map(store);
+pub(super) fn get_store(
+    driver: &PlacementDriver,
+    id: u64,
+) -> Result<pdpb::GetStoreResponse, ServerError> {
+    let found = driver.store_infos()?.iter().find(|info| info.id.get() == id).map(store);
     // The text is PD's: clients match on it.
     let missing = || ServerError::NotFound(format!("invalid store ID {id},"));
-    Ok(pdpb::GetStoreResponse { header: header(place), store: Some(found.ok_or_else(missing)?) })
+    Ok(pdpb::GetStoreResponse { header: header(driver), store: Some(found.ok_or_else(missing)?) })
 }
 
 /// All stores, optionally without the decommissioned ones.
 pub(super) fn all_stores(
-    place: &Place,
+    driver: &PlacementDriver,
     exclude_tombstones: bool,
 ) -> Result<pdpb::GetAllStoresResponse, ServerError> {
     let wanted =
         |info: &&StoreInfo| !exclude_tombstones || info.state != StoreState::Decommissioned;
-    let stores = place.store_infos()?.iter().filter(wanted).map(store).collect();
-    Ok(pdpb::GetAllStoresResponse { header: header(place), stores })
+    let stores = driver.store_infos()?.iter().filter(wanted).map(store).collect();
+    Ok(pdpb::GetAllStoresResponse { header: header(driver), stores })
 }
 
 /// Starts scattering ranges. Clients poll [`get_operator`] for completion.
 pub(super) fn scatter_region(
-    place: &Place,
+    driver: &PlacementDriver,
     request: &pdpb::ScatterRegionRequest,
 ) -> Result<pdpb::ScatterRegionResponse, ServerError> {
     let ids = match &request.regions_id[..] {
         [] => std::slice::from_ref(&request.region_id),
         ids => ids,
     };
-    place.scatter_group(&request.group, &ids.iter().copied().map(RangeId).collect())?;
-    Ok(pdpb::ScatterRegionResponse { header: header(place), finished_percentage: 100 })
+    driver.scatter_group(&request.group, &ids.iter().copied().map(RangeId).collect())?;
+    Ok(pdpb::ScatterRegionResponse { header: header(driver), finished_percentage: 100 })
 }
 
 /// The cluster's id and replication factor.
-pub(super) fn cluster_config(place: &Place) -> Result<pdpb::GetClusterConfigResponse, ServerError> {
-    let (id, max_peer_count) = (place.cluster().get(), place.replication_factor()? as u32);
+pub(super) fn cluster_config(
+    driver: &PlacementDriver,
+) -> Result<pdpb::GetClusterConfigResponse, ServerError> {
+    let (id, max_peer_count) = (driver.cluster().get(), driver.replication_factor()? as u32);
     let cluster = Some(metapb::Cluster { id, max_peer_count });
-    Ok(pdpb::GetClusterConfigResponse { header: header(place), cluster })
+    Ok(pdpb::GetClusterConfigResponse { header: header(driver), cluster })
 }
 
 /// The operator that is running on a range. If there is none, the response has no name and reports success.
 pub(super) fn get_operator(
-    place: &Place,
+    driver: &PlacementDriver,
     region_id: u64,
 ) -> Result<pdpb::GetOperatorResponse, ServerError> {
-    let by = place.changed_by(RangeId(region_id))?;
+    let by = driver.changed_by(RangeId(region_id))?;
     let desc = match by {
         Some(SCATTER) => SCATTER_DESC,
         by => by.unwrap_or_default(),
@@ -264,7 +285,7 @@ pub(super) fn get_operator(
         None => pdpb::OperatorStatus::Success,
     };
     Ok(pdpb::GetOperatorResponse {
-        header: header(place),
+        header: header(driver),
         region_id,
         desc: desc.into(),
         status: status.into(),

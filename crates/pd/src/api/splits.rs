@@ -6,15 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_proto::kvrpcpb::SplitRegionRequest;
 use cribwork_proto::metapb::Region;
+use cribwork_rpc::ServerError;
 use cribwork_types::limits::{KEY_BYTES_MAX, SPLIT_KEYS_MAX};
 use cribwork_types::{RuntimeExt, key};
 
-use crate::pd::leaders::{Leaders, Route};
-use crate::place::Place;
-use cribwork_rpc::ServerError;
+use crate::api::kv_client::{InternalKvClient, Route};
+use crate::leader::PlacementDriver;
 
 /// Time limit of one call. PD's clients wait 3 s for the response.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIME_LIMIT: Duration = Duration::from_secs(2);
 /// Maximum number of keys per request to a leader. If the time limit expires during a request, none of its keys counts
 /// as done.
 const KEYS_AT_ONCE: usize = 64;
@@ -26,7 +26,7 @@ pub(super) struct Splits {
     /// The percentage of the keys at which a range now starts.
     pub(super) percentage: u64,
     /// The ids of those ranges, including any that existed before.
-    pub(super) begun: Vec<u64>,
+    pub(super) range_ids: Vec<u64>,
 }
 
 /// Decodes a key for a range's leader. Clients send encoded keys to PD, except for raw clients.
@@ -41,7 +41,10 @@ fn plain(key: Bytes) -> Bytes {
 ///
 /// # Errors
 /// [`ServerError::Invalid`] for an invalid split key, or too many keys.
-pub(super) async fn split(place: &Place, keys: Vec<Bytes>) -> Result<Splits, ServerError> {
+pub(super) async fn split(
+    driver: &PlacementDriver,
+    keys: Vec<Bytes>,
+) -> Result<Splits, ServerError> {
     let refuse = |why: String| Err(ServerError::Invalid(why));
     if keys.len() > SPLIT_KEYS_MAX {
         return refuse(format!("{} split keys, at most {SPLIT_KEYS_MAX} are allowed", keys.len()));
@@ -49,51 +52,53 @@ pub(super) async fn split(place: &Place, keys: Vec<Bytes>) -> Result<Splits, Ser
     let mut left: BTreeSet<Bytes> = keys.into_iter().map(plain).collect();
     if let Some(key) = left.iter().find(|key| !(1..=KEY_BYTES_MAX).contains(&key.len())) {
         let length = key.len();
-        return refuse(format!("a split key has {length} bytes, but must have 1 to {KEY_BYTES_MAX}"));
+        return refuse(format!(
+            "a split key has {length} bytes, but must have 1 to {KEY_BYTES_MAX}"
+        ));
     }
-    let (asked, mut begun) = (left.len(), Vec::new());
-    let leaders = Leaders::new(place.clone());
+    let (asked, mut range_ids) = (left.len(), Vec::new());
+    let kv = InternalKvClient::new(driver.clone());
     let work = async {
         while !left.is_empty() {
-            match split_one_range(&leaders, &left).await {
+            match split_one_range(&kv, &left).await {
                 Ok(ranges) => {
                     for range in ranges {
                         if left.remove(&plain(range.start_key)) {
-                            begun.push(range.id);
+                            range_ids.push(range.id);
                         }
                     }
                 }
                 Err(error) => {
                     tracing::debug!(%error, "a split failed; retrying");
-                    leaders.runtime().sleep(PAUSE).await;
+                    kv.runtime().sleep(PAUSE).await;
                 }
             }
         }
     };
     // After a timeout, the response reports the progress.
-    let _ = leaders.runtime().timeout(PATIENCE, work).await;
-    let percentage = (begun.len() * 100).checked_div(asked).unwrap_or(0) as u64;
-    Ok(Splits { percentage, begun })
+    let _ = kv.runtime().timeout(TIME_LIMIT, work).await;
+    let percentage = (range_ids.len() * 100).checked_div(asked).unwrap_or(0) as u64;
+    Ok(Splits { percentage, range_ids })
 }
 
 /// Splits the range that contains the first of the unencoded `keys`, at the keys that it contains. Returns the
 /// resulting ranges.
 async fn split_one_range(
-    leaders: &Leaders,
+    kv: &InternalKvClient,
     keys: &BTreeSet<Bytes>,
 ) -> Result<Vec<Region>, ServerError> {
     let first = keys.first().cloned().unwrap_or_default();
-    let Route { mut client, context, end } = leaders.route(&key::encode(&first).into()).await?;
+    let Route { mut client, context, end } = kv.route(&key::encode(&first).into()).await?;
     let is_inside = |key: &&Bytes| end.is_empty() || key::encode(key)[..] < end[..];
     let request = SplitRegionRequest {
         context: Some(context),
         split_keys: keys.iter().take_while(is_inside).take(KEYS_AT_ONCE).cloned().collect(),
         ..SplitRegionRequest::default()
     };
-    let answer = client.split_region(request).await?.into_inner();
-    match (answer.region_error, answer.errors.into_iter().next()) {
+    let response = client.split_region(request).await?.into_inner();
+    match (response.region_error, response.errors.into_iter().next()) {
         (Some(error), _) => Err(ServerError::NotFound(error.message)),
         (None, Some(error)) => Err(ServerError::Invalid(error.abort)),
-        (None, None) => Ok(answer.regions),
+        (None, None) => Ok(response.regions),
     }
 }

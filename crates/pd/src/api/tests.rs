@@ -11,7 +11,7 @@ use cribwork_types::key;
 use tokio_stream::StreamExt;
 use tonic::{Code, Request};
 
-use crate::place::tests::harness::{CLUSTER, Life};
+use crate::leader::tests::harness::{CLUSTER, TestNode};
 
 fn header(cluster_id: u64) -> Option<RequestHeader> {
     Some(RequestHeader { cluster_id, sender_id: 0 })
@@ -28,59 +28,60 @@ fn query(key: &[u8]) -> Request<pdpb::GetRegionRequest> {
 
 #[test]
 fn the_leader_is_one_of_the_members() {
-    let life = Life::first(1);
+    let node = TestNode::first(1);
     for cluster_id in [0, CLUSTER.get()] {
         let request = pdpb::GetMembersRequest { header: header(cluster_id) };
-        let answer = life.wait(life.pd().get_members(Request::new(request))).unwrap().into_inner();
-        let head = answer.header.unwrap();
+        let response =
+            node.wait(node.pd().get_members(Request::new(request))).unwrap().into_inner();
+        let head = response.header.unwrap();
         assert_eq!((head.cluster_id, head.error), (CLUSTER.get(), None));
-        assert_eq!(answer.members.len(), 1);
-        assert_eq!(answer.leader.as_ref(), answer.members.first());
-        let url = format!("http://{}", life.plan.stores[0].address);
-        assert_eq!(answer.members[0].client_urls, [url]);
+        assert_eq!(response.members.len(), 1);
+        assert_eq!(response.leader.as_ref(), response.members.first());
+        let url = format!("http://{}", node.plan.stores[0].address);
+        assert_eq!(response.members[0].client_urls, [url]);
     }
 }
 
 #[test]
 fn another_clusters_requests_are_refused() {
-    let life = Life::first(1);
-    let pd = life.pd();
+    let node = TestNode::first(1);
+    let pd = node.pd();
     let foreign = header(CLUSTER.get() + 1);
     let error = |head: Option<pdpb::ResponseHeader>| head.unwrap().error.unwrap().r#type();
     let request = pdpb::GetMembersRequest { header: foreign };
-    let answer = life.wait(pd.get_members(Request::new(request))).unwrap().into_inner();
-    assert_eq!(error(answer.header), pdpb::ErrorType::Unknown);
-    assert!(answer.members.is_empty());
+    let response = node.wait(pd.get_members(Request::new(request))).unwrap().into_inner();
+    assert_eq!(error(response.header), pdpb::ErrorType::Unknown);
+    assert!(response.members.is_empty());
     let request = pdpb::GetRegionRequest { header: foreign, ..Default::default() };
-    let answer = life.wait(pd.get_region(Request::new(request))).unwrap().into_inner();
-    assert_eq!(error(answer.header), pdpb::ErrorType::Unknown);
-    assert!(answer.region.is_none());
+    let response = node.wait(pd.get_region(Request::new(request))).unwrap().into_inner();
+    assert_eq!(error(response.header), pdpb::ErrorType::Unknown);
+    assert!(response.region.is_none());
     let request = pdpb::AllocIdRequest { header: foreign };
-    let answer = life.wait(pd.alloc_id(Request::new(request))).unwrap().into_inner();
-    assert_eq!((error(answer.header), answer.id), (pdpb::ErrorType::Unknown, 0));
+    let response = node.wait(pd.alloc_id(Request::new(request))).unwrap().into_inner();
+    assert_eq!((error(response.header), response.id), (pdpb::ErrorType::Unknown, 0));
 }
 
 #[test]
 fn lookups_at_the_bounds() {
-    let life = Life::first(4);
-    let pd = life.pd();
-    let ranges = life.plan.ranges.clone();
+    let node = TestNode::first(4);
+    let pd = node.pd();
+    let ranges = node.plan.ranges.clone();
     for (at, range) in ranges.iter().enumerate() {
-        let found = life.wait(pd.get_region(query(&range.span.start))).unwrap().into_inner();
+        let found = node.wait(pd.get_region(query(&range.span.start))).unwrap().into_inner();
         let region = found.region.unwrap();
         assert_eq!((region.id, region.start_key), (range.id.get(), range.span.start.clone()));
         assert!(region.region_epoch.is_some());
-        let before = life.wait(pd.get_prev_region(query(&range.span.start))).unwrap().into_inner();
+        let before = node.wait(pd.get_prev_region(query(&range.span.start))).unwrap().into_inner();
         let wanted = at.checked_sub(1).map(|at| ranges[at].id.get());
         assert_eq!(before.region.map(|region| region.id), wanted);
         let mut below = range.span.start.to_vec();
         if let Some(last) = below.last_mut() {
             *last -= 1;
-            let found = life.wait(pd.get_region(query(&below))).unwrap().into_inner();
+            let found = node.wait(pd.get_region(query(&below))).unwrap().into_inner();
             assert_eq!(found.region.map(|region| region.id), wanted, "just below the bound");
         }
     }
-    let last = life.wait(pd.get_region(query(&[0xFF; 30]))).unwrap().into_inner().region.unwrap();
+    let last = node.wait(pd.get_region(query(&[0xFF; 30]))).unwrap().into_inner().region.unwrap();
     assert_eq!((last.id, last.start_key), (ranges[4].id.get(), key::top_bound()));
 
     let scan = |start: &Bytes, end: &Bytes, limit| {
@@ -90,10 +91,10 @@ fn lookups_at_the_bounds() {
             limit,
             header: None,
         };
-        let answer = life.wait(pd.scan_regions(Request::new(request))).unwrap().into_inner();
-        assert_eq!(answer.regions.len(), answer.region_metas.len());
-        assert_eq!(answer.regions.len(), answer.leaders.len());
-        answer.region_metas.into_iter().map(|region| region.id).collect::<Vec<_>>()
+        let response = node.wait(pd.scan_regions(Request::new(request))).unwrap().into_inner();
+        assert_eq!(response.regions.len(), response.region_metas.len());
+        assert_eq!(response.regions.len(), response.leaders.len());
+        response.region_metas.into_iter().map(|region| region.id).collect::<Vec<_>>()
     };
     let (none, third) = (Bytes::new(), ranges[2].span.start.clone());
     assert_eq!(scan(&none, &none, 0), [1, 2, 3, 4, 5]);
@@ -104,22 +105,22 @@ fn lookups_at_the_bounds() {
 
 /// These ranges have no leaders, so they do not move.
 #[test]
-fn ranges_are_scattered_until_they_have_come_to_rest() {
-    let life = Life::first(4);
-    let pd = life.pd();
+fn a_scatter_is_running_until_its_ranges_have_settled() {
+    let node = TestNode::first(4);
+    let pd = node.pd();
     let scatter = |group: String, regions_id: Vec<u64>| {
         let request = pdpb::ScatterRegionRequest { group, regions_id, ..Default::default() };
-        life.wait(pd.scatter_region(Request::new(request))).map(|it| it.into_inner())
+        node.wait(pd.scatter_region(Request::new(request))).map(|it| it.into_inner())
     };
     let done_to = |region_id| {
         let request = pdpb::GetOperatorRequest { region_id, ..Default::default() };
-        let answer = life.wait(pd.get_operator(Request::new(request))).unwrap().into_inner();
-        (answer.desc.clone(), answer.status())
+        let response = node.wait(pd.get_operator(Request::new(request))).unwrap().into_inner();
+        (response.desc.clone(), response.status())
     };
     assert_eq!(done_to(1), (Bytes::new(), pdpb::OperatorStatus::Success));
     // Range 77 may be about to be reported.
-    let answer = scatter("table 5".to_owned(), vec![1, 2, 77]).unwrap();
-    assert_eq!(answer.finished_percentage, 100);
+    let response = scatter("table 5".to_owned(), vec![1, 2, 77]).unwrap();
+    assert_eq!(response.finished_percentage, 100);
     let scattered = (Bytes::from_static(b"scatter-region"), pdpb::OperatorStatus::Running);
     assert_eq!([done_to(1), done_to(2)], [scattered.clone(), scattered]);
     assert_eq!(done_to(3).1, pdpb::OperatorStatus::Success);
@@ -132,52 +133,52 @@ fn ranges_are_scattered_until_they_have_come_to_rest() {
 
 #[test]
 fn the_number_of_replicas_is_the_one_that_is_set() {
-    let life = Life::first(1);
-    let told = || {
+    let node = TestNode::first(1);
+    let reported = || {
         let request = pdpb::GetClusterConfigRequest { header: header(CLUSTER.get()) };
-        let answer = life.wait(life.pd().get_cluster_config(Request::new(request)));
-        let cluster = answer.unwrap().into_inner().cluster.unwrap();
+        let response = node.wait(node.pd().get_cluster_config(Request::new(request)));
+        let cluster = response.unwrap().into_inner().cluster.unwrap();
         (cluster.id, cluster.max_peer_count)
     };
-    assert_eq!(told(), (CLUSTER.get(), 3));
-    life.wait(life.place.config("replication_factor", Some("5"))).unwrap();
-    assert_eq!(told(), (CLUSTER.get(), 5));
+    assert_eq!(reported(), (CLUSTER.get(), 3));
+    node.wait(node.driver.config("replication_factor", Some("5"))).unwrap();
+    assert_eq!(reported(), (CLUSTER.get(), 5));
 }
 
 #[test]
 fn the_safe_point_only_rises() {
-    let life = Life::first(1);
+    let node = TestNode::first(1);
     // Left to itself, the safe point is far behind this.
     let ts = recent();
-    let raise = |life: &Life, safe_point: u64| {
+    let raise = |node: &TestNode, safe_point: u64| {
         let request = pdpb::UpdateGcSafePointRequest { header: None, safe_point: ts + safe_point };
-        let answer = life.wait(life.pd().update_gc_safe_point(Request::new(request)));
-        answer.unwrap().into_inner().new_safe_point - ts
+        let response = node.wait(node.pd().update_gc_safe_point(Request::new(request)));
+        response.unwrap().into_inner().new_safe_point - ts
     };
-    assert_eq!([raise(&life, 5), raise(&life, 3), raise(&life, 9)], [5, 5, 9]);
-    let life = life.crash();
-    assert_eq!(raise(&life, 1), 9);
+    assert_eq!([raise(&node, 5), raise(&node, 3), raise(&node, 9)], [5, 5, 9]);
+    let node = node.crash();
+    assert_eq!(raise(&node, 1), 9);
     let service = |service: &'static [u8], ttl, safe_point: u64| {
         let (service_id, safe_point) = (Bytes::from_static(service), ts + safe_point);
         let request =
             pdpb::UpdateServiceGcSafePointRequest { header: None, service_id, ttl, safe_point };
-        let answer = life.wait(life.pd().update_service_gc_safe_point(Request::new(request)));
-        answer.unwrap().into_inner().min_safe_point - ts
+        let response = node.wait(node.pd().update_service_gc_safe_point(Request::new(request)));
+        response.unwrap().into_inner().min_safe_point - ts
     };
     assert_eq!(service(b"backup", 60, 20), 20);
     assert_eq!(service(b"cdc", 60, 15), 15);
     assert_eq!(service(b"late", 60, 8), 9, "what it wants to keep may be gone");
-    assert_eq!(raise(&life, 30), 15, "held back");
+    assert_eq!(raise(&node, 30), 15, "held back");
     assert_eq!(service(b"cdc", 0, 15), 20, "removed");
     let asked = pdpb::GetGcStateRequest::default();
-    let state = life.wait(life.pd().get_gc_state(Request::new(asked))).unwrap().into_inner();
+    let state = node.wait(node.pd().get_gc_state(Request::new(asked))).unwrap().into_inner();
     let state = state.gc_state.unwrap();
     assert_eq!((state.txn_safe_point, state.gc_safe_point), (ts + 15, 0), "no range has reported");
     let barriers: Vec<_> =
         state.gc_barriers.iter().map(|it| (&*it.barrier_id, it.barrier_ts)).collect();
     assert_eq!(barriers, [("backup", ts + 20)]);
     assert_eq!(service(b"backup", 0, 0), 15, "no service holds it back");
-    let far = raise(&life, 1 << 50);
+    let far = raise(&node, 1 << 50);
     assert!(far < 1 << 40, "future timestamps stay above it: {far}");
 }
 
@@ -189,15 +190,15 @@ fn recent() -> u64 {
 
 #[test]
 fn clients_that_look_into_etcd_find_the_safe_point_and_the_members() {
-    let life = Life::first(1);
+    let node = TestNode::first(1);
     let ts = recent();
     let request = pdpb::UpdateGcSafePointRequest { header: None, safe_point: ts };
-    life.wait(life.pd().update_gc_safe_point(Request::new(request))).unwrap();
+    node.wait(node.pd().update_gc_safe_point(Request::new(request))).unwrap();
     let range = |key: &'static str, range_end: &'static str| {
         let request = RangeRequest { key: key.into(), range_end: range_end.into() };
-        let answer = life.wait(life.pd().range(Request::new(request))).unwrap().into_inner();
-        assert_eq!(answer.count, answer.kvs.len() as i64);
-        answer.kvs.into_iter().map(|it| (it.key, it.value)).collect::<Vec<_>>()
+        let response = node.wait(node.pd().range(Request::new(request))).unwrap().into_inner();
+        assert_eq!(response.count, response.kvs.len() as i64);
+        response.kvs.into_iter().map(|it| (it.key, it.value)).collect::<Vec<_>>()
     };
     let saved = "/tidb/store/gcworker/saved_safe_point";
     let found = [(Bytes::from(saved), Bytes::from(ts.to_string()))];
@@ -207,9 +208,9 @@ fn clients_that_look_into_etcd_find_the_safe_point_and_the_members() {
     for (key, end) in [("/tidb/store/gcworker", ""), ("/a", saved), ("/tj", "\0"), ("", "")] {
         assert!(range(key, end).is_empty(), "{key:?} to {end:?}");
     }
-    let members = life.wait(life.pd().member_list(Request::new(MemberListRequest {}))).unwrap();
+    let members = node.wait(node.pd().member_list(Request::new(MemberListRequest {}))).unwrap();
     let members = members.into_inner().members;
-    let url = format!("http://{}", life.plan.stores[0].address);
+    let url = format!("http://{}", node.plan.stores[0].address);
     assert_eq!(members.len(), 1);
     assert_eq!(members[0].client_urls, [url]);
     assert!(!members[0].name.is_empty(), "clients skip members without a name");
@@ -217,60 +218,60 @@ fn clients_that_look_into_etcd_find_the_safe_point_and_the_members() {
 
 #[test]
 fn the_external_timestamp_only_rises_and_outlives_its_leader() {
-    let life = Life::first(1);
-    let set = |life: &Life, timestamp: u64| {
+    let node = TestNode::first(1);
+    let set = |node: &TestNode, timestamp: u64| {
         let request = pdpb::SetExternalTimestampRequest { header: None, timestamp };
-        let answer = life.wait(life.pd().set_external_timestamp(Request::new(request)));
-        answer.map_or_else(|status| status.code(), |_| Code::Ok)
+        let response = node.wait(node.pd().set_external_timestamp(Request::new(request)));
+        response.map_or_else(|status| status.code(), |_| Code::Ok)
     };
-    let get = |life: &Life| {
+    let get = |node: &TestNode| {
         let request = Request::new(pdpb::GetExternalTimestampRequest::default());
-        let answer = life.wait(life.pd().get_external_timestamp(request));
-        answer.unwrap().into_inner().timestamp
+        let response = node.wait(node.pd().get_external_timestamp(request));
+        response.unwrap().into_inner().timestamp
     };
-    assert_eq!(get(&life), 0);
+    assert_eq!(get(&node), 0);
     let ts = recent();
-    assert_eq!([set(&life, ts), set(&life, ts + 5), set(&life, ts + 5)], [Code::Ok; 3]);
-    assert_eq!(set(&life, ts), Code::InvalidArgument, "back");
-    assert_eq!(set(&life, ts + (60_000 << 18)), Code::InvalidArgument, "not issued yet");
-    let life = life.crash();
-    assert_eq!(get(&life), ts + 5);
-    let settings = life.wait(life.place.config("", None)).unwrap();
+    assert_eq!([set(&node, ts), set(&node, ts + 5), set(&node, ts + 5)], [Code::Ok; 3]);
+    assert_eq!(set(&node, ts), Code::InvalidArgument, "back");
+    assert_eq!(set(&node, ts + (60_000 << 18)), Code::InvalidArgument, "not issued yet");
+    let node = node.crash();
+    assert_eq!(get(&node), ts + 5);
+    let settings = node.wait(node.driver.config("", None)).unwrap();
     assert!(settings.iter().all(|it| it.key != "external_ts"), "{settings:?}");
 }
 
 #[test]
 fn services_that_hold_back_the_safe_point_are_bounded() {
-    let life = Life::first(1);
-    let ask = |life: &Life, service_id: Bytes| {
+    let node = TestNode::first(1);
+    let ask = |node: &TestNode, service_id: Bytes| {
         let (ttl, safe_point) = (600, recent());
         let request =
             pdpb::UpdateServiceGcSafePointRequest { header: None, service_id, ttl, safe_point };
-        life.wait(life.pd().update_service_gc_safe_point(Request::new(request)))
+        node.wait(node.pd().update_service_gc_safe_point(Request::new(request)))
     };
     // The longest id would make a row that the engine rejects, which would stop every replica that applies it.
     for length in [0, 257, 20_000] {
-        let refused = ask(&life, Bytes::from(vec![b's'; length])).unwrap_err();
+        let refused = ask(&node, Bytes::from(vec![b's'; length])).unwrap_err();
         assert_eq!(refused.code(), Code::InvalidArgument, "{length}: {refused}");
     }
     for number in 0..256 {
-        ask(&life, Bytes::from(format!("service {number}"))).unwrap();
+        ask(&node, Bytes::from(format!("service {number}"))).unwrap();
     }
-    let refused = ask(&life, Bytes::from_static(b"one more")).unwrap_err();
+    let refused = ask(&node, Bytes::from_static(b"one more")).unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
-    ask(&life, Bytes::from_static(b"service 7")).unwrap();
-    let life = life.crash();
-    ask(&life, Bytes::from_static(b"service 7")).unwrap();
+    ask(&node, Bytes::from_static(b"service 7")).unwrap();
+    let node = node.crash();
+    ask(&node, Bytes::from_static(b"service 7")).unwrap();
 }
 
 #[test]
-fn every_timestamp_request_gets_one_answer_with_its_count() {
-    let life = Life::first(1);
-    life.wait(async {
+fn every_timestamp_request_gets_one_response_with_its_count() {
+    let node = TestNode::first(1);
+    node.wait(async {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-        let serving = tonic::transport::Server::builder().add_service(PdServer::new(life.pd()));
+        let serving = tonic::transport::Server::builder().add_service(PdServer::new(node.pd()));
         tokio::spawn(serving.serve_with_incoming(incoming));
         let mut client = PdClient::connect(url).await.unwrap();
         let ask = |count| pdpb::TsoRequest {
@@ -280,28 +281,28 @@ fn every_timestamp_request_gets_one_answer_with_its_count() {
         };
         let counts = [1, 64, 3, 1 << 18, 1];
         let requests = tokio_stream::iter(counts.map(ask));
-        let mut answers = client.tso(requests).await.unwrap().into_inner();
+        let mut responses = client.tso(requests).await.unwrap().into_inner();
         let mut last = 0;
         for count in counts {
-            let answer = answers.next().await.unwrap().unwrap();
-            let ts = answer.timestamp.unwrap();
-            assert_eq!((answer.count, answer.header.unwrap().error), (count, None));
+            let response = responses.next().await.unwrap().unwrap();
+            let ts = response.timestamp.unwrap();
+            assert_eq!((response.count, response.header.unwrap().error), (count, None));
             assert!(ts.logical + 1 >= i64::from(count) && ts.logical < 1 << 18);
             let value = (ts.physical as u64) << 18 | ts.logical as u64;
             assert!(value - u64::from(count) >= last, "strictly rising");
             last = value;
         }
-        assert!(answers.next().await.is_none());
-        let mut answers = client.tso(tokio_stream::iter([ask(0)])).await.unwrap().into_inner();
-        assert_eq!(answers.next().await.unwrap().unwrap_err().code(), Code::InvalidArgument);
+        assert!(responses.next().await.is_none());
+        let mut responses = client.tso(tokio_stream::iter([ask(0)])).await.unwrap().into_inner();
+        assert_eq!(responses.next().await.unwrap().unwrap_err().code(), Code::InvalidArgument);
     });
 }
 
 #[test]
 fn a_query_finds_regions_by_key_previous_key_and_id() {
-    let life = Life::first(4);
-    life.wait(life.place.tso(1)).unwrap();
-    let ranges = &life.plan.ranges;
+    let node = TestNode::first(4);
+    node.wait(node.driver.tso(1)).unwrap();
+    let ranges = &node.plan.ranges;
     let (id, start) = (|at: usize| ranges[at].id.get(), |at: usize| ranges[at].span.start.clone());
     let request = pdpb::QueryRegionRequest {
         keys: vec![start(1), Bytes::new(), start(1)],
@@ -309,37 +310,37 @@ fn a_query_finds_regions_by_key_previous_key_and_id() {
         ids: vec![id(3), 999],
         header: None,
     };
-    let answer = super::answers::query(&life.place, &request).unwrap();
+    let response = super::responses::query(&node.driver, &request).unwrap();
     assert_eq!(
-        (answer.key_id_map, answer.prev_key_id_map),
+        (response.key_id_map, response.prev_key_id_map),
         (vec![id(1), id(0), id(1)], vec![0, id(1)])
     );
     let named =
         |entry: &pdpb::RegionById| (entry.id, entry.region.clone().unwrap().region.unwrap().id);
-    let named: Vec<_> = answer.regions_by_id.iter().map(named).collect();
+    let named: Vec<_> = response.regions_by_id.iter().map(named).collect();
     assert_eq!(named, [0, 1, 3].map(|at| (id(at), id(at))));
 }
 
 #[test]
 fn a_range_that_two_spans_share_counts_once_against_the_limit() {
-    let life = Life::first(4);
-    let ranges = &life.plan.ranges;
+    let node = TestNode::first(4);
+    let ranges = &node.plan.ranges;
     let inside = Bytes::from([&ranges[1].span.start[..], b"x"].concat());
     let span = |start_key, end_key| pdpb::KeyRange { start_key, end_key };
     let spans = vec![span(Bytes::new(), inside.clone()), span(inside, Bytes::new())];
     let request = pdpb::BatchScanRegionsRequest { ranges: spans, limit: 3, ..Default::default() };
-    let answer =
-        life.wait(life.pd().batch_scan_regions(Request::new(request))).unwrap().into_inner();
-    let found: Vec<_> = answer.regions.into_iter().map(|it| it.region.unwrap().id).collect();
+    let response =
+        node.wait(node.pd().batch_scan_regions(Request::new(request))).unwrap().into_inner();
+    let found: Vec<_> = response.regions.into_iter().map(|it| it.region.unwrap().id).collect();
     assert_eq!(found, [0, 1, 2].map(|at| ranges[at].id.get()));
 }
 
 #[test]
 fn an_unknown_store_has_the_text_that_clients_match() {
-    let life = Life::first(1);
+    let node = TestNode::first(1);
     let ask = |store_id| {
         let request = pdpb::GetStoreRequest { store_id, ..Default::default() };
-        life.wait(life.pd().get_store(Request::new(request)))
+        node.wait(node.pd().get_store(Request::new(request)))
     };
     assert!(ask(99).unwrap_err().message().contains("invalid store ID 99, not found"));
     let store = ask(1).unwrap().into_inner().store.unwrap();
@@ -348,10 +349,11 @@ fn an_unknown_store_has_the_text_that_clients_match() {
 
 #[test]
 fn a_barrier_holds_the_transaction_safe_point_back() {
-    let life = Life::first(1);
-    let pd = life.pd();
-    let [early, barrier_ts, target] = [(); 3].map(|()| life.wait(life.place.tso(1)).unwrap().get());
-    life.wait(life.place.tso(1)).unwrap();
+    let node = TestNode::first(1);
+    let pd = node.pd();
+    let [early, barrier_ts, target] =
+        [(); 3].map(|()| node.wait(node.driver.tso(1)).unwrap().get());
+    node.wait(node.driver.tso(1)).unwrap();
     let set = |barrier_id: &str, barrier_ts| {
         let barrier_id = barrier_id.to_owned();
         let request = pdpb::SetGcBarrierRequest {
@@ -360,17 +362,17 @@ fn a_barrier_holds_the_transaction_safe_point_back() {
             ttl_seconds: i64::MAX,
             ..Default::default()
         };
-        life.wait(pd.set_gc_barrier(Request::new(request))).unwrap().into_inner()
+        node.wait(pd.set_gc_barrier(Request::new(request))).unwrap().into_inner()
     };
     let advance = |target| {
         let request = pdpb::AdvanceTxnSafePointRequest { target, ..Default::default() };
-        let answer =
-            life.wait(pd.advance_txn_safe_point(Request::new(request))).unwrap().into_inner();
-        (answer.new_txn_safe_point, answer.blocker_description)
+        let response =
+            node.wait(pd.advance_txn_safe_point(Request::new(request))).unwrap().into_inner();
+        (response.new_txn_safe_point, response.blocker_description)
     };
     let collect = |target| {
         let request = pdpb::AdvanceGcSafePointRequest { target, ..Default::default() };
-        life.wait(pd.advance_gc_safe_point(Request::new(request))).unwrap().into_inner()
+        node.wait(pd.advance_gc_safe_point(Request::new(request))).unwrap().into_inner()
     };
     assert_eq!(set("backup", barrier_ts).new_barrier_info.unwrap().barrier_ts, barrier_ts);
     assert_eq!(advance(target), (barrier_ts, format!("GC barrier \"backup\" at {barrier_ts}")));
@@ -381,7 +383,7 @@ fn a_barrier_holds_the_transaction_safe_point_back() {
 
     let request = pdpb::DeleteGlobalGcBarrierRequest { barrier_id: "backup".into(), header: None };
     let deleted =
-        life.wait(pd.delete_global_gc_barrier(Request::new(request))).unwrap().into_inner();
+        node.wait(pd.delete_global_gc_barrier(Request::new(request))).unwrap().into_inner();
     assert_eq!(deleted.deleted_barrier_info.unwrap().barrier_ts, barrier_ts);
     assert_eq!(advance(target), (target, String::new()));
     assert_eq!(advance(early), (target, String::new()), "a lower target is no error");

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use cribwork_placement::{Refused, Wait, WaitGraph, WaitId};
 use cribwork_proto::cribwork::admin::{BeginWaitRequest, BeginWaitResponse, LockWait};
+use cribwork_rpc::ServerError;
 use cribwork_types::{RuntimeExt, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::Place;
+use super::PlacementDriver;
 use super::forward::forwarded;
-use cribwork_rpc::ServerError;
 
 /// Maximum duration of a tracked wait.
 const LIMIT_MAX: Duration = Duration::from_secs(10);
@@ -36,7 +36,7 @@ fn from_wire(wait: LockWait) -> Wait {
 
 /// The current lock waits, each with a channel that notifies it if it is chosen as a deadlock victim.
 #[derive(Debug, Default)]
-pub struct OpenWaits(Mutex<Table>);
+pub struct DeadlockDetector(Mutex<Table>);
 
 #[derive(Debug, Default)]
 struct Table {
@@ -45,12 +45,12 @@ struct Table {
 }
 
 /// Keeps a wait in the graph until dropped.
-struct OpenWait<'w> {
-    waits: &'w OpenWaits,
+struct WaitGuard<'w> {
+    waits: &'w DeadlockDetector,
     id: WaitId,
 }
 
-impl OpenWaits {
+impl DeadlockDetector {
     /// Tracks `wait` until the future is dropped. If the waiter is chosen as a deadlock victim, returns the other waits
     /// of the cycle. Returns an empty list if the graph is full.
     pub async fn wait(&self, wait: Wait) -> Vec<Wait> {
@@ -59,7 +59,7 @@ impl OpenWaits {
         refused.await.unwrap_or_default()
     }
 
-    fn open(&self, wait: Wait, sender: oneshot::Sender<Vec<Wait>>) -> Option<OpenWait<'_>> {
+    fn open(&self, wait: Wait, sender: oneshot::Sender<Vec<Wait>>) -> Option<WaitGuard<'_>> {
         let Table { graph, open } = &mut *self.0.lock();
         let (id, refused) = graph.begin(wait)?;
         open.insert(id, sender);
@@ -69,11 +69,11 @@ impl OpenWaits {
                 drop(sender.send(cycle));
             }
         }
-        Some(OpenWait { waits: self, id })
+        Some(WaitGuard { waits: self, id })
     }
 }
 
-impl Drop for OpenWait<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         let Table { graph, open } = &mut *self.waits.0.lock();
         graph.end(self.id);
@@ -81,7 +81,7 @@ impl Drop for OpenWait<'_> {
     }
 }
 
-impl Place {
+impl PlacementDriver {
     /// Reports a lock wait, which lasts until the future is dropped and at most for `limit`. If the waiter is chosen as
     /// a deadlock victim, returns the other waits of the cycle. Returns an empty list if the leader cannot tell.
     ///
@@ -94,31 +94,31 @@ impl Place {
             limit_ms: limit.as_millis() as u64,
             stays: true,
         };
-        let answer = self.serve_begin_wait(request, false).await?;
-        Ok(answer.cycle.into_iter().map(from_wire).collect())
+        let response = self.serve_begin_wait(request, false).await?;
+        Ok(response.cycle.into_iter().map(from_wire).collect())
     }
 
-    /// Serves the `BeginWait` RPC, as [`Self::begin_wait`]. A request that was already forwarded is not forwarded again.
+    /// Serves the `BeginWait` RPC, as [`Self::begin_wait`]. A forwarded request is not forwarded again.
     pub async fn serve_begin_wait(
         &self,
         request: BeginWaitRequest,
-        passed_on: bool,
+        was_forwarded: bool,
     ) -> Result<BeginWaitResponse, ServerError> {
         let remote = |address: String| -> cribwork_types::BoxFuture<_> {
-            let (place, ask) = (self.clone(), request.clone());
+            let (driver, request) = (self.clone(), request.clone());
             Box::pin(async move {
-                let _call = place.inner.wait_calls.acquire().await;
-                let mut client = place.parts().peers.node_client(&address).await?;
-                Ok(client.begin_wait(forwarded(ask)).await?.into_inner())
+                let _call = driver.inner.wait_calls.acquire().await;
+                let mut client = driver.parts().peers.node_client(&address).await?;
+                Ok(client.begin_wait(forwarded(request)).await?.into_inner())
             })
         };
         let local = || -> cribwork_types::BoxFuture<_> {
-            let (place, request) = (self.clone(), request.clone());
-            Box::pin(async move { Ok(place.begin_wait_here(request).await) })
+            let (driver, request) = (self.clone(), request.clone());
+            Box::pin(async move { Ok(driver.begin_wait_here(request).await) })
         };
         // The caller cancels before this timeout. A call that timed out would drop the connection that all others
         // share.
-        self.route_slow(passed_on, 2 * LIMIT_MAX, local, remote).await
+        self.route_slow(was_forwarded, 2 * LIMIT_MAX, local, remote).await
     }
 
     async fn begin_wait_here(&self, request: BeginWaitRequest) -> BeginWaitResponse {

@@ -2,19 +2,20 @@
 //! all of them support a higher one, unless the setting `hold_features` is on.
 
 use cribwork_placement::{PlacementPolicy, StoreState, common_level};
+use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{Feature, FeatureLevel, StoreId};
 
-use super::Place;
-use super::lead::Lead;
-use super::rows;
-use cribwork_rpc::{ServerError, StoreInfo};
+use super::PlacementDriver;
+use super::meta_storage;
+use super::state::LeaderState;
 
-impl Lead {
+impl LeaderState {
     /// The last reported feature level of each store that is not decommissioned.
     fn known(&self) -> impl Iterator<Item = (StoreId, Option<FeatureLevel>)> {
-        let stays = |info: &&StoreInfo| info.state != StoreState::Decommissioned;
-        let stores = self.stores.values().filter(stays);
-        stores.map(move |info| (info.id, self.heard.get(&info.id).map(|heard| heard.features)))
+        let is_current = |info: &&StoreInfo| info.state != StoreState::Decommissioned;
+        let stores = self.stores.values().filter(is_current);
+        stores
+            .map(move |info| (info.id, self.store_stats.get(&info.id).map(|stats| stats.features)))
     }
 
     /// The highest level that the cluster could use. Never above this build's, because this node must read the tables.
@@ -22,8 +23,8 @@ impl Lead {
         if self.settings.holds_features() {
             return self.features;
         }
-        let said = self.known().map(|(_, known)| known);
-        common_level(self.features, said.chain([Some(FeatureLevel::OWN)]))
+        let reported = self.known().map(|(_, known)| known);
+        common_level(self.features, reported.chain([Some(FeatureLevel::OWN)]))
     }
 
     /// Rejects a feature that not every store supports.
@@ -54,23 +55,23 @@ impl Lead {
     }
 }
 
-impl Place {
+impl PlacementDriver {
     /// The feature level that all stores support.
     pub(crate) fn features(&self) -> Result<FeatureLevel, ServerError> {
-        self.with_lead(|lead| lead.features)
+        self.with_state(|state| state.features)
     }
 
     /// Raises the feature level if all stores now support a higher one.
-    pub(super) async fn agree_on_features(&self) -> Result<(), ServerError> {
-        if self.with_lead(|lead| lead.common_level() == lead.features)? {
+    pub(super) async fn raise_feature_level(&self) -> Result<(), ServerError> {
+        if self.with_state(|state| state.common_level() == state.features)? {
             return Ok(());
         }
-        let plan = |lead: &Lead| {
-            let level = lead.common_level();
-            let news = level > lead.features;
-            Ok((news.then(|| rows::features(level)).into_iter().collect(), level))
+        let plan = |state: &LeaderState| {
+            let level = state.common_level();
+            let is_changed = level > state.features;
+            Ok((is_changed.then(|| meta_storage::features(level)).into_iter().collect(), level))
         };
-        let level = self.change(plan, |lead, level| lead.features = *level).await?;
+        let level = self.change(plan, |state, level| state.features = *level).await?;
         tracing::info!(%level, "raised the feature level, which all nodes now support");
         Ok(())
     }

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
+use cribwork_rpc::ServerError;
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{BoxFuture, RuntimeExt, StoreId};
 use tonic::Request;
 use tonic::metadata::MetadataValue;
 
-use super::Place;
-use cribwork_rpc::ServerError;
+use super::PlacementDriver;
 
 /// Metadata key of a forwarded request. Its receiver either serves it as leader or rejects it.
 pub(crate) const FORWARDED_METADATA: &str = "cribwork-forwarded";
 /// How long a request is retried while there is no placement leader.
-const PATIENCE: Duration = Duration::from_secs(3);
+const RETRY_LIMIT: Duration = Duration::from_secs(3);
 /// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(25);
 /// Timeout of one forwarded call. A client allows two seconds in total, and a paused leader must not use them up.
@@ -31,7 +31,7 @@ pub fn is_forwarded<T>(request: &Request<T>) -> bool {
     request.metadata().contains_key(FORWARDED_METADATA)
 }
 
-impl Place {
+impl PlacementDriver {
     /// Runs `local` if this node is the placement leader, and otherwise `remote` with the leader's address. Retries
     /// transient errors for a limited time.
     ///
@@ -39,7 +39,7 @@ impl Place {
     /// The last error.
     pub(crate) async fn route<T, L, R>(
         &self,
-        passed_on: bool,
+        was_forwarded: bool,
         local: L,
         remote: R,
     ) -> Result<T, ServerError>
@@ -48,13 +48,13 @@ impl Place {
         L: Fn() -> BoxFuture<Result<T, ServerError>> + Send + Sync,
         R: Fn(String) -> BoxFuture<Result<T, ServerError>> + Send + Sync,
     {
-        self.route_slow(passed_on, CALL_TIMEOUT, local, remote).await
+        self.route_slow(was_forwarded, CALL_TIMEOUT, local, remote).await
     }
 
-    /// Like [`Place::route`], for requests that may take the leader up to `limit`.
+    /// Like [`PlacementDriver::route`], for requests that may take the leader up to `limit`.
     pub(crate) async fn route_slow<T, L, R>(
         &self,
-        passed_on: bool,
+        was_forwarded: bool,
         limit: Duration,
         local: L,
         remote: R,
@@ -65,12 +65,12 @@ impl Place {
         R: Fn(String) -> BoxFuture<Result<T, ServerError>> + Send + Sync,
     {
         let runtime = &self.parts().runtime;
-        let deadline = runtime.now() + PATIENCE;
+        let deadline = runtime.now() + RETRY_LIMIT;
         let mut attempt = 0;
         loop {
             let result = match self.leads() {
                 true => local().await,
-                false if passed_on => {
+                false if was_forwarded => {
                     return Err(ServerError::NotPlacementLeader { leader: self.leader_store() });
                 }
                 false => self.remote(attempt, limit, &remote).await,
@@ -112,14 +112,14 @@ impl Place {
         let live = |store: &StoreId| *store != own && self.parts().multi.store_is_live(*store);
         let others = self.parts().addresses.all().into_iter().map(|info| info.id).collect();
         let leader = self.leader_store().filter(live);
-        whom_to_ask(attempt, own, leader, self.members(), others)
+        forward_target(attempt, own, leader, self.members(), others)
     }
 }
 
 /// Chooses the store to forward to. The first attempt goes to the known leader, if there is one. Other attempts rotate
 /// through the members and then all other stores, because the known leader may be stale, and the membership may have
 /// changed while this store was down.
-fn whom_to_ask(
+fn forward_target(
     attempt: usize,
     own: StoreId,
     leader: Option<StoreId>,
@@ -142,17 +142,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_is_thought_to_lead_is_asked_once_and_then_everybody() {
+    fn forwarding_tries_the_known_leader_once_and_then_all_stores() {
         let ids = |ids: &[u64]| ids.iter().copied().map(StoreId).collect::<Vec<_>>();
-        let ask = |attempt, leader: Option<u64>| {
+        let target = |attempt, leader: Option<u64>| {
             let leader = leader.map(StoreId);
-            whom_to_ask(attempt, StoreId(4), leader, ids(&[1, 2, 3]), ids(&[1, 2, 3, 4, 5]))
+            forward_target(attempt, StoreId(4), leader, ids(&[1, 2, 3]), ids(&[1, 2, 3, 4, 5]))
         };
-        assert_eq!(ask(0, Some(2)), Some(StoreId(2)));
-        let later: Vec<_> = (1..=4).filter_map(|attempt| ask(attempt, Some(2))).collect();
+        assert_eq!(target(0, Some(2)), Some(StoreId(2)));
+        let later: Vec<_> = (1..=4).filter_map(|attempt| target(attempt, Some(2))).collect();
         assert_eq!(later, ids(&[2, 3, 5, 1]));
-        let leaderless: Vec<_> = (0..4).filter_map(|attempt| ask(attempt, None)).collect();
+        let leaderless: Vec<_> = (0..4).filter_map(|attempt| target(attempt, None)).collect();
         assert_eq!(leaderless, ids(&[1, 2, 3, 5]));
-        assert_eq!(whom_to_ask(0, StoreId(1), None, ids(&[1]), ids(&[1])), None);
+        assert_eq!(forward_target(0, StoreId(1), None, ids(&[1]), ids(&[1])), None);
     }
 }

@@ -22,13 +22,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use cribwork_proto::pdpb;
 use cribwork_router::RangeMap;
+use cribwork_rpc::ServerError;
 use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::{KeyRange, RangeId, Timestamp};
 
-use super::Place;
-use super::lead::Lead;
-use super::rows::{self, ServicePoint};
-use cribwork_rpc::ServerError;
+use super::PlacementDriver;
+use super::meta_storage::{self, ServiceSafePoint};
+use super::state::LeaderState;
 
 /// Maximum length of a service id, in bytes.
 const SERVICE_BYTES_MAX: usize = 256;
@@ -36,21 +36,21 @@ const SERVICE_BYTES_MAX: usize = 256;
 const SERVICES_MAX: usize = 256;
 
 /// The GC life time under [`Quirk::BriefVersions`], in milliseconds.
-const BRIEF_LIFE_MS: u64 = 300;
+const BRIEF_LIFE_TIME_MS: u64 = 300;
 /// The safe point advances automatically this many times per GC life time.
-const STEPS_A_LIFE: u64 = 10;
+const STEPS_PER_LIFE_TIME: u64 = 10;
 
 /// The timestamp up to which each range has resolved its locks. Kept in memory only: a new placement leader collects
 /// the reports again.
 #[derive(Default)]
-pub(super) struct Unlocked {
+pub(super) struct ResolveProgress {
     /// The range's epoch version at the time of the report, and the timestamp. A report covers only the keys of that
     /// version.
     ranges: BTreeMap<RangeId, (u64, Timestamp)>,
-    everywhere: Timestamp,
+    resolved_ts: Timestamp,
 }
 
-impl Unlocked {
+impl ResolveProgress {
     /// Records that a range has no locks up to `ts`. A higher report of an earlier leader remains valid.
     pub(super) fn report(&mut self, range: RangeId, version: u64, ts: Timestamp) {
         let known = self.ranges.entry(range).or_insert((version, ts));
@@ -62,12 +62,12 @@ impl Unlocked {
     }
 
     /// The timestamp up to which no range has a lock.
-    pub(super) fn everywhere(&self) -> Timestamp {
-        self.everywhere
+    pub(super) fn resolved_ts(&self) -> Timestamp {
+        self.resolved_ts
     }
 
     /// Advances the cluster-wide minimum if current reports cover the whole keyspace.
-    fn look(&mut self, map: &RangeMap) {
+    fn advance(&mut self, map: &RangeMap) {
         self.ranges.retain(|range, _| map.get_by_id(*range).is_some());
         let (mut lowest, mut end) = (Timestamp::MAX, Some(Bytes::new()));
         for entry in map.scan(&KeyRange::all(), usize::MAX) {
@@ -81,42 +81,42 @@ impl Unlocked {
         }
         // A directory that ends before the keyspace does has a gap.
         if end.is_none() {
-            self.everywhere = self.everywhere.max(lowest);
+            self.resolved_ts = self.resolved_ts.max(lowest);
         }
     }
 }
 
 /// The lowest unexpired service safe point.
-fn held_back(lead: &Lead, now_ms: u64) -> Timestamp {
-    let live = lead.services.iter().filter(|point| point.expires_ms > now_ms);
+fn min_service_safe_point(state: &LeaderState, now_ms: u64) -> Timestamp {
+    let live = state.services.iter().filter(|point| point.expires_ms > now_ms);
     live.map(|point| Timestamp(point.safe_point)).min().unwrap_or(Timestamp::MAX)
 }
 
 /// The new safe point if `to` is requested. It stays below every timestamp that may still be issued.
-fn raised(lead: &Lead, to: Timestamp, now_ms: u64) -> Timestamp {
-    let to = to.min(held_back(lead, now_ms)).min(lead.tso.floor().prev());
-    to.max(Timestamp(lead.safe_point))
+fn raised(state: &LeaderState, to: Timestamp, now_ms: u64) -> Timestamp {
+    let to = to.min(min_service_safe_point(state, now_ms)).min(state.tso.floor().prev());
+    to.max(Timestamp(state.safe_point))
 }
 
-impl Place {
+impl PlacementDriver {
     /// Advances the safe point with time, and checks how far the ranges have resolved their locks.
-    pub(super) async fn look_for_garbage(&self) {
+    pub(super) async fn advance_gc(&self) {
         let (now, now_ms) = (self.parts().runtime.now(), self.time_ms());
-        let due = self.with_lead(|lead| {
-            if lead.unlocked.everywhere().get() < lead.safe_point {
-                lead.unlocked.look(lead.directory.map());
+        let due = self.with_state(|state| {
+            if state.resolve_progress.resolved_ts().get() < state.safe_point {
+                state.resolve_progress.advance(state.directory.map());
             }
-            let life_ms = match at_work(Quirk::BriefVersions) {
-                true => BRIEF_LIFE_MS,
-                false => lead.life_time(now, now_ms).as_millis() as u64,
+            let life_time_ms = match at_work(Quirk::BriefVersions) {
+                true => BRIEF_LIFE_TIME_MS,
+                false => state.life_time(now, now_ms).as_millis() as u64,
             };
             // Uses the oracle's time: if no timestamps are issued, there is nothing to collect.
-            let end_ms = lead.tso.floor().physical_ms().saturating_sub(life_ms);
-            let before_ms = Timestamp(lead.safe_point).physical_ms();
+            let end_ms = state.tso.floor().physical_ms().saturating_sub(life_time_ms);
+            let before_ms = Timestamp(state.safe_point).physical_ms();
             let to = Timestamp::new(end_ms, 0);
-            let moves = life_ms > 0
-                && end_ms >= before_ms + life_ms / STEPS_A_LIFE
-                && raised(lead, to, now_ms).get() > lead.safe_point;
+            let moves = life_time_ms > 0
+                && end_ms >= before_ms + life_time_ms / STEPS_PER_LIFE_TIME
+                && raised(state, to, now_ms).get() > state.safe_point;
             moves.then_some(to)
         });
         if let Ok(Some(to)) = due
@@ -129,27 +129,27 @@ impl Place {
     /// Advances the GC safe point to `to`, or as far as the service safe points allow. Returns the new safe point.
     pub(crate) async fn raise_safe_point(&self, to: u64) -> Result<u64, ServerError> {
         let now_ms = self.time_ms();
-        let raise = |lead: &Lead| {
-            let now = raised(lead, Timestamp(to), now_ms).get();
-            let row = (now > lead.safe_point).then(|| rows::safe_point(now));
+        let raise = |state: &LeaderState| {
+            let now = raised(state, Timestamp(to), now_ms).get();
+            let row = (now > state.safe_point).then(|| meta_storage::safe_point(now));
             Ok((row.into_iter().collect(), now))
         };
-        self.change(raise, |lead, now| lead.safe_point = *now).await
+        self.change(raise, |state, now| state.safe_point = *now).await
     }
 
     /// The safe points and GC barriers, in PD's format.
     pub(crate) fn gc_state(&self) -> Result<pdpb::GcState, ServerError> {
         let now_ms = self.time_ms();
-        self.with_lead(|lead| {
-            let barrier = |point: &ServicePoint| pdpb::GcBarrierInfo {
+        self.with_state(|state| {
+            let barrier = |point: &ServiceSafePoint| pdpb::GcBarrierInfo {
                 barrier_id: String::from_utf8_lossy(&point.service).into_owned(),
                 barrier_ts: point.safe_point,
                 ttl_seconds: (point.expires_ms.saturating_sub(now_ms) / 1000) as i64,
             };
-            let live = lead.services.iter().filter(|point| point.expires_ms > now_ms);
+            let live = state.services.iter().filter(|point| point.expires_ms > now_ms);
             pdpb::GcState {
-                txn_safe_point: lead.safe_point,
-                gc_safe_point: lead.unlocked.everywhere().get(),
+                txn_safe_point: state.safe_point,
+                gc_safe_point: state.resolve_progress.resolved_ts().get(),
                 gc_barriers: live.map(barrier).collect(),
                 ..pdpb::GcState::default()
             }
@@ -174,33 +174,34 @@ impl Place {
         let now_ms = self.time_ms();
         let ttl_ms = u64::try_from(ttl_s).unwrap_or(0).saturating_mul(1000);
         let expires_ms = now_ms.saturating_add(ttl_ms);
-        let point = ServicePoint { service, expires_ms, safe_point };
-        let plan = |lead: &Lead| {
-            if ttl_ms > 0 && point.safe_point < lead.safe_point {
-                return Ok((Vec::new(), lead.services.clone()));
+        let point = ServiceSafePoint { service, expires_ms, safe_point };
+        let plan = |state: &LeaderState| {
+            if ttl_ms > 0 && point.safe_point < state.safe_point {
+                return Ok((Vec::new(), state.services.clone()));
             }
-            let (live, over): (Vec<_>, Vec<_>) =
-                lead.services.iter().partition(|old| old.expires_ms > now_ms);
+            let (live, expired): (Vec<_>, Vec<_>) =
+                state.services.iter().partition(|old| old.expires_ms > now_ms);
             let mut services: Vec<_> =
                 live.into_iter().filter(|old| old.service != point.service).cloned().collect();
             if services.len() >= SERVICES_MAX {
                 let why = format!("there are already {SERVICES_MAX} service safe points");
                 return Err(ServerError::Invalid(why));
             }
-            let mut news: Vec<_> = over.iter().map(|old| rows::no_service(&old.service)).collect();
+            let mut rows: Vec<_> =
+                expired.iter().map(|old| meta_storage::delete_service(&old.service)).collect();
             match ttl_ms {
-                0 => news.push(rows::no_service(&point.service)),
+                0 => rows.push(meta_storage::delete_service(&point.service)),
                 _ => {
-                    news.push(rows::service(&point));
+                    rows.push(meta_storage::service(&point));
                     services.push(point.clone());
                 }
             }
-            Ok((news, services))
+            Ok((rows, services))
         };
-        self.change(plan, |lead, services| lead.services = services.clone()).await?;
-        self.with_lead(|lead| match held_back(lead, now_ms) {
-            Timestamp::MAX => lead.safe_point,
-            _ if ttl_ms > 0 && safe_point < lead.safe_point => lead.safe_point,
+        self.change(plan, |state, services| state.services = services.clone()).await?;
+        self.with_state(|state| match min_service_safe_point(state, now_ms) {
+            Timestamp::MAX => state.safe_point,
+            _ if ttl_ms > 0 && safe_point < state.safe_point => state.safe_point,
             lowest => lowest.get(),
         })
     }
@@ -228,28 +229,37 @@ mod tests {
     }
 
     #[test]
-    fn versions_go_only_once_every_range_has_reported() {
-        let (mut map, mut unlocked) = (RangeMap::new(), Unlocked::default());
-        let mut everywhere = |unlocked: &mut Unlocked, changed: Option<RangeDescriptor>| {
+    fn versions_are_collected_only_after_every_range_has_reported() {
+        let (mut map, mut resolve_progress) = (RangeMap::new(), ResolveProgress::default());
+        let mut resolved_ts = |resolve_progress: &mut ResolveProgress,
+                               changed: Option<RangeDescriptor>| {
             changed.into_iter().for_each(|range| drop(map.insert(Arc::new(range))));
-            unlocked.look(&map);
-            unlocked.everywhere().get()
+            resolve_progress.advance(&map);
+            resolve_progress.resolved_ts().get()
         };
-        unlocked.report(RangeId(1), 1, Timestamp(50));
-        assert_eq!(everywhere(&mut unlocked, Some(range(1, 1, "", "m"))), 0, "a gap at the end");
-        assert_eq!(everywhere(&mut unlocked, Some(range(2, 1, "m", ""))), 0, "2 has not reported");
-        unlocked.report(RangeId(2), 1, Timestamp(40));
-        assert_eq!(everywhere(&mut unlocked, None), 40);
+        resolve_progress.report(RangeId(1), 1, Timestamp(50));
+        assert_eq!(
+            resolved_ts(&mut resolve_progress, Some(range(1, 1, "", "m"))),
+            0,
+            "a gap at the end"
+        );
+        assert_eq!(
+            resolved_ts(&mut resolve_progress, Some(range(2, 1, "m", ""))),
+            0,
+            "2 has not reported"
+        );
+        resolve_progress.report(RangeId(2), 1, Timestamp(40));
+        assert_eq!(resolved_ts(&mut resolve_progress, None), 40);
         // A new leader that has not scanned for locks yet does not undo the earlier report.
-        unlocked.report(RangeId(2), 1, Timestamp::ZERO);
-        unlocked.report(RangeId(1), 1, Timestamp(60));
-        unlocked.report(RangeId(2), 1, Timestamp(60));
+        resolve_progress.report(RangeId(2), 1, Timestamp::ZERO);
+        resolve_progress.report(RangeId(1), 1, Timestamp(60));
+        resolve_progress.report(RangeId(2), 1, Timestamp(60));
         // But range 1's report does not cover the keys that it gains.
-        assert_eq!(everywhere(&mut unlocked, Some(range(1, 2, "", "t"))), 40);
-        unlocked.report(RangeId(1), 2, Timestamp(70));
-        assert_eq!(everywhere(&mut unlocked, None), 40, "range 2 has changed too");
-        assert_eq!(everywhere(&mut unlocked, Some(range(3, 3, "t", ""))), 40);
-        unlocked.report(RangeId(3), 3, Timestamp(65));
-        assert_eq!(everywhere(&mut unlocked, None), 65);
+        assert_eq!(resolved_ts(&mut resolve_progress, Some(range(1, 2, "", "t"))), 40);
+        resolve_progress.report(RangeId(1), 2, Timestamp(70));
+        assert_eq!(resolved_ts(&mut resolve_progress, None), 40, "range 2 has changed too");
+        assert_eq!(resolved_ts(&mut resolve_progress, Some(range(3, 3, "t", ""))), 40);
+        resolve_progress.report(RangeId(3), 3, Timestamp(65));
+        assert_eq!(resolved_ts(&mut resolve_progress, None), 65);
     }
 }

@@ -1,96 +1,19 @@
-//! What nodes ask of placement: time, ids, registration, heartbeats.
+//! Store heartbeats: the statistics and range reports that stores send, and the placement leader's response.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cribwork_placement::{IdKind, Operator, Reported};
-use cribwork_proto::cribwork::admin::{self, AllocIdsRequest, HeartbeatRequest, HeartbeatResponse};
-use cribwork_proto::pdpb;
+use cribwork_placement::{Operator, Reported};
+use cribwork_proto::cribwork::admin::{self, HeartbeatRequest, HeartbeatResponse};
+use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{FeatureLevel, RangeDescriptor, RangeId, ReplicaId, StoreId, Timestamp};
 
-use super::Place;
+use super::PlacementDriver;
 use super::forward::forwarded;
-use super::lead::{Heard, Lead, Running};
-use super::rows;
-use cribwork_rpc::{ServerError, StoreInfo};
+use super::meta_storage;
+use super::state::{LeaderState, RunningOperator, StoreStats};
 
-fn wire_kind(kind: IdKind) -> admin::IdKind {
-    match kind {
-        IdKind::Store => admin::IdKind::Store,
-        IdKind::Range => admin::IdKind::Range,
-        IdKind::Replica => admin::IdKind::Replica,
-    }
-}
-
-impl Place {
-    /// Allocates `count` timestamps within one millisecond, and returns the last.
-    ///
-    /// # Errors
-    /// [`ServerError::Placement`] if `count` is zero or too large; [`ServerError`] if there is no placement leader for
-    /// too long.
-    pub async fn tso(&self, count: u32) -> Result<Timestamp, ServerError> {
-        self.serve_tso(count, false).await
-    }
-
-    pub(crate) async fn serve_tso(
-        &self,
-        count: u32,
-        passed_on: bool,
-    ) -> Result<Timestamp, ServerError> {
-        let remote = |address: String| -> cribwork_types::BoxFuture<_> {
-            let (place, cluster) = (self.clone(), self.cluster().get());
-            Box::pin(async move {
-                let mut client = place.parts().peers.pd_client(&address).await?;
-                let header = Some(pdpb::RequestHeader { cluster_id: cluster, sender_id: 0 });
-                let ask = pdpb::TsoRequest { header, count, dc_location: String::new() };
-                let request = forwarded(tokio_stream::once(ask));
-                let mut answers = client.tso(request).await?.into_inner();
-                let answer = answers.message().await?.and_then(|answer| answer.timestamp);
-                let lost = ServerError::NotPlacementLeader { leader: None };
-                let ts = answer.ok_or(lost)?;
-                Ok(Timestamp::new(ts.physical as u64, ts.logical as u64))
-            })
-        };
-        let local = || -> cribwork_types::BoxFuture<_> {
-            let place = self.clone();
-            Box::pin(async move { place.take_timestamps(count).await })
-        };
-        let ts = self.route(passed_on, local, remote).await?;
-        self.parts().clock.observe(ts);
-        Ok(ts)
-    }
-
-    /// Allocates `count` consecutive ids that were never used, and returns the first.
-    ///
-    /// # Errors
-    /// [`ServerError`] if there is no placement leader for too long.
-    pub async fn alloc_ids(&self, kind: IdKind, count: u32) -> Result<u64, ServerError> {
-        self.serve_alloc_ids(kind, count, false).await
-    }
-
-    /// Serves the `AllocIds` RPC, as [`Self::alloc_ids`]. A request that was already forwarded is not forwarded again.
-    pub async fn serve_alloc_ids(
-        &self,
-        kind: IdKind,
-        count: u32,
-        passed_on: bool,
-    ) -> Result<u64, ServerError> {
-        let remote = |address: String| -> cribwork_types::BoxFuture<_> {
-            let place = self.clone();
-            let cluster_id = self.cluster().get();
-            let ask = AllocIdsRequest { cluster_id, kind: wire_kind(kind).into(), count };
-            Box::pin(async move {
-                let mut client = place.parts().peers.node_client(&address).await?;
-                Ok(client.alloc_ids(forwarded(ask)).await?.into_inner().first)
-            })
-        };
-        let local = || -> cribwork_types::BoxFuture<_> {
-            let place = self.clone();
-            Box::pin(async move { place.reserve_ids(kind, count).await })
-        };
-        self.route(passed_on, local, remote).await
-    }
-
+impl PlacementDriver {
     /// Processes a store heartbeat. The response has the store's operators, the cluster settings and the store list.
     ///
     /// # Errors
@@ -106,20 +29,20 @@ impl Place {
     pub async fn serve_heartbeat(
         &self,
         request: HeartbeatRequest,
-        passed_on: bool,
+        was_forwarded: bool,
     ) -> Result<HeartbeatResponse, ServerError> {
         let remote = |address: String| -> cribwork_types::BoxFuture<_> {
-            let (place, ask) = (self.clone(), request.clone());
+            let (driver, request) = (self.clone(), request.clone());
             Box::pin(async move {
-                let mut client = place.parts().peers.node_client(&address).await?;
-                Ok(client.heartbeat(forwarded(ask)).await?.into_inner())
+                let mut client = driver.parts().peers.node_client(&address).await?;
+                Ok(client.heartbeat(forwarded(request)).await?.into_inner())
             })
         };
         let local = || -> cribwork_types::BoxFuture<_> {
-            let (place, request) = (self.clone(), request.clone());
-            Box::pin(async move { place.heartbeat_here(&request).await })
+            let (driver, request) = (self.clone(), request.clone());
+            Box::pin(async move { driver.heartbeat_here(&request).await })
         };
-        self.route(passed_on, local, remote).await
+        self.route(was_forwarded, local, remote).await
     }
 
     async fn heartbeat_here(
@@ -128,9 +51,9 @@ impl Place {
     ) -> Result<HeartbeatResponse, ServerError> {
         self.parts().metrics.heartbeats.inc();
         let store = StoreId(request.store);
-        let known = self.with_lead(|lead| lead.stores.get(&store).cloned())?;
+        let known = self.with_state(|state| state.stores.get(&store).cloned())?;
         let known = known.ok_or_else(|| ServerError::NotFound(format!("store {store}")))?;
-        self.with_lead(|lead| lead.check_build(FeatureLevel(request.feature_level)))??;
+        self.with_state(|state| state.check_build(FeatureLevel(request.feature_level)))??;
         let info = StoreInfo {
             id: store,
             address: request.address.clone(),
@@ -139,15 +62,16 @@ impl Place {
             state: known.state,
         };
         if known != info {
-            self.note_store(info).await?;
+            self.update_store(info).await?;
         }
-        if self.with_lead(|lead| !lead.newcomers.contains_key(&store))? {
-            self.note_arrival(store).await?;
+        if self.with_state(|state| !state.registered_by.contains_key(&store))? {
+            self.mark_initialised(store).await?;
         }
         let (now, wall_ms) = (self.parts().runtime.now(), self.parts().runtime.wall_ms());
-        let changed = self.with_lead(|lead| {
-            let full = request.full || lead.heard.get(&store).is_some_and(|heard| heard.full);
-            let heard = Heard {
+        let changed = self.with_state(|state| {
+            let full = request.full
+                || state.store_stats.get(&store).is_some_and(|stats| stats.fully_reported);
+            let stats = StoreStats {
                 at: now,
                 leaders: request.leaders,
                 replicas: request.replicas,
@@ -157,53 +81,55 @@ impl Place {
                 sync_ms: request.sync_ms,
                 wrong_clock: request.wrong_clock,
                 features: FeatureLevel(request.feature_level),
-                full,
+                fully_reported: full,
             };
-            lead.heard.insert(store, heard);
-            lead.recall_differing(&request.differing);
-            take_reports(lead, request, now, wall_ms)
+            state.store_stats.insert(store, stats);
+            state.restore_inconsistent(&request.differing);
+            apply_range_reports(state, request, now, wall_ms)
         })??;
         if !changed.is_empty() {
-            let rows = |_: &Lead| Ok((changed.iter().map(|it| rows::range(it)).collect(), ()));
+            let rows = |_: &LeaderState| {
+                Ok((changed.iter().map(|it| meta_storage::range(it)).collect(), ()))
+            };
             self.change(rows, |_, ()| {}).await?;
         }
-        self.agree_on_features().await?;
+        self.raise_feature_level().await?;
         let time_ms = self.time_ms();
-        self.with_lead(|lead| HeartbeatResponse {
+        self.with_state(|state| HeartbeatResponse {
             placement_leader_store: self.parts().store.get(),
-            stores: lead.stores.values().map(Into::into).collect(),
-            operators: operators_for(lead, store),
-            want_full: !lead.heard.get(&store).is_some_and(|heard| heard.full),
-            tso_physical_ms: lead.tso.physical_ms(),
+            stores: state.stores.values().map(Into::into).collect(),
+            operators: operators_for(state, store),
+            want_full: !state.store_stats.get(&store).is_some_and(|stats| stats.fully_reported),
+            tso_physical_ms: state.tso.physical_ms(),
             time_ms,
-            gone: gone(lead, &request.doubtful),
-            merged: merged(lead, &request.doubtful),
-            full_stores: full_stores(lead),
-            disk_reserve_bytes: lead.settings.disk_reserve_bytes(),
-            feature_level: lead.features.0,
-            split_size_bytes: lead.settings.split_size_bytes(),
-            split_load: Some(lead.settings.split_load()),
-            cold_after_ms: Some(lead.settings.cold_after().as_millis() as u64),
+            gone: removed_replicas(state, &request.doubtful),
+            merged: merged_ranges(state, &request.doubtful),
+            full_stores: full_stores(state),
+            disk_reserve_bytes: state.settings.disk_reserve_bytes(),
+            feature_level: state.features.0,
+            split_size_bytes: state.settings.split_size_bytes(),
+            split_load: Some(state.settings.split_load()),
+            cold_after_ms: Some(state.settings.quiesce_after().as_millis() as u64),
             placement_members: self.members().into_iter().map(StoreId::get).collect(),
-            gc_wanted_ts: lead.safe_point,
-            gc_safe_point: lead.unlocked.everywhere().get(),
-            differing: lead.all_differing(),
+            gc_wanted_ts: state.safe_point,
+            gc_safe_point: state.resolve_progress.resolved_ts().get(),
+            differing: state.inconsistent_replicas(),
         })
     }
 }
 
 /// The stores whose last heartbeat reported a full disk.
-fn full_stores(lead: &Lead) -> Vec<u64> {
-    let full = lead.heard.iter().filter(|(_, heard)| heard.disk_full);
+fn full_stores(state: &LeaderState) -> Vec<u64> {
+    let full = state.store_stats.iter().filter(|(_, stats)| stats.disk_full);
     full.map(|(store, _)| store.get()).collect()
 }
 
 /// The stale peer check: returns the current descriptor for each of the given replicas that was removed from its range.
-fn gone(lead: &Lead, doubtful: &[admin::DoubtfulReplica]) -> Vec<bytes::Bytes> {
+fn removed_replicas(state: &LeaderState, doubtful: &[admin::DoubtfulReplica]) -> Vec<bytes::Bytes> {
     let now = |it: &admin::DoubtfulReplica| {
-        let now = match (RangeId(it.range), &lead.group) {
+        let now = match (RangeId(it.range), &state.group) {
             (RangeId::PLACEMENT, group) => &group.as_ref()?.descriptor,
-            (range, _) => &lead.directory.map().get_by_id(range)?.descriptor,
+            (range, _) => &state.directory.map().get_by_id(range)?.descriptor,
         };
         let gone = now.epoch.conf_ver > it.conf_ver && now.replica(ReplicaId(it.replica)).is_none();
         gone.then(|| now.encode())
@@ -213,9 +139,12 @@ fn gone(lead: &Lead, doubtful: &[admin::DoubtfulReplica]) -> Vec<bytes::Bytes> {
 
 /// For each of the given replicas whose range was merged away, the range that now has its first key. Only a merge takes
 /// a range's first key from it.
-fn merged(lead: &Lead, doubtful: &[admin::DoubtfulReplica]) -> Vec<admin::MergedRange> {
+fn merged_ranges(
+    state: &LeaderState,
+    doubtful: &[admin::DoubtfulReplica],
+) -> Vec<admin::MergedRange> {
     let now = |it: &admin::DoubtfulReplica| {
-        let newer = &lead.directory.map().get(it.start.as_ref()?)?.descriptor;
+        let newer = &state.directory.map().get(it.start.as_ref()?)?.descriptor;
         let merged = newer.id.get() != it.range && newer.epoch.version > it.version;
         (merged && it.range != RangeId::PLACEMENT.get())
             .then(|| admin::MergedRange { range: it.range, descriptor: newer.encode() })
@@ -224,8 +153,8 @@ fn merged(lead: &Lead, doubtful: &[admin::DoubtfulReplica]) -> Vec<admin::Merged
 }
 
 /// Applies a heartbeat's range reports to the directory, and returns the descriptors that changed.
-fn take_reports(
-    lead: &mut Lead,
+fn apply_range_reports(
+    state: &mut LeaderState,
     request: &HeartbeatRequest,
     now: std::time::Duration,
     wall_ms: u64,
@@ -240,29 +169,33 @@ fn take_reports(
             false => None,
         };
         let term = if report.is_leader { report.term } else { 0 };
-        let before = lead.directory.map().get_by_id(id).map(|entry| entry.descriptor.clone());
-        let reported = lead.directory.report(descriptor.clone(), leader, term);
+        let before = state.directory.map().get_by_id(id).map(|entry| entry.descriptor.clone());
+        let reported = state.directory.report(descriptor.clone(), leader, term);
         // A stale replica may still report a range that was merged away.
         if report.is_leader && !matches!(reported, Reported::Stale | Reported::Refused) {
-            lead.sizes.insert(id, report.size_bytes);
+            state.sizes.insert(id, report.size_bytes);
             if let Some(load) = report.load {
-                lead.loads.insert(id, load);
+                state.loads.insert(id, load);
             }
-            note(&mut lead.kept_whole, id, &report.kept_whole);
-            note(&mut lead.busy_whole, id, &report.busy_whole);
-            lead.unlocked.report(id, descriptor.epoch.version, Timestamp(report.unlocked_ts));
+            set_reason(&mut state.unsplittable_by_size, id, &report.kept_whole);
+            set_reason(&mut state.unsplittable_by_load, id, &report.busy_whole);
+            state.resolve_progress.report(
+                id,
+                descriptor.epoch.version,
+                Timestamp(report.unlocked_ts),
+            );
         }
         match reported {
             Reported::Changed { descriptor: true, .. } => {
-                lead.changed.insert(id, now);
+                state.changed_at.insert(id, now);
                 if before.is_none_or(|before| !descriptor.span.covers(&before.span)) {
-                    lead.cut.insert(id, now);
+                    state.split_at.insert(id, now);
                 }
-                lead.look_soon(now);
+                state.schedule_soon(now);
                 changed.push(descriptor);
             }
             Reported::Changed { .. } => {
-                settle(lead, id, leader.map(|leader| leader.store), wall_ms);
+                finish_transfers(state, id, leader.map(|leader| leader.store), wall_ms);
             }
             _ => {}
         }
@@ -271,7 +204,7 @@ fn take_reports(
 }
 
 /// Stores a reason, or removes it if it is empty.
-fn note(reasons: &mut BTreeMap<RangeId, String>, range: RangeId, why: &str) {
+fn set_reason(reasons: &mut BTreeMap<RangeId, String>, range: RangeId, why: &str) {
     match why {
         "" => reasons.remove(&range),
         why => reasons.insert(range, why.to_owned()),
@@ -279,20 +212,25 @@ fn note(reasons: &mut BTreeMap<RangeId, String>, range: RangeId, why: &str) {
 }
 
 /// Ends the leadership transfers of `range` whose target is now the leader.
-fn settle(lead: &mut Lead, range: RangeId, leader: Option<StoreId>, wall_ms: u64) {
-    let is_done = |running: &Running| match running.operator {
+fn finish_transfers(
+    state: &mut LeaderState,
+    range: RangeId,
+    leader: Option<StoreId>,
+    wall_ms: u64,
+) {
+    let is_done = |running: &RunningOperator| match running.operator {
         Operator::TransferLeader { range: moving, to, .. } => moving == range && leader == Some(to),
         Operator::ChangeReplicas { .. } | Operator::Merge { .. } => false,
     };
-    let running = std::mem::take(&mut lead.running).into_iter();
-    let (done, left): (Vec<Running>, Vec<Running>) = running.partition(is_done);
-    lead.running = left;
-    done.iter().for_each(|running| lead.remember_end(running, "done", wall_ms));
+    let running = std::mem::take(&mut state.operators).into_iter();
+    let (done, left): (Vec<RunningOperator>, Vec<RunningOperator>) = running.partition(is_done);
+    state.operators = left;
+    done.iter().for_each(|running| state.record_result(running, "done", wall_ms));
 }
 
-fn operators_for(lead: &Lead, store: StoreId) -> Vec<admin::Operator> {
+fn operators_for(state: &LeaderState, store: StoreId) -> Vec<admin::Operator> {
     let mut operators = Vec::new();
-    for running in &lead.running {
+    for running in &state.operators {
         if let Operator::TransferLeader { range, from, to } = running.operator
             && from == store
         {

@@ -5,20 +5,20 @@
 
 use cribwork_placement::{ClusterView, Decision, Differing, HEAL, Operator, PlacementPolicy, heal};
 use cribwork_proto::cribwork::admin::{ReportDifferingRequest, ReportDifferingResponse};
+use cribwork_rpc::ServerError;
 use cribwork_types::{RangeId, ReplicaId};
 
-use super::Place;
+use super::PlacementDriver;
 use super::forward::forwarded;
-use super::lead::Lead;
-use cribwork_rpc::ServerError;
+use super::state::LeaderState;
 
 /// Maximum number of tracked replicas. A later consistency check finds the others again.
-const KNOWN_MAX: usize = 1024;
+const TRACKED_MAX: usize = 1024;
 /// Maximum number of replicas considered per scheduling pass. Each costs a scan of all ranges.
-const LOOKS_MAX: usize = 64;
+const PER_PASS_MAX: usize = 64;
 
 /// The wire form of an inconsistent replica.
-fn told(found: &Differing) -> ReportDifferingRequest {
+fn to_wire(found: &Differing) -> ReportDifferingRequest {
     ReportDifferingRequest {
         cluster_id: 0,
         range: found.range.get(),
@@ -28,38 +28,38 @@ fn told(found: &Differing) -> ReportDifferingRequest {
     }
 }
 
-impl Lead {
-    fn note_differing(&mut self, ask: &ReportDifferingRequest) -> Result<(), ServerError> {
-        let (range, id) = (RangeId(ask.range), ReplicaId(ask.replica));
-        if ask.replica == 0 {
-            self.differing.remove(&range);
+impl LeaderState {
+    fn record_inconsistent(&mut self, request: &ReportDifferingRequest) -> Result<(), ServerError> {
+        let (range, id) = (RangeId(request.range), ReplicaId(request.replica));
+        if request.replica == 0 {
+            self.inconsistent.remove(&range);
             return Ok(());
         }
         let entry = self.directory.map().get_by_id(range);
         let missing = || ServerError::NotFound(format!("replica {id} of range {range}"));
         let replica = entry.and_then(|entry| entry.descriptor.replica(id)).ok_or_else(missing)?;
-        if self.differing.len() >= KNOWN_MAX && !self.differing.contains_key(&range) {
+        if self.inconsistent.len() >= TRACKED_MAX && !self.inconsistent.contains_key(&range) {
             return Err(ServerError::Busy { what: "the list of inconsistent replicas" });
         }
-        let agreeing = ask.agreeing.iter().copied().map(ReplicaId).collect();
-        let found = Differing { range, replica, agreeing, index: ask.index };
-        self.differing.insert(range, found);
+        let agreeing = request.agreeing.iter().copied().map(ReplicaId).collect();
+        let found = Differing { range, replica, agreeing, index: request.index };
+        self.inconsistent.insert(range, found);
         Ok(())
     }
 
     /// Restores entries from a store's copy of the list, which may come from an earlier placement leader.
-    pub(super) fn recall_differing(&mut self, known: &[ReportDifferingRequest]) {
-        for ask in known {
-            if !self.differing.contains_key(&RangeId(ask.range)) {
+    pub(super) fn restore_inconsistent(&mut self, known: &[ReportDifferingRequest]) {
+        for request in known {
+            if !self.inconsistent.contains_key(&RangeId(request.range)) {
                 // A replica that has been removed since is ignored.
-                let _ = self.note_differing(ask);
+                let _ = self.record_inconsistent(request);
             }
         }
     }
 
     /// The list that is sent to the stores.
-    pub(super) fn all_differing(&self) -> Vec<ReportDifferingRequest> {
-        self.differing.values().map(told).collect()
+    pub(super) fn inconsistent_replicas(&self) -> Vec<ReportDifferingRequest> {
+        self.inconsistent.values().map(to_wire).collect()
     }
 
     /// Returns the decisions for inconsistent replicas, and adds their operators to `view`. Only one replica is
@@ -70,19 +70,19 @@ impl Lead {
         policy: &PlacementPolicy,
     ) -> Vec<Decision> {
         let map = self.directory.map();
-        self.differing.retain(|range, found| {
+        self.inconsistent.retain(|range, found| {
             let entry = map.get_by_id(*range);
             entry.is_some_and(|entry| entry.descriptor.replica(found.replica.id).is_some())
         });
-        let healing = self.running.iter().any(|running| running.scheduler == HEAL);
-        let mut replaces = self.settings.replaces_differing() && !healing;
+        let is_replacing = self.operators.iter().any(|running| running.scheduler == HEAL);
+        let mut replaces = self.settings.replaces_inconsistent() && !is_replacing;
         let mut decisions = Vec::new();
         let leads = |found: &&Differing| {
             let leader = map.get_by_id(found.range).and_then(|entry| entry.leader);
             leader.is_some_and(|leader| leader.id == found.replica.id)
         };
-        let (leaders, others): (Vec<_>, Vec<_>) = self.differing.values().partition(leads);
-        for found in leaders.into_iter().chain(others).take(LOOKS_MAX) {
+        let (leaders, others): (Vec<_>, Vec<_>) = self.inconsistent.values().partition(leads);
+        for found in leaders.into_iter().chain(others).take(PER_PASS_MAX) {
             if !replaces && !leads(&found) {
                 break;
             }
@@ -101,13 +101,13 @@ impl Lead {
     }
 }
 
-impl Place {
+impl PlacementDriver {
     /// Reports that a replica is inconsistent with the others of its range.
     ///
     /// # Errors
     /// [`ServerError`] if there is no placement leader for too long, or it does not know the replica.
-    pub async fn report_differing(&self, found: &Differing) -> Result<(), ServerError> {
-        let request = ReportDifferingRequest { cluster_id: self.cluster().get(), ..told(found) };
+    pub async fn report_inconsistent(&self, found: &Differing) -> Result<(), ServerError> {
+        let request = ReportDifferingRequest { cluster_id: self.cluster().get(), ..to_wire(found) };
         self.serve_report_differing(request, false).await.map(drop)
     }
 
@@ -115,7 +115,7 @@ impl Place {
     ///
     /// # Errors
     /// [`ServerError`] if there is no placement leader for too long.
-    pub async fn report_equal(&self, range: RangeId) -> Result<(), ServerError> {
+    pub async fn report_consistent(&self, range: RangeId) -> Result<(), ServerError> {
         let request = ReportDifferingRequest {
             cluster_id: self.cluster().get(),
             range: range.get(),
@@ -128,30 +128,30 @@ impl Place {
     pub async fn serve_report_differing(
         &self,
         request: ReportDifferingRequest,
-        passed_on: bool,
+        was_forwarded: bool,
     ) -> Result<ReportDifferingResponse, ServerError> {
         let remote = |address: String| -> cribwork_types::BoxFuture<_> {
-            let (place, ask) = (self.clone(), request.clone());
+            let (driver, request) = (self.clone(), request.clone());
             Box::pin(async move {
-                let mut client = place.parts().peers.node_client(&address).await?;
-                Ok(client.report_differing(forwarded(ask)).await?.into_inner())
+                let mut client = driver.parts().peers.node_client(&address).await?;
+                Ok(client.report_differing(forwarded(request)).await?.into_inner())
             })
         };
         let local = || -> cribwork_types::BoxFuture<_> {
-            let (place, request) = (self.clone(), request.clone());
-            Box::pin(async move { place.differing_here(&request) })
+            let (driver, request) = (self.clone(), request.clone());
+            Box::pin(async move { driver.inconsistent_here(&request) })
         };
-        self.route(passed_on, local, remote).await
+        self.route(was_forwarded, local, remote).await
     }
 
-    fn differing_here(
+    fn inconsistent_here(
         &self,
         request: &ReportDifferingRequest,
     ) -> Result<ReportDifferingResponse, ServerError> {
         let now = self.parts().runtime.now();
-        self.with_lead(|lead| {
-            lead.schedule_at = now;
-            lead.note_differing(request)
+        self.with_state(|state| {
+            state.schedule_at = now;
+            state.record_inconsistent(request)
         })??;
         self.leader_changed();
         Ok(ReportDifferingResponse {})

@@ -10,22 +10,22 @@ use std::time::Duration;
 
 use cribwork_placement::IdKind;
 use cribwork_proto::cribwork::admin::{MergeStepKind, MergeStepRequest};
+use cribwork_rpc::ServerError;
 use cribwork_types::{CodedError, Feature, RangeDescriptor, RangeId, RuntimeExt, StoreId};
 use futures::future::try_join_all;
 use tokio::sync::oneshot;
 
-use super::Place;
+use super::PlacementDriver;
 use super::forward::forwarded;
-use super::lead::Lead;
-use super::rows::{self, MergeRow, MergeState};
-use cribwork_rpc::ServerError;
+use super::meta_storage::{self, MergeRow, MergeState};
+use super::state::LeaderState;
 
 /// How long the target (left) range may take to prepare. It keeps serving meanwhile.
-const PIN_PATIENCE: Duration = Duration::from_secs(2);
+const PIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the source (right) range may be frozen before the merge is rolled back.
-const FREEZE_PATIENCE: Duration = Duration::from_millis(600);
+const FREEZE_TIMEOUT: Duration = Duration::from_millis(600);
 /// Timeout of one request.
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum size of a merged range: a replica must fit into a snapshot.
 const MERGED_BYTES_MAX: u64 = 256 << 20;
 /// Pause before a request is retried.
@@ -75,7 +75,7 @@ impl MergeRow {
     }
 }
 
-impl Lead {
+impl LeaderState {
     /// Plans a merge from the current descriptors, if the ranges can be merged and are not in another merge.
     fn plan_merge(&self, source: RangeId, target: RangeId) -> Result<MergeRow, ServerError> {
         self.check_feature(Feature::Merge)?;
@@ -114,52 +114,52 @@ impl Lead {
         *self.sizes.entry(target).or_default() += size;
         let load = self.loads.remove(&source).unwrap_or_default();
         *self.loads.entry(target).or_default() += load;
-        self.kept_whole.remove(&source);
-        self.busy_whole.remove(&source);
-        self.changed.remove(&source);
-        self.cut.remove(&source);
+        self.unsplittable_by_size.remove(&source);
+        self.unsplittable_by_load.remove(&source);
+        self.changed_at.remove(&source);
+        self.split_at.remove(&source);
     }
 }
 
-impl Place {
+impl PlacementDriver {
     /// Merges `source` into its left neighbour `target`. Returns once the merge has committed or rolled back.
     pub(super) async fn merge_now(
         &self,
         source: RangeId,
         target: RangeId,
     ) -> Result<(), ServerError> {
-        self.with_lead(|lead| lead.plan_merge(source, target))??;
+        self.with_state(|state| state.plan_merge(source, target))??;
         let id = self.reserve_ids(IdKind::Range, 1).await?;
-        let plan = |lead: &Lead| {
-            let row = MergeRow { id, ..lead.plan_merge(source, target)? };
-            Ok((vec![rows::merge(&row)], row))
+        let plan = |state: &LeaderState| {
+            let row = MergeRow { id, ..state.plan_merge(source, target)? };
+            Ok((vec![meta_storage::merge(&row)], row))
         };
-        self.change(plan, |lead, row| {
-            lead.merges.insert(id, row.clone());
-            lead.driven.insert(id);
+        self.change(plan, |state, row| {
+            state.merges.insert(id, row.clone());
+            state.driven.insert(id);
         })
         .await?;
-        let (tell, told) = oneshot::channel();
-        let place = self.clone();
+        let (sender, receiver) = oneshot::channel();
+        let driver = self.clone();
         // A separate task, so that the merge finishes even if the caller is cancelled.
         self.parts().runtime.spawn(Box::pin(async move {
-            drop(tell.send(place.drive(id).await));
+            drop(sender.send(driver.drive_merge(id).await));
         }));
-        told.await.unwrap_or(Err(ServerError::Shutdown))
+        receiver.await.unwrap_or(Err(ServerError::Shutdown))
     }
 
     /// Resumes the merges that no task is driving: those that an earlier leader started.
     pub(super) fn drive_merges(&self) {
-        let found = self.with_lead(|lead| {
-            let ids = lead.merges.keys().copied();
-            let left: BTreeSet<u64> = ids.filter(|id| !lead.driven.contains(id)).collect();
-            lead.driven.extend(&left);
+        let found = self.with_state(|state| {
+            let ids = state.merges.keys().copied();
+            let left: BTreeSet<u64> = ids.filter(|id| !state.driven.contains(id)).collect();
+            state.driven.extend(&left);
             left
         });
         for id in found.unwrap_or_default() {
-            let place = self.clone();
+            let driver = self.clone();
             self.parts().runtime.spawn(Box::pin(async move {
-                if let Err(error) = place.drive(id).await {
+                if let Err(error) = driver.drive_merge(id).await {
                     tracing::info!(merge = id, %error, "a resumed merge did not commit");
                 }
             }));
@@ -167,26 +167,26 @@ impl Place {
     }
 
     /// Drives a merge until it commits or rolls back. An earlier error means that this node is no longer the leader.
-    async fn drive(&self, id: u64) -> Result<(), ServerError> {
-        let row = |lead: &mut Lead| lead.merges.get(&id).cloned();
+    async fn drive_merge(&self, id: u64) -> Result<(), ServerError> {
+        let row = |state: &mut LeaderState| state.merges.get(&id).cloned();
         let gone = || ServerError::NotFound(format!("merge {id}"));
         let mut why = ServerError::Timeout { what: "preparing the merge" };
         loop {
-            let row = self.with_lead(row)?.ok_or_else(gone)?;
+            let row = self.with_state(row)?.ok_or_else(gone)?;
             match row.state {
                 MergeState::Preparing => {
-                    let state = match self.prepare(&row).await {
+                    let state = match self.prepare_merge(&row).await {
                         Ok(()) => MergeState::Decided,
                         Err(error) => {
                             why = error;
                             MergeState::Abandoned
                         }
                     };
-                    self.decide(id, state).await?;
+                    self.decide_merge(id, state).await?;
                 }
-                MergeState::Decided => return self.complete(&row).await,
+                MergeState::Decided => return self.commit_merge(&row).await,
                 MergeState::Abandoned => {
-                    self.abandon(&row).await?;
+                    self.roll_back_merge(&row).await?;
                     return Err(why);
                 }
             }
@@ -195,32 +195,35 @@ impl Place {
 
     /// Prepares both ranges and waits for every store to confirm. The target goes first because it keeps serving, which
     /// keeps the source frozen as briefly as possible.
-    async fn prepare(&self, row: &MergeRow) -> Result<(), ServerError> {
+    async fn prepare_merge(&self, row: &MergeRow) -> Result<(), ServerError> {
         let runtime = &self.parts().runtime;
-        let until = runtime.now() + PIN_PATIENCE;
-        self.ask_leader(row, MergeStepKind::Pin, Side::Target, Some(until)).await?;
-        self.ask_all(row, Side::Target, until).await?;
-        let until = runtime.now() + FREEZE_PATIENCE;
-        let frozen = self.ask_leader(row, MergeStepKind::Freeze, Side::Source, Some(until)).await?;
+        let until = runtime.now() + PIN_TIMEOUT;
+        self.request_from_leader(row, MergeStepKind::Pin, Side::Target, Some(until)).await?;
+        self.await_all_stores(row, Side::Target, until).await?;
+        let until = runtime.now() + FREEZE_TIMEOUT;
+        let frozen =
+            self.request_from_leader(row, MergeStepKind::Freeze, Side::Source, Some(until)).await?;
         if frozen != row.frozen() {
-            return Err(ServerError::Invalid("the range changed after the merge was planned".into()));
+            return Err(ServerError::Invalid(
+                "the range changed after the merge was planned".into(),
+            ));
         }
-        self.ask_all(row, Side::Source, until).await
+        self.await_all_stores(row, Side::Source, until).await
     }
 
     /// Waits until every store has applied the prepare command of one side.
-    async fn ask_all(
+    async fn await_all_stores(
         &self,
         row: &MergeRow,
         side: Side,
         until: Duration,
     ) -> Result<(), ServerError> {
         let stores = row.source.replicas.iter().map(|replica| replica.store);
-        try_join_all(stores.map(|store| self.ask_until_ready(row, side, store, until))).await?;
+        try_join_all(stores.map(|store| self.await_store(row, side, store, until))).await?;
         Ok(())
     }
 
-    async fn ask_until_ready(
+    async fn await_store(
         &self,
         row: &MergeRow,
         side: Side,
@@ -230,7 +233,7 @@ impl Place {
         let runtime = &self.parts().runtime;
         loop {
             let left = until.saturating_sub(runtime.now());
-            match self.ask_store(row, MergeStepKind::Ready, side, store, left).await {
+            match self.request_from_store(row, MergeStepKind::Ready, side, store, left).await {
                 Ok(_) => return Ok(()),
                 Err(error) if runtime.now() + PAUSE >= until => return Err(error),
                 Err(_) => runtime.sleep(PAUSE).await,
@@ -239,57 +242,58 @@ impl Place {
     }
 
     /// Persists the decision, unless the merge is already decided.
-    async fn decide(&self, id: u64, state: MergeState) -> Result<(), ServerError> {
-        let plan = |lead: &Lead| {
-            let row = lead.merges.get(&id).filter(|row| row.state == MergeState::Preparing);
-            let row = row.map(|row| MergeRow { state, ..row.clone() });
-            Ok((row.iter().map(rows::merge).collect(), row))
+    async fn decide_merge(&self, id: u64, decision: MergeState) -> Result<(), ServerError> {
+        let plan = |state: &LeaderState| {
+            let row = state.merges.get(&id).filter(|row| row.state == MergeState::Preparing);
+            let row = row.map(|row| MergeRow { state: decision, ..row.clone() });
+            Ok((row.iter().map(meta_storage::merge).collect(), row))
         };
-        let keep = |lead: &mut Lead, row: &Option<MergeRow>| {
-            row.iter().for_each(|row| drop(lead.merges.insert(id, row.clone())));
+        let keep = |state: &mut LeaderState, row: &Option<MergeRow>| {
+            row.iter().for_each(|row| drop(state.merges.insert(id, row.clone())));
         };
         self.change(plan, keep).await.map(drop)
     }
 
     /// Commits the merge on the target, which nothing can prevent any more, and records the result.
-    async fn complete(&self, row: &MergeRow) -> Result<(), ServerError> {
-        let now = self.ask_leader(row, MergeStepKind::Absorb, Side::Target, None).await?;
-        let news = |lead: &Lead| {
-            let mut rows = vec![rows::no_merge(row.id), rows::no_range(row.source.id)];
-            let known = lead.directory.map().get_by_id(now.id).map(|it| &it.descriptor);
+    async fn commit_merge(&self, row: &MergeRow) -> Result<(), ServerError> {
+        let now = self.request_from_leader(row, MergeStepKind::Absorb, Side::Target, None).await?;
+        let plan = |state: &LeaderState| {
+            let mut rows =
+                vec![meta_storage::delete_merge(row.id), meta_storage::delete_range(row.source.id)];
+            let known = state.directory.map().get_by_id(now.id).map(|it| &it.descriptor);
             if known.is_none_or(|known| known.epoch.is_behind(&now.epoch)) {
-                rows.push(rows::range(&now));
+                rows.push(meta_storage::range(&now));
             }
             Ok((rows, ()))
         };
-        self.change(news, |lead, ()| lead.merged(row, &now)).await?;
+        self.change(plan, |state, ()| state.merged(row, &now)).await?;
         self.parts().metrics.merges_done.inc();
         Ok(())
     }
 
-    async fn abandon(&self, row: &MergeRow) -> Result<(), ServerError> {
+    async fn roll_back_merge(&self, row: &MergeRow) -> Result<(), ServerError> {
         for side in [Side::Source, Side::Target] {
             let range = row.side(side).0;
-            let is_gone = self.with_lead(|lead| {
-                let newer = lead.directory.map().get(&range.span.start).map(|it| &it.descriptor);
+            let is_gone = self.with_state(|state| {
+                let newer = state.directory.map().get(&range.span.start).map(|it| &it.descriptor);
                 newer.is_some_and(|newer| {
                     newer.id != range.id && newer.epoch.version > range.epoch.version
                 })
             })?;
             // A range that another merge has absorbed needs no rollback.
             if !is_gone {
-                self.ask_leader(row, MergeStepKind::Abandon, side, None).await?;
+                self.request_from_leader(row, MergeStepKind::Abandon, side, None).await?;
             }
         }
-        let rows = |_: &Lead| Ok((vec![rows::no_merge(row.id)], ()));
-        self.change(rows, |lead, ()| lead.end_merge(row.id)).await?;
+        let rows = |_: &LeaderState| Ok((vec![meta_storage::delete_merge(row.id)], ()));
+        self.change(rows, |state, ()| state.end_merge(row.id)).await?;
         self.parts().metrics.merges_abandoned.inc();
         Ok(())
     }
 
     /// Sends a step to the current leader of one side, and retries until it succeeds. Without a deadline, it retries
     /// for as long as this node is the placement leader.
-    async fn ask_leader(
+    async fn request_from_leader(
         &self,
         row: &MergeRow,
         kind: MergeStepKind,
@@ -300,20 +304,20 @@ impl Place {
         let range = row.side(side).0.id;
         let mut pause = PAUSE;
         loop {
-            let left = until.map_or(ASK_TIMEOUT, |until| until.saturating_sub(runtime.now()));
-            let leader = self.with_lead(|lead| {
-                if !lead.merges.contains_key(&row.id) {
+            let left = until.map_or(REQUEST_TIMEOUT, |until| until.saturating_sub(runtime.now()));
+            let leader = self.with_state(|state| {
+                if !state.merges.contains_key(&row.id) {
                     // Another task has finished the merge.
                     return Err(ServerError::NotFound(format!("merge {}", row.id)));
                 }
-                let entry = lead.directory.map().get_by_id(range);
+                let entry = state.directory.map().get_by_id(range);
                 Ok(entry.and_then(|entry| entry.leader).map(|leader| leader.store))
             })??;
-            let asked = match leader {
-                Some(store) => self.ask_store(row, kind, side, store, left).await,
+            let result = match leader {
+                Some(store) => self.request_from_store(row, kind, side, store, left).await,
                 None => Err(ServerError::NotFound(format!("the leader of range {range}"))),
             };
-            let error = match asked {
+            let error = match result {
                 Ok(now) => return Ok(now),
                 Err(error) => error,
             };
@@ -328,7 +332,7 @@ impl Place {
         }
     }
 
-    async fn ask_store(
+    async fn request_from_store(
         &self,
         row: &MergeRow,
         kind: MergeStepKind,
@@ -337,13 +341,17 @@ impl Place {
         limit: Duration,
     ) -> Result<RangeDescriptor, ServerError> {
         let request = row.request(self.cluster().get(), kind, side);
-        let ask = async {
+        let call = async {
             let mut client = self.parts().peers.node_client(&self.address(store)?).await?;
             Ok::<_, ServerError>(client.merge_step(forwarded(request)).await?.into_inner())
         };
-        let late = ServerError::Timeout { what: "a merge step" };
-        let answer =
-            self.parts().runtime.timeout(limit.min(ASK_TIMEOUT), ask).await.unwrap_or(Err(late))?;
-        Ok(RangeDescriptor::decode(answer.descriptor)?)
+        let timed_out = ServerError::Timeout { what: "a merge step" };
+        let response = self
+            .parts()
+            .runtime
+            .timeout(limit.min(REQUEST_TIMEOUT), call)
+            .await
+            .unwrap_or(Err(timed_out))?;
+        Ok(RangeDescriptor::decode(response.descriptor)?)
     }
 }

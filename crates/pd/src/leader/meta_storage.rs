@@ -6,10 +6,9 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_engine::EngineSnapshot;
 use cribwork_placement::IdAllocator;
+use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::codec::{Reader, put_bytes};
 use cribwork_types::{Cf, CodecError, FeatureLevel, KeyRange, RangeDescriptor, RangeId, StoreId};
-
-use cribwork_rpc::{ServerError, StoreInfo};
 
 #[cfg(test)]
 mod fuzz;
@@ -79,7 +78,7 @@ pub(super) fn safe_point(ts: u64) -> Row {
 }
 
 /// The process instance that registered a store. It distinguishes a retried request from a node that has lost its data.
-pub(super) fn newcomer(store: StoreId, instance: u64) -> Row {
+pub(super) fn registration(store: StoreId, instance: u64) -> Row {
     (key(NEWCOMER, store.get()), Some(number(instance)))
 }
 
@@ -137,12 +136,12 @@ pub(super) fn merge(row: &MergeRow) -> Row {
 }
 
 /// Deletes a finished merge.
-pub(super) fn no_merge(id: u64) -> Row {
+pub(super) fn delete_merge(id: u64) -> Row {
     (key(MERGE, id), None)
 }
 
 /// Deletes a range's descriptor.
-pub(super) fn no_range(id: RangeId) -> Row {
+pub(super) fn delete_range(id: RangeId) -> Row {
     (key(RANGE, id.get()), None)
 }
 
@@ -190,7 +189,7 @@ fn read_settings(bytes: Bytes) -> Result<BTreeMap<String, String>, CodecError> {
 
 /// A service safe point. The cluster's GC safe point cannot pass it until it expires.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ServicePoint {
+pub(super) struct ServiceSafePoint {
     pub(super) service: Bytes,
     /// Unix milliseconds.
     pub(super) expires_ms: u64,
@@ -202,12 +201,12 @@ fn service_key(service: &[u8]) -> Vec<u8> {
 }
 
 /// Deletes a service safe point.
-pub(super) fn no_service(service: &[u8]) -> Row {
+pub(super) fn delete_service(service: &[u8]) -> Row {
     (service_key(service), None)
 }
 
 /// A service's safe point.
-pub(super) fn service(point: &ServicePoint) -> Row {
+pub(super) fn service(point: &ServiceSafePoint) -> Row {
     let mut out = BytesMut::with_capacity(17);
     out.put_u8(VERSION);
     out.put_u64(point.expires_ms);
@@ -215,12 +214,12 @@ pub(super) fn service(point: &ServicePoint) -> Row {
     (service_key(&point.service), Some(out.freeze()))
 }
 
-fn read_service(key: &[u8], bytes: Bytes) -> Result<ServicePoint, CodecError> {
+fn read_service(key: &[u8], bytes: Bytes) -> Result<ServiceSafePoint, CodecError> {
     let mut reader = Reader::new("service safe point", bytes);
     reader.version(VERSION)?;
     let (expires_ms, safe_point) = (reader.u64()?, reader.u64()?);
     reader.finish()?;
-    Ok(ServicePoint { service: Bytes::copy_from_slice(&key[1..]), expires_ms, safe_point })
+    Ok(ServiceSafePoint { service: Bytes::copy_from_slice(&key[1..]), expires_ms, safe_point })
 }
 
 fn text(reader: &mut Reader) -> Result<String, CodecError> {
@@ -243,10 +242,10 @@ pub(super) struct Stored {
     pub(super) ids: Option<IdAllocator>,
     pub(super) window_ms: Option<u64>,
     pub(super) safe_point: u64,
-    pub(super) services: Vec<ServicePoint>,
+    pub(super) services: Vec<ServiceSafePoint>,
     pub(super) stores: Vec<StoreInfo>,
     /// The process instance that registered each store.
-    pub(super) newcomers: BTreeMap<StoreId, u64>,
+    pub(super) registered_by: BTreeMap<StoreId, u64>,
     pub(super) ranges: Vec<RangeDescriptor>,
     /// Merges in progress.
     pub(super) merges: Vec<MergeRow>,
@@ -290,7 +289,7 @@ impl Stored {
                 self.features = FeatureLevel(level);
             }
             SAFE_POINT => self.safe_point = read_number(value)?,
-            NEWCOMER => drop(self.newcomers.insert(StoreId(id), read_number(value)?)),
+            NEWCOMER => drop(self.registered_by.insert(StoreId(id), read_number(value)?)),
             STORE => self.stores.push(read_store(id, value)?),
             SETTINGS => self.settings = read_settings(value)?,
             RANGE => self.ranges.push(RangeDescriptor::decode(value)?),
@@ -314,17 +313,20 @@ mod tests {
             zone: "z".into(),
             state: cribwork_placement::StoreState::Draining,
         };
-        let point =
-            ServicePoint { service: Bytes::from_static(b"backup"), expires_ms: 5, safe_point: 6 };
+        let point = ServiceSafePoint {
+            service: Bytes::from_static(b"backup"),
+            expires_ms: 5,
+            safe_point: 6,
+        };
         let mut stored = Stored::default();
-        let newcomer = newcomer(StoreId(7), 99);
+        let registration = registration(StoreId(7), 99);
         let merging = MergeRow {
             id: 12,
             state: MergeState::Decided,
             target: RangeDescriptor { id: RangeId(3), ..RangeDescriptor::default() },
             source: RangeDescriptor { id: RangeId(4), ..RangeDescriptor::default() },
         };
-        assert_eq!(no_merge(12), (merge(&merging).0, None), "of the same row");
+        assert_eq!(delete_merge(12), (merge(&merging).0, None), "of the same row");
         let set = BTreeMap::from([("repair_after".to_owned(), "10s".to_owned())]);
         let rows = [
             store(&info),
@@ -332,7 +334,7 @@ mod tests {
             cluster(3),
             safe_point(4),
             service(&point),
-            newcomer,
+            registration,
             settings(&set),
             merge(&merging),
             features(FeatureLevel(8)),
@@ -342,8 +344,8 @@ mod tests {
         }
         assert_eq!((&stored.settings, stored.features), (&set, FeatureLevel(8)));
         assert_eq!(stored.merges, [merging]);
-        assert_eq!(stored.newcomers, BTreeMap::from([(StoreId(7), 99)]));
-        assert_eq!(no_service(b"backup"), (service(&point).0, None), "of the same row");
+        assert_eq!(stored.registered_by, BTreeMap::from([(StoreId(7), 99)]));
+        assert_eq!(delete_service(b"backup"), (service(&point).0, None), "of the same row");
         assert_eq!((stored.stores, stored.services), (vec![info], vec![point]));
         assert_eq!((stored.window_ms, stored.cluster, stored.safe_point), (Some(9), Some(3), 4));
         assert!(Stored::default().row(b"?", Bytes::new()).is_err());

@@ -6,7 +6,7 @@ use prometheus_client::registry::Registry;
 
 /// The placement driver's metrics, one set per node.
 #[derive(Clone, Debug, Default)]
-pub struct PlaceMetrics {
+pub struct PlacementMetrics {
     pub(super) timestamps: Counter,
     pub(super) timestamp_requests: Counter,
     pub(super) heartbeats: Counter,
@@ -23,7 +23,7 @@ pub struct PlaceMetrics {
     pub(super) leading: Gauge,
 }
 
-impl PlaceMetrics {
+impl PlacementMetrics {
     /// Creates the metrics and registers them in `registry`.
     pub fn register(registry: &mut Registry) -> Self {
         let m = Self::default();

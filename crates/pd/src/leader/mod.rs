@@ -61,31 +61,31 @@ use std::time::Duration;
 
 use cribwork_multiraft::{MultiRaft, Replica};
 use cribwork_placement::BootstrapPlan;
+use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
 use cribwork_types::{ClusterId, RangeId, Runtime, StoreId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
-pub use deadlock::OpenWaits;
+pub use deadlock::DeadlockDetector;
 pub(crate) use forward::forwarded;
 pub use forward::is_forwarded;
-pub use metrics::PlaceMetrics;
-pub use queries::{Findings, StoreRow};
-pub(crate) use queries::{RangeRow, encoded};
-pub use recovery::{Next, Tables};
+pub use metrics::PlacementMetrics;
+pub use queries::{PollFindings, StoreSummary};
+pub(crate) use queries::{RangeSummary, encoded};
+pub use recovery::{MetaRecovery, RecoveredCluster};
 pub use register::AWAITS_INIT;
 pub use settings::{SPLIT_LOAD, SPLIT_SIZE_BYTES};
 
-use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
-use state::Lead;
+use state::LeaderState;
 
 /// Tick interval while there is work in progress, such as operators or loading the tables.
 const TICK: Duration = Duration::from_millis(100);
 /// Tick interval while idle: the leader only renews its timestamp window and checks its stores. Well below half of the
 /// window, so that a request rarely finds the window exhausted.
-const QUIET_TICK: Duration = Duration::from_millis(500);
+const IDLE_TICK: Duration = Duration::from_millis(500);
 
-/// The dependencies of a [`Place`].
-pub struct PlaceParts {
+/// The dependencies of a [`PlacementDriver`].
+pub struct PlacementDriverParts {
     /// This store.
     pub store: StoreId,
     /// Its cluster.
@@ -103,26 +103,26 @@ pub struct PlaceParts {
     /// Connections to them.
     pub peers: Arc<PeerClients>,
     /// Metrics, which the caller registers.
-    pub metrics: PlaceMetrics,
+    pub metrics: PlacementMetrics,
 }
 
 struct Inner {
-    parts: PlaceParts,
+    parts: PlacementDriverParts,
     /// Present while this node is the placement leader.
-    lead: Mutex<Option<Lead>>,
+    state: Mutex<Option<LeaderState>>,
     /// When a wrong wall clock may next be logged, by the runtime clock.
     clock_error_at: Mutex<Duration>,
     /// Serialises changes to the tables.
     writing: tokio::sync::Mutex<()>,
     /// Serialises large timestamp requests while they are paced.
     large_counts: tokio::sync::Mutex<()>,
-    news: Notify,
+    wake: Notify,
     /// The members of the placement group, as last reported by its leader.
     members: Mutex<Vec<StoreId>>,
     /// The store that last reported being the placement leader; 0 for none.
-    heard_leader: AtomicU64,
+    reported_leader: AtomicU64,
     /// The lock waits that were reported to this node while it was the leader.
-    waits: OpenWaits,
+    waits: DeadlockDetector,
     /// Limits the open calls that report lock waits to a remote leader.
     wait_calls: Semaphore,
 }
@@ -130,43 +130,43 @@ struct Inner {
 /// A node's placement driver. It serves requests if the node is the placement leader, and forwards them otherwise.
 /// Cheap to clone.
 #[derive(Clone)]
-pub struct Place {
+pub struct PlacementDriver {
     inner: Arc<Inner>,
 }
 
-impl Place {
+impl PlacementDriver {
     /// Creates the driver and spawns its background task, which ends when the last clone is dropped.
-    pub fn new(parts: PlaceParts) -> Self {
+    pub fn new(parts: PlacementDriverParts) -> Self {
         let runtime = parts.runtime.clone();
         let members = Mutex::new(parts.plan.placement_members.clone());
-        let place = Self {
+        let driver = Self {
             inner: Arc::new(Inner {
                 parts,
-                lead: Mutex::new(None),
+                state: Mutex::new(None),
                 clock_error_at: Mutex::default(),
                 writing: tokio::sync::Mutex::new(()),
                 large_counts: tokio::sync::Mutex::new(()),
-                news: Notify::new(),
+                wake: Notify::new(),
                 members,
-                heard_leader: AtomicU64::new(0),
-                waits: OpenWaits::default(),
-                wait_calls: Semaphore::new(waits::CALLS_MAX),
+                reported_leader: AtomicU64::new(0),
+                waits: DeadlockDetector::default(),
+                wait_calls: Semaphore::new(deadlock::CALLS_MAX),
             }),
         };
-        let weak = Arc::downgrade(&place.inner);
+        let weak = Arc::downgrade(&driver.inner);
         runtime.spawn(Box::pin(async move {
             while let Some(inner) = weak.upgrade() {
-                let place = Place { inner };
-                place.tick().await;
-                place.pause().await;
+                let driver = PlacementDriver { inner };
+                driver.tick().await;
+                driver.pause().await;
             }
         }));
-        place
+        driver
     }
 
     /// Wakes the background task, for example because the placement leader may have changed.
     pub fn leader_changed(&self) {
-        self.inner.news.notify_one();
+        self.inner.wake.notify_one();
     }
 
     /// The cluster's id.
@@ -174,7 +174,7 @@ impl Place {
         self.parts().cluster
     }
 
-    pub(crate) fn parts(&self) -> &PlaceParts {
+    pub(crate) fn parts(&self) -> &PlacementDriverParts {
         &self.inner.parts
     }
 
@@ -183,21 +183,23 @@ impl Place {
     }
 
     /// The local replica of the placement group, if it is initialised.
-    fn holder(&self) -> Option<Arc<Replica>> {
+    fn group_replica(&self) -> Option<Arc<Replica>> {
         self.replica().filter(|replica| replica.is_initialised())
     }
 
     /// The stores with a voter of the placement group, as far as this node knows.
     pub fn members(&self) -> Vec<StoreId> {
-        match self.holder() {
-            Some(holder) => holder.descriptor().voters().map(|voter| voter.store).collect(),
+        match self.group_replica() {
+            Some(group_replica) => {
+                group_replica.descriptor().voters().map(|voter| voter.store).collect()
+            }
             None => self.inner.members.lock().clone(),
         }
     }
 
     /// Records the placement leader and the group's members, from a heartbeat response.
-    pub fn heard(&self, leader: StoreId, members: Vec<StoreId>) {
-        self.inner.heard_leader.store(leader.get(), Ordering::Relaxed);
+    pub fn observe_leader(&self, leader: StoreId, members: Vec<StoreId>) {
+        self.inner.reported_leader.store(leader.get(), Ordering::Relaxed);
         if !members.is_empty() {
             *self.inner.members.lock() = members;
         }
@@ -210,15 +212,15 @@ impl Place {
 
     async fn pause(&self) {
         use cribwork_types::RuntimeExt;
-        let busy = |lead: &Lead| {
-            !lead.running.is_empty() || !lead.moved.is_empty() || !lead.merges.is_empty()
+        let busy = |state: &LeaderState| {
+            !state.operators.is_empty() || !state.cool_downs.is_empty() || !state.merges.is_empty()
         };
-        let pause = match (self.serves(), self.inner.lead.lock().as_ref()) {
+        let pause = match (self.serves(), self.inner.state.lock().as_ref()) {
             (true, None) => TICK,
-            (true, Some(lead)) if busy(lead) => TICK,
-            _ => QUIET_TICK,
+            (true, Some(state)) if busy(state) => TICK,
+            _ => IDLE_TICK,
         };
-        let _ = self.parts().runtime.timeout(pause, self.inner.news.notified()).await;
+        let _ = self.parts().runtime.timeout(pause, self.inner.wake.notified()).await;
     }
 
     /// Logs a failed write, at info level if it is routine: leadership is moving, or the node is stopping.
@@ -231,16 +233,16 @@ impl Place {
 
     /// Runs the periodic work that is due.
     async fn tick(&self) {
-        self.look_at_clock();
+        self.check_clock();
         if !self.serves() {
             self.parts().metrics.slow_disks.set(0);
-            if self.inner.lead.lock().take().is_some() {
+            if self.inner.state.lock().take().is_some() {
                 self.parts().metrics.leading.set(0);
                 tracing::info!("this node is no longer the placement leader");
             }
             return;
         }
-        if self.inner.lead.lock().is_none() {
+        if self.inner.state.lock().is_none() {
             if let Err(error) = self.take_over().await {
                 self.log_failure("cannot take over as placement leader yet", &error);
                 return;
@@ -250,7 +252,7 @@ impl Place {
         if let Err(error) = self.renew_window().await {
             self.log_failure("cannot extend the timestamp window", &error);
         }
-        self.look_for_garbage().await;
+        self.advance_gc().await;
         self.drive_merges();
         self.schedule().await;
     }

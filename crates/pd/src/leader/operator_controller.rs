@@ -11,12 +11,12 @@ use cribwork_placement::{
 use cribwork_proto::cribwork::admin::{
     ChangeReplicasRequest, NewLearner, SnapshotOnItsWay, TransferRangeLeaderRequest,
 };
+use cribwork_rpc::ServerError;
 use cribwork_types::{RangeId, ReplicaId, RuntimeExt, StoreId};
 
-use super::Place;
+use super::PlacementDriver;
 use super::forward::forwarded;
-use super::lead::{Lead, Past, Running};
-use cribwork_rpc::ServerError;
+use super::state::{HistoryRecord, LeaderState, RunningOperator};
 
 /// Timeout of a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,7 +37,7 @@ const MERGE_COOL_DOWN: Duration = Duration::from_secs(30);
 const SOON: Duration = Duration::from_millis(50);
 
 /// A step to be sent to a node.
-pub(super) struct Order {
+pub(super) struct StepRequest {
     operator: Operator,
     step: Step,
     /// The store of the range's leader.
@@ -45,7 +45,7 @@ pub(super) struct Order {
     replica: Option<(StoreId, ReplicaId)>,
 }
 
-impl Running {
+impl RunningOperator {
     pub(super) fn new(
         operator: Operator,
         stores: Vec<StoreId>,
@@ -60,30 +60,31 @@ impl Running {
             operator,
             stores,
             scheduler,
-            until: now + limit,
-            until_with_data: now + SNAPSHOT_TIMEOUT,
+            deadline: now + limit,
+            deadline_max: now + SNAPSHOT_TIMEOUT,
             replica: None,
-            asking: false,
+            step_in_flight: false,
             failures: 0,
-            last: String::new(),
-            data: String::new(),
+            last_step: String::new(),
+            snapshot_progress: String::new(),
         }
     }
 
     /// Records that the last step succeeded, or is waiting for the new replica's snapshot. Waiting is not a failure,
     /// and extends the deadline up to [`SNAPSHOT_TIMEOUT`].
-    fn went_on(&mut self, snapshot: Option<&SnapshotOnItsWay>, now: Duration) {
-        self.data.clear();
+    fn on_progress(&mut self, snapshot: Option<&SnapshotOnItsWay>, now: Duration) {
+        self.snapshot_progress.clear();
         if let Some(SnapshotOnItsWay { sent_bytes, total_bytes }) = snapshot {
             let (sent, total) = (sent_bytes >> 20, total_bytes >> 20);
-            self.data = format!("; sending a snapshot: {sent} MiB of about {total} MiB");
+            self.snapshot_progress =
+                format!("; sending a snapshot: {sent} MiB of about {total} MiB");
             self.failures = 0;
-            self.until = (now + CHANGE_TIMEOUT).min(self.until_with_data);
+            self.deadline = (now + CHANGE_TIMEOUT).min(self.deadline_max);
         }
     }
 }
 
-impl Lead {
+impl LeaderState {
     /// Computes the next step of each operator. With `only_new`, operators that have already had a step are skipped.
     pub(super) fn advance(
         &mut self,
@@ -92,16 +93,16 @@ impl Lead {
         now: Duration,
         wall_ms: u64,
         only_new: bool,
-    ) -> Vec<Order> {
-        let mut orders = Vec::new();
-        for mut running in std::mem::take(&mut self.running) {
-            if now >= running.until {
-                let last = running.last.clone();
+    ) -> Vec<StepRequest> {
+        let mut requests = Vec::new();
+        for mut running in std::mem::take(&mut self.operators) {
+            if now >= running.deadline {
+                let last = running.last_step.clone();
                 self.end(&running, format!("cancelled: timed out; {last}"), now, wall_ms);
                 continue;
             }
-            if running.asking || (only_new && !running.last.is_empty()) {
-                self.running.push(running);
+            if running.step_in_flight || (only_new && !running.last_step.is_empty()) {
+                self.operators.push(running);
                 continue;
             }
             let range = match running.operator.range() {
@@ -122,34 +123,39 @@ impl Lead {
                     self.end(&running, format!("cancelled: {why}"), now, wall_ms);
                 }
                 (Step::Wait { why }, _) => {
-                    running.last = why;
-                    self.running.push(running);
+                    running.last_step = why;
+                    self.operators.push(running);
                 }
                 (step, leader) => {
-                    running.last = describe(&step) + &running.data;
+                    running.last_step = describe(&step) + &running.snapshot_progress;
                     // Only a leader can execute a step.
                     if let Some(leader) = leader {
-                        running.asking = true;
+                        running.step_in_flight = true;
                         let (operator, replica) = (running.operator, running.replica);
-                        orders.push(Order { operator, step, leader: leader.store, replica });
+                        requests.push(StepRequest {
+                            operator,
+                            step,
+                            leader: leader.store,
+                            replica,
+                        });
                     }
-                    self.running.push(running);
+                    self.operators.push(running);
                 }
             }
         }
-        orders
+        requests
     }
 
     /// Ends an operator and starts the cool-down of its ranges.
-    fn end(&mut self, running: &Running, how: String, now: Duration, wall_ms: u64) {
+    fn end(&mut self, running: &RunningOperator, how: String, now: Duration, wall_ms: u64) {
         for range in running.operator.ranges() {
-            self.moved.insert(range, now + COOL_DOWN);
+            self.cool_downs.insert(range, now + COOL_DOWN);
         }
-        self.remember_end(running, &how, wall_ms);
+        self.record_result(running, &how, wall_ms);
     }
 
     /// Records an operator's result in the history.
-    pub(super) fn remember_end(&mut self, running: &Running, how: &str, wall_ms: u64) {
+    pub(super) fn record_result(&mut self, running: &RunningOperator, how: &str, wall_ms: u64) {
         let range = running.operator.range();
         let decision = Decision {
             subject: range,
@@ -160,53 +166,54 @@ impl Lead {
             summary: format!("range {range}: {how}"),
         };
         let (operator, stores) = (Some(running.operator), running.stores.clone());
-        self.remember(Past { at_ms: wall_ms, decision, operator, stores });
+        self.record_history(HistoryRecord { at_ms: wall_ms, decision, operator, stores });
     }
 
-    fn answered(
+    fn on_step_result(
         &mut self,
-        order: &Order,
+        step_request: &StepRequest,
         result: &Result<Option<SnapshotOnItsWay>, ServerError>,
         at: (Duration, u64),
     ) {
         let (now, wall_ms) = at;
-        let running = self.running.iter_mut();
-        let Some(place) = running.into_iter().position(|it| it.operator == order.operator) else {
+        let running = self.operators.iter_mut();
+        let Some(index) = running.into_iter().position(|it| it.operator == step_request.operator)
+        else {
             return;
         };
-        let running = &mut self.running[place];
-        running.asking = false;
+        let running = &mut self.operators[index];
+        running.step_in_flight = false;
         if let Ok(snapshot) = result {
-            running.went_on(snapshot.as_ref(), now);
+            running.on_progress(snapshot.as_ref(), now);
         }
-        let failed = result.as_ref().err().map(|error| format!("{}: {error}", running.last));
+        let failed = result.as_ref().err().map(|error| format!("{}: {error}", running.last_step));
         if let Some(why) = &failed {
             running.failures += 1;
-            running.last.clone_from(why);
+            running.last_step.clone_from(why);
         }
         let is_transfer = matches!(running.operator, Operator::TransferLeader { .. });
-        let is_merge = matches!(order.step, Step::Merge { .. });
-        let tried = if is_transfer || is_merge { 0 } else { FAILURES_MAX };
+        let is_merge = matches!(step_request.step, Step::Merge { .. });
+        let failures_allowed = if is_transfer || is_merge { 0 } else { FAILURES_MAX };
         let how = match failed {
             None if is_transfer || is_merge => Some("done".to_owned()),
-            Some(why) if running.failures > tried => Some(format!("cancelled: {why}")),
+            Some(why) if running.failures > failures_allowed => Some(format!("cancelled: {why}")),
             _ => None,
         };
         if let Some(how) = how {
-            let running = self.running.remove(place);
+            let running = self.operators.remove(index);
             self.end(&running, how, now, wall_ms);
             if is_merge && result.is_err() {
                 // Each attempt freezes a range briefly.
                 let until = now + MERGE_COOL_DOWN;
-                self.moved.extend(running.operator.ranges().map(|range| (range, until)));
+                self.cool_downs.extend(running.operator.ranges().map(|range| (range, until)));
             }
         } else if result.is_ok() {
-            self.look_soon(now);
+            self.schedule_soon(now);
         }
     }
 
     /// Brings the next scheduling pass forward, after an event that an operator may be waiting for.
-    pub(super) fn look_soon(&mut self, now: Duration) {
+    pub(super) fn schedule_soon(&mut self, now: Duration) {
         self.schedule_at = self.schedule_at.min(now + SOON);
     }
 }
@@ -232,47 +239,50 @@ fn describe(step: &Step) -> String {
     }
 }
 
-impl Place {
+impl PlacementDriver {
     /// Sends a step to the leader's node at once. Transfers are repeated in that node's next heartbeat response.
-    pub(super) fn carry_out(&self, order: Order) {
-        let place = self.clone();
-        let is_transfer = matches!(order.step, Step::TransferLeader { .. });
+    pub(super) fn dispatch(&self, step_request: StepRequest) {
+        let driver = self.clone();
+        let is_transfer = matches!(step_request.step, Step::TransferLeader { .. });
         let metrics = &self.parts().metrics;
         match is_transfer {
             true => metrics.transfers_started.inc(),
             false => metrics.changes_started.inc(),
         };
         self.parts().runtime.spawn(Box::pin(async move {
-            let runtime = &place.parts().runtime;
-            let asked = runtime.timeout(STEP_TIMEOUT, place.ask(&order)).await;
-            let late = Err(ServerError::Timeout { what: "an operator step" });
-            let result = asked.unwrap_or(late);
+            let runtime = &driver.parts().runtime;
+            let result = runtime.timeout(STEP_TIMEOUT, driver.execute_step(&step_request)).await;
+            let timed_out = Err(ServerError::Timeout { what: "an operator step" });
+            let result = result.unwrap_or(timed_out);
             if let Err(error) = &result {
-                let metrics = &place.parts().metrics;
+                let metrics = &driver.parts().metrics;
                 match is_transfer {
                     true => metrics.transfers_failed.inc(),
                     false => metrics.changes_failed.inc(),
                 };
-                let (range, step) = (order.operator.range(), describe(&order.step));
+                let (range, step) = (step_request.operator.range(), describe(&step_request.step));
                 tracing::info!(%range, step, %error, "an operator step failed");
             }
             let at = (runtime.now(), runtime.wall_ms());
             // An error means that this node is no longer the placement leader.
-            let _ = place.with_lead(|lead| lead.answered(&order, &result, at));
+            let _ = driver.with_state(|state| state.on_step_result(&step_request, &result, at));
         }));
     }
 
     /// Executes one step. Returns the progress of a new replica's snapshot if the step has to wait for it.
-    async fn ask(&self, order: &Order) -> Result<Option<SnapshotOnItsWay>, ServerError> {
-        let range = order.operator.range();
+    async fn execute_step(
+        &self,
+        step_request: &StepRequest,
+    ) -> Result<Option<SnapshotOnItsWay>, ServerError> {
+        let range = step_request.operator.range();
         let (cluster_id, range_id) = (self.cluster().get(), range.get());
         let mut request = ChangeReplicasRequest { cluster_id, range_id, ..Default::default() };
-        match &order.step {
+        match &step_request.step {
             Step::TransferLeader { to } => {
-                return self.order_transfer(range, order.leader, *to).await.map(|()| None);
+                return self.request_transfer(range, step_request.leader, *to).await.map(|()| None);
             }
             Step::AddLearner { store } => {
-                let replica = self.replica_id(order, *store).await?.get();
+                let replica = self.replica_id(step_request, *store).await?.get();
                 request.add_learner = Some(NewLearner { replica, store: store.get() });
             }
             Step::ChangeMembers { promote, remove } => {
@@ -282,20 +292,25 @@ impl Place {
             Step::Merge { into } => return self.merge_now(range, *into).await.map(|()| None),
             Step::Wait { .. } | Step::Done | Step::Abort { .. } => return Ok(None),
         }
-        let mut client = self.parts().peers.node_client(&self.address(order.leader)?).await?;
+        let mut client =
+            self.parts().peers.node_client(&self.address(step_request.leader)?).await?;
         Ok(client.change_replicas(forwarded(request)).await?.into_inner().snapshot)
     }
 
     /// The id of an operator's new replica on `store`. All attempts use the same id, so that a retry finds the existing
     /// replica instead of creating a second one.
-    async fn replica_id(&self, order: &Order, store: StoreId) -> Result<ReplicaId, ServerError> {
-        if let Some((_, id)) = order.replica.filter(|(at, _)| *at == store) {
+    async fn replica_id(
+        &self,
+        step_request: &StepRequest,
+        store: StoreId,
+    ) -> Result<ReplicaId, ServerError> {
+        if let Some((_, id)) = step_request.replica.filter(|(at, _)| *at == store) {
             return Ok(id);
         }
         let id = ReplicaId(self.reserve_ids(IdKind::Replica, 1).await?);
-        self.with_lead(|lead| {
-            let mut running = lead.running.iter_mut();
-            if let Some(running) = running.find(|it| it.operator == order.operator) {
+        self.with_state(|state| {
+            let mut running = state.operators.iter_mut();
+            if let Some(running) = running.find(|it| it.operator == step_request.operator) {
                 running.replica = Some((store, id));
             }
         })?;
@@ -308,7 +323,7 @@ impl Place {
     }
 
     /// Asks `from` to transfer the leadership of `range` to `to`.
-    pub(crate) async fn order_transfer(
+    pub(crate) async fn request_transfer(
         &self,
         range: RangeId,
         from: StoreId,
@@ -328,21 +343,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_operator_waits_for_data_that_is_on_its_way() {
+    fn a_snapshot_in_progress_extends_the_deadline() {
         let (range, add, remove) = (RangeId(1), Some(StoreId(2)), None);
         let operator = Operator::ChangeReplicas { range, add, remove };
-        let mut running = Running::new(operator, Vec::new(), "repair", Duration::ZERO);
+        let mut running = RunningOperator::new(operator, Vec::new(), "repair", Duration::ZERO);
         let snapshot = SnapshotOnItsWay { sent_bytes: 3 << 20, total_bytes: 9 << 20 };
         let mut now = Duration::ZERO;
-        while now < running.until {
-            now = running.until.min(now + STEP_TIMEOUT);
+        while now < running.deadline {
+            now = running.deadline.min(now + STEP_TIMEOUT);
             running.failures = 1;
-            running.went_on(Some(&snapshot), now);
+            running.on_progress(Some(&snapshot), now);
             assert_eq!(running.failures, 0);
         }
         assert_eq!(now, SNAPSHOT_TIMEOUT, "but no longer than this");
-        assert!(running.data.contains("3 MiB of about 9 MiB"), "{}", running.data);
-        running.went_on(None, now);
-        assert_eq!(running.data, "");
+        assert!(
+            running.snapshot_progress.contains("3 MiB of about 9 MiB"),
+            "{}",
+            running.snapshot_progress
+        );
+        running.on_progress(None, now);
+        assert_eq!(running.snapshot_progress, "");
     }
 }

@@ -7,15 +7,15 @@ use std::time::Duration;
 use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::monitor::PlacementFigures;
 use cribwork_router::RangeEntry;
+use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{KeyRange, RangeDescriptor, RangeId, ReplicaDescriptor, StoreId, key};
 
-use super::Place;
-use super::lead::Lead;
+use super::PlacementDriver;
 use super::schedule::DOWN_AFTER;
-use cribwork_rpc::{ServerError, StoreInfo};
+use super::state::LeaderState;
 
 /// How long the same voter is suggested as leader of a leaderless range, in seconds.
-const HEIR_TURN_S: u64 = 2;
+const FALLBACK_ROTATION_S: u64 = 2;
 
 /// How long a new leader waits for a store that store liveness does not report as live: a little over one heartbeat
 /// period.
@@ -25,7 +25,7 @@ const HEARTBEAT_POLL: Duration = Duration::from_millis(20);
 
 /// What the placement leader found by polling the stores. It affects status reports, but not scheduling.
 #[derive(Debug, Default)]
-pub struct Findings {
+pub struct PollFindings {
     /// Stores that send heartbeats, but do not respond at their advertised addresses.
     pub unreachable: BTreeSet<StoreId>,
     /// Voters that lag behind their leaders.
@@ -34,18 +34,18 @@ pub struct Findings {
 
 /// A range's entry in the directory, with its health.
 #[derive(Clone, Debug)]
-pub(crate) struct RangeRow {
+pub(crate) struct RangeSummary {
     pub(crate) descriptor: Arc<RangeDescriptor>,
     /// The leader, if it is on a live store.
     pub(crate) leader: Option<ReplicaDescriptor>,
     /// If there is no leader, a voter on a live store to send clients to. A request makes its range campaign first.
-    pub(crate) heir: Option<ReplicaDescriptor>,
+    pub(crate) fallback: Option<ReplicaDescriptor>,
     pub(crate) size_bytes: u64,
     /// The number of unhealthy voters, plus the voters missing from the replication factor.
     pub(crate) missing: usize,
 }
 
-impl RangeRow {
+impl RangeSummary {
     /// The state as shown by the admin API.
     pub(crate) fn state(&self) -> &'static str {
         match (self.leader, self.missing) {
@@ -58,7 +58,7 @@ impl RangeRow {
 
 /// A store's registration, with its statistics.
 #[derive(Clone, Debug)]
-pub struct StoreRow {
+pub struct StoreSummary {
     pub(crate) info: StoreInfo,
     /// A heartbeat arrived recently.
     pub(crate) is_live: bool,
@@ -72,35 +72,37 @@ pub struct StoreRow {
     pub disk_full: bool,
 }
 
-fn row(lead: &Lead, entry: &RangeEntry, now: Duration) -> RangeRow {
-    let up = |store| lead.hears(store, now);
+fn row(state: &LeaderState, entry: &RangeEntry, now: Duration) -> RangeSummary {
+    let up = |store| state.store_is_live(store, now);
     let descriptor = entry.descriptor.clone();
-    let broken = descriptor.voters().filter(|it| !lead.works(descriptor.id, it.store, now)).count();
-    let missing = broken + lead.lacking(descriptor.voters().count());
-    let size_bytes = lead.sizes.get(&descriptor.id).copied().unwrap_or_default();
+    let broken =
+        descriptor.voters().filter(|it| !state.works(descriptor.id, it.store, now)).count();
+    let missing = broken + state.lacking(descriptor.voters().count());
+    let size_bytes = state.sizes.get(&descriptor.id).copied().unwrap_or_default();
     let leader = entry.leader.filter(|leader| up(leader.store));
-    let heir = match leader {
+    let fallback = match leader {
         Some(_) => None,
         // Rotate over time, because a voter may be unable to win. Offset by range, so that no store gets all ranges.
         None => {
             let mut live: Vec<_> = descriptor.voters().filter(|it| up(it.store)).collect();
             // A new placement leader has no heartbeats yet, and client-go fails on a scan without any leader.
-            if live.is_empty() && now < lead.since + DOWN_AFTER {
+            if live.is_empty() && now < state.took_over_at + DOWN_AFTER {
                 live = descriptor.voters().collect();
             }
-            let turn = (now.as_secs() / HEIR_TURN_S).wrapping_add(descriptor.id.get()) as usize
+            let turn = (now.as_secs() / FALLBACK_ROTATION_S).wrapping_add(descriptor.id.get())
+                as usize
                 % live.len().max(1);
             live.get(turn).copied()
         }
     };
-    RangeRow { descriptor, leader, heir, size_bytes, missing }
+    RangeSummary { descriptor, leader, fallback, size_bytes, missing }
 }
 
-impl Lead {
+impl LeaderState {
     /// True if the replica of `range` on `store` is healthy.
     fn works(&self, range: RangeId, store: StoreId, now: Duration) -> bool {
-        let differs = self.differing.get(&range).is_some_and(|it| it.replica.store == store);
-        self.hears(store, now)
+        let differs = self.inconsistent.get(&range).is_some_and(|it| it.replica.store == store);
+        self.store_is_live(store, now)
             && !self.findings.unreachable.contains(&store)
             && !self.findings.lagging.contains(&(range, store))
             && !differs
@@ -108,8 +110,8 @@ impl Lead {
 
     /// How many more voters a range with `voters` voters needs.
     fn lacking(&self, voters: usize) -> usize {
-        let gone = |info: &&StoreInfo| info.state != StoreState::Decommissioned;
-        let stores = self.stores.values().filter(gone).count();
+        let remains = |info: &&StoreInfo| info.state != StoreState::Decommissioned;
+        let stores = self.stores.values().filter(remains).count();
         wanted_voters(self.settings.replication_factor().get(), stores).saturating_sub(voters)
     }
 }
@@ -123,33 +125,38 @@ fn wanted_voters(factor: usize, stores: usize) -> usize {
     }
 }
 
-impl Place {
-    fn look<T>(&self, find: impl FnOnce(&Lead, Duration) -> T) -> Result<T, ServerError> {
+impl PlacementDriver {
+    fn query<T>(&self, f: impl FnOnce(&LeaderState, Duration) -> T) -> Result<T, ServerError> {
         let now = self.parts().runtime.now();
-        self.with_lead(|lead| find(lead, now))
+        self.with_state(|state| f(state, now))
     }
 
     /// The range that contains an encoded key. The empty key gives the first range.
     ///
     /// # Errors
     /// [`ServerError::DirectoryGap`], briefly, while the range is being split.
-    pub(crate) fn range_of(&self, encoded_key: &[u8]) -> Result<RangeRow, ServerError> {
-        let find = |lead: &Lead, now| {
-            lead.directory.map().get(encoded_key).map(|entry| row(lead, entry, now))
+    pub(crate) fn range_of(&self, encoded_key: &[u8]) -> Result<RangeSummary, ServerError> {
+        let f = |state: &LeaderState, now| {
+            state.directory.map().get(encoded_key).map(|entry| row(state, entry, now))
         };
-        self.look(find)?.ok_or(ServerError::DirectoryGap)
+        self.query(f)?.ok_or(ServerError::DirectoryGap)
     }
 
     /// The range before the one that contains a key.
-    pub(crate) fn range_before(&self, encoded_key: &[u8]) -> Result<Option<RangeRow>, ServerError> {
-        self.look(|lead, now| {
-            lead.directory.map().previous(encoded_key).map(|entry| row(lead, entry, now))
+    pub(crate) fn range_before(
+        &self,
+        encoded_key: &[u8],
+    ) -> Result<Option<RangeSummary>, ServerError> {
+        self.query(|state, now| {
+            state.directory.map().previous(encoded_key).map(|entry| row(state, entry, now))
         })
     }
 
     /// The range with this id.
-    pub(crate) fn range_by_id(&self, id: RangeId) -> Result<Option<RangeRow>, ServerError> {
-        self.look(|lead, now| lead.directory.map().get_by_id(id).map(|entry| row(lead, entry, now)))
+    pub(crate) fn range_by_id(&self, id: RangeId) -> Result<Option<RangeSummary>, ServerError> {
+        self.query(|state, now| {
+            state.directory.map().get_by_id(id).map(|entry| row(state, entry, now))
+        })
     }
 
     /// Ranges that overlap `span`, in key order, at most `limit`.
@@ -157,95 +164,98 @@ impl Place {
         &self,
         span: &KeyRange,
         limit: usize,
-    ) -> Result<Vec<RangeRow>, ServerError> {
-        self.look(|lead, now| {
-            let entries = lead.directory.map().scan(span, limit);
-            entries.map(|entry| row(lead, entry, now)).collect()
+    ) -> Result<Vec<RangeSummary>, ServerError> {
+        self.query(|state, now| {
+            let entries = state.directory.map().scan(span, limit);
+            entries.map(|entry| row(state, entry, now)).collect()
         })
     }
 
     /// All ranges, in key order.
-    pub(crate) fn all_ranges(&self) -> Result<Vec<RangeRow>, ServerError> {
+    pub(crate) fn all_ranges(&self) -> Result<Vec<RangeSummary>, ServerError> {
         self.ranges(&KeyRange::all(), usize::MAX)
     }
 
     /// The address and administrative state of each store, ordered by id. The cost is independent of the number of
     /// ranges, which matters because every client calls this when a store dies.
     pub fn store_infos(&self) -> Result<Vec<StoreInfo>, ServerError> {
-        self.look(|lead, _| lead.stores.values().cloned().collect())
+        self.query(|state, _| state.stores.values().cloned().collect())
     }
 
     /// All stores with their statistics, ordered by id.
-    pub fn stores(&self) -> Result<Vec<StoreRow>, ServerError> {
-        self.look(|lead, now| {
+    pub fn stores(&self) -> Result<Vec<StoreSummary>, ServerError> {
+        self.query(|state, now| {
             let mut led = std::collections::BTreeMap::<StoreId, u64>::new();
-            for entry in lead.directory.map().iter() {
-                if let Some(leader) = entry.leader.filter(|it| lead.hears(it.store, now)) {
+            for entry in state.directory.map().iter() {
+                if let Some(leader) = entry.leader.filter(|it| state.store_is_live(it.store, now)) {
                     *led.entry(leader.store).or_default() += 1;
                 }
             }
             let store = |info: &StoreInfo| {
-                let heard = lead.heard.get(&info.id).copied().unwrap_or_default();
-                let info = StoreInfo { state: lead.state(info.id, now), ..info.clone() };
-                let is_live = lead.hears(info.id, now);
-                StoreRow {
+                let stats = state.store_stats.get(&info.id).copied().unwrap_or_default();
+                let info = StoreInfo { state: state.store_state(info.id, now), ..info.clone() };
+                let is_live = state.store_is_live(info.id, now);
+                StoreSummary {
                     is_live,
-                    is_unreachable: is_live && lead.findings.unreachable.contains(&info.id),
+                    is_unreachable: is_live && state.findings.unreachable.contains(&info.id),
                     leaders: led.get(&info.id).copied().unwrap_or_default(),
-                    replicas: heard.replicas,
-                    used_bytes: heard.used_bytes,
-                    capacity_bytes: heard.capacity_bytes,
-                    disk_full: heard.disk_full,
+                    replicas: stats.replicas,
+                    used_bytes: stats.used_bytes,
+                    capacity_bytes: stats.capacity_bytes,
+                    disk_full: stats.disk_full,
                     info,
                 }
             };
-            lead.stores.values().map(store).collect()
+            state.stores.values().map(store).collect()
         })
     }
 
     /// True if this node is the placement leader and has a recent heartbeat from `store`.
-    pub fn hears(&self, store: StoreId) -> bool {
-        self.look(|lead, now| lead.hears(store, now)).unwrap_or(false)
+    pub fn store_is_live(&self, store: StoreId) -> bool {
+        self.query(|state, now| state.store_is_live(store, now)).unwrap_or(false)
     }
 
     /// Waits until a new leader has had time to receive a heartbeat from every store. Until then, it would show running
     /// stores as down and their ranges as leaderless. Returns at once on other nodes.
     pub async fn await_heartbeats(&self) {
-        let is_awaited = |lead: &Lead, info: &StoreInfo, now| {
-            let has_reported = lead.heard.get(&info.id).is_some_and(|heard| heard.full);
+        let is_awaited = |state: &LeaderState, info: &StoreInfo, now| {
+            let has_reported =
+                state.store_stats.get(&info.id).is_some_and(|stats| stats.fully_reported);
             let is_live = self.parts().multi.store_is_live(info.id);
             let limit = if is_live { DOWN_AFTER } else { FIRST_HEARTBEAT_WITHIN };
             // A newly registered store gets the same grace period.
-            let since = lead.arrived.get(&info.id).copied().unwrap_or(lead.since);
+            let since = state.registered_at.get(&info.id).copied().unwrap_or(state.took_over_at);
             !has_reported && info.state != StoreState::Decommissioned && now < since + limit
         };
-        let waits = |lead: &Lead, now| lead.stores.values().any(|it| is_awaited(lead, it, now));
+        let waits =
+            |state: &LeaderState, now| state.stores.values().any(|it| is_awaited(state, it, now));
         let runtime = &self.parts().runtime;
         let deadline = runtime.now() + DOWN_AFTER;
-        while runtime.now() < deadline && self.look(waits).unwrap_or(false) {
+        while runtime.now() < deadline && self.query(waits).unwrap_or(false) {
             runtime.sleep(HEARTBEAT_POLL).await;
         }
     }
 
     /// Replaces the results of the last poll of the stores.
-    pub fn set_findings(&self, findings: Findings) -> Result<(), ServerError> {
-        self.with_lead(|lead| lead.findings = findings)
+    pub fn set_findings(&self, findings: PollFindings) -> Result<(), ServerError> {
+        self.with_state(|state| state.findings = findings)
     }
 
     /// The placement leader's part of a node's health report.
     pub fn figures(&self) -> Result<PlacementFigures, ServerError> {
-        self.look(|lead, now| {
-            let factor = lead.settings.replication_factor().get();
+        self.query(|state, now| {
+            let factor = state.settings.replication_factor().get();
             let mut figures = PlacementFigures {
                 replication_factor: factor as u32,
-                slow_sync_ms: lead.policy().slow_sync_ms,
+                slow_sync_ms: state.policy().slow_sync_ms,
                 ..PlacementFigures::default()
             };
-            for RangeEntry { descriptor, .. } in lead.directory.map().iter() {
+            for RangeEntry { descriptor, .. } in state.directory.map().iter() {
                 let voters = descriptor.voters().count();
-                let heard = descriptor.voters().filter(|it| lead.hears(it.store, now)).count();
+                let live =
+                    descriptor.voters().filter(|it| state.store_is_live(it.store, now)).count();
                 figures.below_factor += u64::from(voters < factor);
-                figures.without_quorum += u64::from(heard * 2 <= voters);
+                figures.without_quorum += u64::from(live * 2 <= voters);
             }
             figures
         })
@@ -253,17 +263,17 @@ impl Place {
 
     /// The configured number of replicas per range.
     pub(crate) fn replication_factor(&self) -> Result<usize, ServerError> {
-        self.look(|lead, _| lead.settings.replication_factor().get())
+        self.query(|state, _| state.settings.replication_factor().get())
     }
 
     /// The number of running operators, and the physical part of the newest timestamp.
     pub(crate) fn running(&self) -> Result<(u64, u64), ServerError> {
-        self.look(|lead, _| (lead.running.len() as u64, lead.tso.physical_ms()))
+        self.query(|state, _| (state.operators.len() as u64, state.tso.physical_ms()))
     }
 
     /// The GC safe point.
     pub(crate) fn safe_point(&self) -> Result<u64, ServerError> {
-        self.look(|lead, _| lead.safe_point)
+        self.query(|state, _| state.safe_point)
     }
 }
 

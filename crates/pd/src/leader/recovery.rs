@@ -9,36 +9,36 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use cribwork_multiraft::{Continuation, FreeIds, HighestIds, RecoveredRange};
 use cribwork_placement::{IdKind, StoreState};
+use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{
     Cf, ClusterId, FeatureLevel, KeyRange, RangeEpoch, RangeId, ReplicaId, StoreId, WriteBatch,
 };
 
-use super::rows::{self, Stored};
-use cribwork_rpc::{ServerError, StoreInfo};
+use super::meta_storage::{self, Stored};
 
 /// How many ids of each kind are skipped.
 const IDS_SKIPPED: u64 = 1000;
 /// How far a lost node's clock may have been ahead of this node's, in milliseconds. Timestamps resume that far ahead.
-const CLOCKS_APART_MS: u64 = 10_000;
+const CLOCK_SKEW_MAX_MS: u64 = 10_000;
 
 /// The surviving placement tables, which a loss-of-quorum recovery amends and writes back.
-pub struct Tables {
+pub struct MetaRecovery {
     stored: Stored,
 }
 
 /// The cluster that a recovery produces.
-pub struct Next<'a> {
+pub struct RecoveredCluster<'a> {
     /// The cluster's id after the recovery.
     pub cluster: ClusterId,
     /// The surviving stores.
-    pub left: &'a BTreeSet<StoreId>,
+    pub survivors: &'a BTreeSet<StoreId>,
     /// The ranges after the recovery.
     pub ranges: &'a [RecoveredRange],
     /// Wall clock, in Unix milliseconds.
     pub now_ms: u64,
 }
 
-impl Tables {
+impl MetaRecovery {
     /// Decodes the surviving rows. Without any, the tables start empty, with all settings at their defaults.
     pub fn read(rows: &[(Bytes, Bytes)]) -> Result<Self, ServerError> {
         let mut stored = Stored::default();
@@ -49,7 +49,7 @@ impl Tables {
     }
 
     /// Adds a store, unless it is already in the tables.
-    pub fn learn(&mut self, store: StoreInfo) {
+    pub fn add_store(&mut self, store: StoreInfo) {
         if self.stored.stores.iter().all(|known| known.id != store.id) {
             self.stored.stores.push(store);
         }
@@ -61,58 +61,66 @@ impl Tables {
     }
 
     /// The stores that did not survive and were not already decommissioned.
-    pub fn lost(&self, left: &BTreeSet<StoreId>) -> Vec<StoreId> {
+    pub fn lost_stores(&self, survivors: &BTreeSet<StoreId>) -> Vec<StoreId> {
         let stores = self.stored.stores.iter();
-        let lost = stores.filter(|it| !left.contains(&it.id));
+        let lost = stores.filter(|it| !survivors.contains(&it.id));
         lost.filter(|it| it.state != StoreState::Decommissioned).map(|it| it.id).collect()
     }
 
     /// Advances the id counters past the highest ids found on any store. Returns the first free ids.
-    pub fn skip_ids(&mut self, named: HighestIds) -> Result<FreeIds, ServerError> {
+    pub fn skip_ids(&mut self, highest: HighestIds) -> Result<FreeIds, ServerError> {
         let known = self.stored.stores.iter().map(|it| it.id).max().unwrap_or_default();
         let ids = self.stored.ids.get_or_insert_default();
-        for (kind, named) in [
-            (IdKind::Store, named.store.max(known).get()),
-            (IdKind::Range, named.range.get()),
-            (IdKind::Replica, named.replica.get()),
+        for (kind, highest) in [
+            (IdKind::Store, highest.store.max(known).get()),
+            (IdKind::Range, highest.range.get()),
+            (IdKind::Replica, highest.replica.get()),
         ] {
             let next = ids.reserve(kind, 0)?;
-            ids.reserve(kind, (named + 1).saturating_sub(next) + IDS_SKIPPED)?;
+            ids.reserve(kind, (highest + 1).saturating_sub(next) + IDS_SKIPPED)?;
         }
         let (range, replica) = (ids.reserve(IdKind::Range, 0)?, ids.reserve(IdKind::Replica, 0)?);
         Ok(FreeIds { range: RangeId(range), replica: ReplicaId(replica) })
     }
 
     /// Adds mutations to `batch` that replace all rows.
-    pub fn write(self, next: &Next<'_>, batch: &mut WriteBatch) -> Result<(), ServerError> {
+    pub fn write(
+        self,
+        recovered: &RecoveredCluster<'_>,
+        batch: &mut WriteBatch,
+    ) -> Result<(), ServerError> {
         let stored = self.stored;
         let mut ids = stored.ids.unwrap_or_default();
         // Each range that is recreated empty has used one range id and one replica id.
-        let begun = next.ranges.iter().filter(|it| it.goes_on == Continuation::Empty).count();
-        ids.reserve(IdKind::Range, begun as u64)?;
-        ids.reserve(IdKind::Replica, begun as u64)?;
-        let window_ms = stored.window_ms.unwrap_or_default().max(next.now_ms) + CLOCKS_APART_MS;
+        let recreated =
+            recovered.ranges.iter().filter(|it| it.goes_on == Continuation::Empty).count();
+        ids.reserve(IdKind::Range, recreated as u64)?;
+        ids.reserve(IdKind::Replica, recreated as u64)?;
+        let window_ms =
+            stored.window_ms.unwrap_or_default().max(recovered.now_ms) + CLOCK_SKEW_MAX_MS;
         let mut all = vec![
-            rows::cluster(next.cluster.get()),
-            rows::ids(&ids),
-            rows::window(window_ms),
-            rows::safe_point(stored.safe_point),
-            rows::settings(&stored.settings),
+            meta_storage::cluster(recovered.cluster.get()),
+            meta_storage::ids(&ids),
+            meta_storage::window(window_ms),
+            meta_storage::safe_point(stored.safe_point),
+            meta_storage::settings(&stored.settings),
         ];
         if stored.features != FeatureLevel::default() {
-            all.push(rows::features(stored.features));
+            all.push(meta_storage::features(stored.features));
         }
-        all.extend(stored.services.iter().map(rows::service));
-        all.extend(stored.newcomers.iter().map(|(store, by)| rows::newcomer(*store, *by)));
+        all.extend(stored.services.iter().map(meta_storage::service));
+        all.extend(
+            stored.registered_by.iter().map(|(store, by)| meta_storage::registration(*store, *by)),
+        );
         all.extend(stored.stores.into_iter().map(|store| {
-            let state = match next.left.contains(&store.id) {
+            let state = match recovered.survivors.contains(&store.id) {
                 true => StoreState::Up,
                 false => StoreState::Decommissioned,
             };
-            rows::store(&StoreInfo { state, ..store })
+            meta_storage::store(&StoreInfo { state, ..store })
         }));
-        let ranges = next.ranges.iter().map(|it| &it.descriptor);
-        all.extend(ranges.filter(|it| it.id != RangeId::PLACEMENT).map(rows::range));
+        let ranges = recovered.ranges.iter().map(|it| &it.descriptor);
+        all.extend(ranges.filter(|it| it.id != RangeId::PLACEMENT).map(meta_storage::range));
         batch.delete_range(Cf::Meta, KeyRange::all());
         for (key, value) in all {
             if let Some(value) = value {
@@ -140,18 +148,18 @@ mod tests {
         RecoveredRange { descriptor, goes_on, loss: Loss::Newest, found: Vec::new() }
     }
 
-    fn next<'a>(
-        left: &'a BTreeSet<StoreId>,
+    fn recovered<'a>(
+        survivors: &'a BTreeSet<StoreId>,
         ranges: &'a [RecoveredRange],
         now_ms: u64,
-    ) -> Next<'a> {
-        Next { cluster: ClusterId(8), left, ranges, now_ms }
+    ) -> RecoveredCluster<'a> {
+        RecoveredCluster { cluster: ClusterId(8), survivors, ranges, now_ms }
     }
 
     /// The tables as the next placement leader loads them.
-    fn taken_over(tables: Tables, next: &Next<'_>) -> Stored {
+    fn reloaded(tables: MetaRecovery, recovered: &RecoveredCluster<'_>) -> Stored {
         let mut batch = WriteBatch::new();
-        tables.write(next, &mut batch).unwrap();
+        tables.write(recovered, &mut batch).unwrap();
         let mut stored = Stored::default();
         for mutation in &batch.mutations {
             if let Mutation::Put { key, value, .. } = mutation {
@@ -161,36 +169,36 @@ mod tests {
         stored
     }
 
-    fn tables(rows: impl IntoIterator<Item = rows::Row>) -> Tables {
+    fn tables(rows: impl IntoIterator<Item = meta_storage::Row>) -> MetaRecovery {
         let rows = rows.into_iter().map(|(key, value)| (Bytes::from(key), value.unwrap()));
-        Tables::read(&rows.collect::<Vec<_>>()).unwrap()
+        MetaRecovery::read(&rows.collect::<Vec<_>>()).unwrap()
     }
 
     #[test]
-    fn time_and_ids_go_on_and_lost_stores_are_gone() {
+    fn timestamps_and_ids_continue_and_lost_stores_are_decommissioned() {
         let mut ids = IdAllocator::new();
         ids.reserve(IdKind::Store, 3).unwrap();
         ids.reserve(IdKind::Range, 20).unwrap();
         let old = RangeDescriptor { id: RangeId(5), ..RangeDescriptor::default() };
         let mut tables = tables([
-            rows::cluster(7),
-            rows::ids(&ids),
-            rows::window(50_000),
-            rows::features(FeatureLevel(2)),
-            rows::range(&old),
-            rows::store(&store(1, StoreState::Up)),
-            rows::store(&store(2, StoreState::Draining)),
-            rows::store(&store(3, StoreState::Decommissioned)),
+            meta_storage::cluster(7),
+            meta_storage::ids(&ids),
+            meta_storage::window(50_000),
+            meta_storage::features(FeatureLevel(2)),
+            meta_storage::range(&old),
+            meta_storage::store(&store(1, StoreState::Up)),
+            meta_storage::store(&store(2, StoreState::Draining)),
+            meta_storage::store(&store(3, StoreState::Decommissioned)),
         ]);
-        tables.learn(store(2, StoreState::Up));
-        tables.learn(store(6, StoreState::Up));
-        let left = BTreeSet::from([StoreId(2)]);
-        assert_eq!(tables.lost(&left), [StoreId(1), StoreId(6)]);
-        let named = HighestIds { store: StoreId(2), range: RangeId(4), replica: ReplicaId(90) };
-        let free = tables.skip_ids(named).unwrap();
+        tables.add_store(store(2, StoreState::Up));
+        tables.add_store(store(6, StoreState::Up));
+        let survivors = BTreeSet::from([StoreId(2)]);
+        assert_eq!(tables.lost_stores(&survivors), [StoreId(1), StoreId(6)]);
+        let highest = HighestIds { store: StoreId(2), range: RangeId(4), replica: ReplicaId(90) };
+        let free = tables.skip_ids(highest).unwrap();
         assert_eq!((free.range, free.replica), (RangeId(1021), ReplicaId(1091)));
         let ranges = [range(0, Continuation::Alone), range(9, Continuation::Empty)];
-        let stored = taken_over(tables, &next(&left, &ranges, 40_000));
+        let stored = reloaded(tables, &recovered(&survivors, &ranges, 40_000));
         assert_eq!((stored.cluster, stored.window_ms), (Some(8), Some(60_000)));
         assert_eq!(stored.features, FeatureLevel(2));
         let mut ids = stored.ids.unwrap();
@@ -204,12 +212,12 @@ mod tests {
     }
 
     #[test]
-    fn without_any_rows_they_begin_anew_above_the_clock() {
+    fn without_any_rows_timestamps_restart_above_the_clock() {
         let mut tables = tables([]);
-        tables.learn(store(4, StoreState::Up));
+        tables.add_store(store(4, StoreState::Up));
         tables.skip_ids(HighestIds::default()).unwrap();
-        let left = BTreeSet::from([StoreId(4)]);
-        let stored = taken_over(tables, &next(&left, &[], 40_000));
+        let survivors = BTreeSet::from([StoreId(4)]);
+        let stored = reloaded(tables, &recovered(&survivors, &[], 40_000));
         assert_eq!((stored.cluster, stored.window_ms), (Some(8), Some(50_000)));
         assert_eq!(stored.stores, [store(4, StoreState::Up)]);
     }

@@ -2,15 +2,15 @@
 
 use cribwork_placement::{IdAllocator, IdKind, StoreState};
 use cribwork_proto::cribwork::admin::{RegisterRequest, RegisterResponse};
+use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{FeatureLevel, StoreId};
 
-use super::Place;
+use super::PlacementDriver;
 use super::forward::forwarded;
-use super::lead::Lead;
-use super::rows;
+use super::meta_storage;
 use super::schedule::DOWN_AFTER;
-use cribwork_rpc::{ServerError, StoreInfo};
+use super::state::LeaderState;
 
 /// Stands in for the registering process of a store from the bootstrap plan, once that store has sent a heartbeat.
 const PLANNED: u64 = 0;
@@ -22,10 +22,10 @@ pub const AWAITS_INIT: &str = "waits for its part of `init`";
 const LABEL_BYTES_MAX: usize = 300;
 
 /// Rejects a zone or HTTP address that is too long, unless the store already has it.
-fn check_labels(said: &StoreInfo, known: Option<&StoreInfo>) -> Result<(), ServerError> {
+fn check_labels(reported: &StoreInfo, known: Option<&StoreInfo>) -> Result<(), ServerError> {
     let labels = [
-        ("zone", &said.zone, known.map(|it| &it.zone)),
-        ("HTTP address", &said.http, known.map(|it| &it.http)),
+        ("zone", &reported.zone, known.map(|it| &it.zone)),
+        ("HTTP address", &reported.http, known.map(|it| &it.http)),
     ];
     for (name, label, before) in labels {
         let bytes = label.len();
@@ -63,12 +63,12 @@ struct Registered {
     is_new: bool,
 }
 
-impl Lead {
+impl LeaderState {
     /// True if a store has been silent long enough to count as down. False on a leader that only just took over.
     fn is_silent(&self, store: StoreId, now: std::time::Duration) -> bool {
-        let heard = self.heard.get(&store).map(|heard| heard.at).unwrap_or_default();
-        let arrived = self.arrived.get(&store).copied().unwrap_or_default();
-        now.saturating_sub(heard.max(arrived).max(self.since)) >= DOWN_AFTER
+        let heartbeat = self.store_stats.get(&store).map(|stats| stats.at).unwrap_or_default();
+        let registered = self.registered_at.get(&store).copied().unwrap_or_default();
+        now.saturating_sub(heartbeat.max(registered).max(self.took_over_at)) >= DOWN_AFTER
     }
 
     fn caller(
@@ -81,15 +81,15 @@ impl Lead {
             let missing = || ServerError::NotFound(format!("store {}", request.store_id));
             return known.map(Caller::Known).ok_or_else(missing);
         }
-        let stays = |it: &&StoreInfo| {
+        let is_current = |it: &&StoreInfo| {
             it.address == request.address && it.state != StoreState::Decommissioned
         };
         // Of several stores with the same address, only the newest can still be there.
-        let Some(last) = self.stores.values().rev().find(stays) else {
+        let Some(last) = self.stores.values().rev().find(is_current) else {
             return Ok(Caller::New { replaces: None });
         };
         let (id, address) = (last.id, &last.address);
-        match self.newcomers.get(&id) {
+        match self.registered_by.get(&id) {
             None => Err(ServerError::Invalid(format!(
                 "{address} is store {id} of this cluster and {AWAITS_INIT}; if it was initialised \
                  and has lost its data, decommission store {id}"
@@ -132,7 +132,7 @@ impl Lead {
     }
 }
 
-impl Place {
+impl PlacementDriver {
     /// Registers a new node as a store of this cluster, or records a known store's new address.
     ///
     /// # Errors
@@ -148,21 +148,21 @@ impl Place {
     pub async fn serve_register(
         &self,
         request: RegisterRequest,
-        passed_on: bool,
+        was_forwarded: bool,
     ) -> Result<RegisterResponse, ServerError> {
         let remote = |address: String| -> cribwork_types::BoxFuture<_> {
-            let place = self.clone();
-            let ask = RegisterRequest { cluster_id: self.cluster().get(), ..request.clone() };
+            let driver = self.clone();
+            let request = RegisterRequest { cluster_id: self.cluster().get(), ..request.clone() };
             Box::pin(async move {
-                let mut client = place.parts().peers.node_client(&address).await?;
-                Ok(client.register(forwarded(ask)).await?.into_inner())
+                let mut client = driver.parts().peers.node_client(&address).await?;
+                Ok(client.register(forwarded(request)).await?.into_inner())
             })
         };
         let local = || -> cribwork_types::BoxFuture<_> {
-            let (place, request) = (self.clone(), request.clone());
-            Box::pin(async move { place.register_here(&request).await })
+            let (driver, request) = (self.clone(), request.clone());
+            Box::pin(async move { driver.register_here(&request).await })
         };
-        self.route(passed_on, local, remote).await
+        self.route(was_forwarded, local, remote).await
     }
 
     async fn register_here(
@@ -172,28 +172,28 @@ impl Place {
         check_address(&request.address)?;
         let now = self.parts().runtime.now();
         // A single change, so that the second of two requests from a new node finds the row written for the first.
-        let plan = |lead: &Lead| {
-            let registered = lead.registered(request, now)?;
+        let plan = |state: &LeaderState| {
+            let registered = state.registered(request, now)?;
             let (info, replaced) = (&registered.info, registered.replaced.iter());
             let changed = [info].into_iter().chain(replaced);
-            let changed = changed.filter(|it| lead.stores.get(&it.id) != Some(*it));
-            let mut news: Vec<_> = changed.map(rows::store).collect();
+            let changed = changed.filter(|it| state.stores.get(&it.id) != Some(*it));
+            let mut changes: Vec<_> = changed.map(meta_storage::store).collect();
             if registered.is_new {
-                news.push(rows::ids(&registered.ids));
-                news.push(rows::newcomer(info.id, request.instance));
+                changes.push(meta_storage::ids(&registered.ids));
+                changes.push(meta_storage::registration(info.id, request.instance));
             }
-            Ok((news, registered))
+            Ok((changes, registered))
         };
-        let keep = |lead: &mut Lead, registered: &Registered| {
+        let keep = |state: &mut LeaderState, registered: &Registered| {
             let Registered { info, replaced, ids, is_new } = registered;
             if *is_new {
-                lead.newcomers.insert(info.id, request.instance);
-                lead.arrived.insert(info.id, now);
-                lead.schedule_at = now;
+                state.registered_by.insert(info.id, request.instance);
+                state.registered_at.insert(info.id, now);
+                state.schedule_at = now;
             }
-            lead.ids = ids.clone();
+            state.ids = ids.clone();
             for info in [info].into_iter().chain(replaced) {
-                lead.stores.insert(info.id, info.clone());
+                state.stores.insert(info.id, info.clone());
             }
         };
         let Registered { info, replaced, .. } = self.change(plan, keep).await?;
@@ -206,7 +206,7 @@ impl Place {
         }
         self.parts().addresses.set(info);
         let members = self.members().into_iter().map(StoreId::get).collect();
-        let stores = self.with_lead(|lead| lead.stores.values().map(Into::into).collect())?;
+        let stores = self.with_state(|state| state.stores.values().map(Into::into).collect())?;
         Ok(RegisterResponse {
             cluster_id: self.cluster().get(),
             store_id: id.get(),
@@ -216,29 +216,37 @@ impl Place {
     }
 
     /// Updates a store's addresses and zone. A store cannot change its own administrative state.
-    pub(super) async fn note_store(&self, said: StoreInfo) -> Result<(), ServerError> {
-        check_address(&said.address)?;
-        self.with_lead(|lead| check_labels(&said, lead.stores.get(&said.id)))??;
-        self.parts().addresses.set(said.clone());
-        let row = |lead: &Lead| {
-            let known = lead.stores.get(&said.id);
-            let state = known.map(|known| known.state).unwrap_or_default();
-            let info = StoreInfo { state, ..said.clone() };
-            let news = known != Some(&info);
-            Ok((news.then(|| rows::store(&info)).into_iter().collect(), info))
+    pub(super) async fn update_store(&self, reported: StoreInfo) -> Result<(), ServerError> {
+        check_address(&reported.address)?;
+        self.with_state(|state| check_labels(&reported, state.stores.get(&reported.id)))??;
+        self.parts().addresses.set(reported.clone());
+        let row = |state: &LeaderState| {
+            let known = state.stores.get(&reported.id);
+            let store_state = known.map(|known| known.state).unwrap_or_default();
+            let info = StoreInfo { state: store_state, ..reported.clone() };
+            let is_changed = known != Some(&info);
+            Ok((is_changed.then(|| meta_storage::store(&info)).into_iter().collect(), info))
         };
-        self.change(row, |lead, info| drop(lead.stores.insert(info.id, info.clone()))).await?;
+        self.change(row, |state, info| drop(state.stores.insert(info.id, info.clone()))).await?;
         Ok(())
     }
 
     /// Records that a store of the bootstrap plan has been initialised. From now on, an empty node at its address is
     /// treated as having lost its data.
-    pub(super) async fn note_arrival(&self, store: StoreId) -> Result<(), ServerError> {
-        let row = |lead: &Lead| {
-            let news = !lead.newcomers.contains_key(&store);
-            Ok((news.then(|| rows::newcomer(store, PLANNED)).into_iter().collect(), ()))
+    pub(super) async fn mark_initialised(&self, store: StoreId) -> Result<(), ServerError> {
+        let row = |state: &LeaderState| {
+            let is_changed = !state.registered_by.contains_key(&store);
+            Ok((
+                is_changed
+                    .then(|| meta_storage::registration(store, PLANNED))
+                    .into_iter()
+                    .collect(),
+                (),
+            ))
         };
-        let keep = |lead: &mut Lead, (): &()| _ = lead.newcomers.entry(store).or_insert(PLANNED);
+        let keep = |state: &mut LeaderState, (): &()| {
+            _ = state.registered_by.entry(store).or_insert(PLANNED)
+        };
         self.change(row, keep).await
     }
 }

@@ -14,39 +14,39 @@ use cribwork_placement::{
     SCATTER, scatter,
 };
 use cribwork_proto::cribwork::admin::{Progress, ScatterRequest};
+use cribwork_rpc::ServerError;
 use cribwork_types::RangeId;
 
-use super::Place;
-use super::lead::Lead;
-use super::orders::{done, under_way};
-use cribwork_rpc::ServerError;
+use super::PlacementDriver;
+use super::admin_ops::{done, in_progress};
+use super::state::LeaderState;
 
 /// How long a range stays on the list. A range that has not settled by then has nowhere to go.
-const PATIENCE: Duration = Duration::from_secs(600);
+const ENTRY_TTL: Duration = Duration::from_secs(600);
 /// Maximum number of ranges on the list.
 const RANGES_MAX: usize = 65_536;
 /// Maximum length of a group's name, in bytes.
 const GROUP_BYTES_MAX: usize = 256;
 /// Maximum number of groups per scheduling pass. Each costs a scan of all ranges.
-const GROUPS_AT_ONCE: usize = 4;
+const GROUPS_PER_PASS: usize = 4;
 /// The single group for admin requests. A later request replaces the earlier one.
-const PEOPLE: &str = "ordered by people";
+const ADMIN_GROUP: &str = "ordered by people";
 
 /// A range on the list.
 #[derive(Debug)]
-struct Asked {
+struct Entry {
     /// Ranges of one group are counted together.
     group: Arc<str>,
     /// When the entry expires, by the runtime clock.
     until: Duration,
     /// The range has settled: it is counted, but no longer moved.
-    rests: bool,
+    settled: bool,
 }
 
 /// The ranges that are being scattered, or recently were.
 #[derive(Debug, Default)]
 pub(super) struct Scattering {
-    ranges: BTreeMap<RangeId, Asked>,
+    ranges: BTreeMap<RangeId, Entry>,
     /// The group that was scheduled last.
     last: Arc<str>,
 }
@@ -62,22 +62,22 @@ impl Scattering {
             let why = format!("the group name is longer than {GROUP_BYTES_MAX} bytes");
             return Err(ServerError::Invalid(why));
         }
-        self.ranges.retain(|_, asked| asked.until > now);
+        self.ranges.retain(|_, entry| entry.until > now);
         let new = ranges.iter().filter(|range| !self.ranges.contains_key(range)).count();
         if self.ranges.len() + new > RANGES_MAX {
             return Err(ServerError::Busy { what: "the list of ranges to be scattered" });
         }
         let group: Arc<str> = group.into();
         for range in ranges {
-            let asked = Asked { group: group.clone(), until: now + PATIENCE, rests: false };
-            self.ranges.insert(*range, asked);
+            let entry = Entry { group: group.clone(), until: now + ENTRY_TTL, settled: false };
+            self.ranges.insert(*range, entry);
         }
         Ok(())
     }
 
     /// True if `range` is on the list and has not settled.
     pub(super) fn moves(&self, range: RangeId) -> bool {
-        self.ranges.get(&range).is_some_and(|asked| !asked.rests)
+        self.ranges.get(&range).is_some_and(|entry| !entry.settled)
     }
 
     /// True if a balance scheduler's decision would move a range that is being scattered.
@@ -88,11 +88,11 @@ impl Scattering {
 
     /// The next groups with unsettled ranges, in round-robin order.
     fn next_groups(&mut self) -> Vec<Arc<str>> {
-        let moving = self.ranges.values().filter(|asked| !asked.rests);
-        let groups: BTreeSet<Arc<str>> = moving.map(|asked| asked.group.clone()).collect();
+        let moving = self.ranges.values().filter(|entry| !entry.settled);
+        let groups: BTreeSet<Arc<str>> = moving.map(|entry| entry.group.clone()).collect();
         let later = groups.iter().filter(|group| **group > self.last);
         let earlier = groups.iter().filter(|group| **group <= self.last);
-        let next: Vec<_> = later.chain(earlier).take(GROUPS_AT_ONCE).cloned().collect();
+        let next: Vec<_> = later.chain(earlier).take(GROUPS_PER_PASS).cloned().collect();
         if let Some(last) = next.last() {
             self.last = last.clone();
         }
@@ -100,16 +100,16 @@ impl Scattering {
     }
 
     /// The settled or the unsettled ranges of a group.
-    fn of(&self, group: &Arc<str>, rests: bool) -> BTreeSet<RangeId> {
+    fn of(&self, group: &Arc<str>, settled: bool) -> BTreeSet<RangeId> {
         let ranges = self.ranges.iter();
-        let wanted = ranges.filter(|(_, asked)| asked.group == *group && asked.rests == rests);
+        let wanted = ranges.filter(|(_, entry)| entry.group == *group && entry.settled == settled);
         wanted.map(|(range, _)| *range).collect()
     }
 }
 
 /// True if nothing temporarily blocks these ranges from moving. Only then does the lack of a move mean that they have
 /// settled.
-fn is_calm(view: &ClusterView, ranges: &BTreeSet<RangeId>) -> bool {
+fn is_unblocked(view: &ClusterView, ranges: &BTreeSet<RangeId>) -> bool {
     let disturbs = |operator: &Operator| {
         matches!(operator, Operator::ChangeReplicas { .. })
             || operator.ranges().any(|range| ranges.contains(&range))
@@ -117,7 +117,7 @@ fn is_calm(view: &ClusterView, ranges: &BTreeSet<RangeId>) -> bool {
     !view.operators.iter().any(disturbs) && view.recently_moved.is_disjoint(ranges)
 }
 
-impl Lead {
+impl LeaderState {
     /// Returns the decisions that scatter the listed ranges further, and adds their operators to `view`.
     pub(super) fn scatter(
         &mut self,
@@ -126,20 +126,20 @@ impl Lead {
         now: Duration,
     ) -> Vec<Decision> {
         let scattering = &mut self.scattering;
-        scattering.ranges.retain(|_, asked| asked.until > now);
+        scattering.ranges.retain(|_, entry| entry.until > now);
         let mut all = Vec::new();
         for group in scattering.next_groups() {
-            let (moving, resting) = (scattering.of(&group, false), scattering.of(&group, true));
-            let decisions = scatter(view, policy, &moving, &resting);
-            if decisions.is_empty() && is_calm(view, &moving) {
+            let (moving, settled) = (scattering.of(&group, false), scattering.of(&group, true));
+            let decisions = scatter(view, policy, &moving, &settled);
+            if decisions.is_empty() && is_unblocked(view, &moving) {
                 // A range that was just split off may not have been reported yet, and a range without a leader cannot
                 // move.
                 let map = self.directory.map();
                 let is_led =
                     |range: &&RangeId| map.get_by_id(**range).is_some_and(|it| it.leader.is_some());
                 for range in moving.iter().filter(is_led) {
-                    if let Some(asked) = scattering.ranges.get_mut(range) {
-                        asked.rests = true;
+                    if let Some(entry) = scattering.ranges.get_mut(range) {
+                        entry.settled = true;
                     }
                 }
             }
@@ -159,36 +159,36 @@ impl Lead {
             return Err(ServerError::NotFound(format!("range {range}")));
         }
         let listed = &mut self.scattering.ranges;
-        listed.retain(|range, asked| &*asked.group != PEOPLE || ranges.contains(range));
-        self.scattering.add(PEOPLE, &ranges, now)?;
+        listed.retain(|range, entry| &*entry.group != ADMIN_GROUP || ranges.contains(range));
+        self.scattering.add(ADMIN_GROUP, &ranges, now)?;
         self.schedule_at = now;
-        Ok(under_way(format!("ranges to be scattered: {}", ranges.len())))
+        Ok(in_progress(format!("ranges to be scattered: {}", ranges.len())))
     }
 
     fn watch_scatter(&self) -> Result<Progress, ServerError> {
-        let asked = self.scattering.ranges.iter().filter(|(_, asked)| &*asked.group == PEOPLE);
-        let asked: Vec<_> = asked.collect();
-        if asked.is_empty() {
+        let entry = self.scattering.ranges.iter().filter(|(_, entry)| &*entry.group == ADMIN_GROUP);
+        let entry: Vec<_> = entry.collect();
+        if entry.is_empty() {
             let why = "nothing is being scattered any more: the request timed out, or the \
                        placement leader changed";
             return Err(ServerError::Invalid(why.to_owned()));
         }
         // A range that was merged away in the meantime never settles.
         let there = |range: &RangeId| self.directory.map().get_by_id(*range).is_some();
-        match asked.iter().filter(|(range, asked)| !asked.rests && there(range)).count() {
+        match entry.iter().filter(|(range, entry)| !entry.settled && there(range)).count() {
             0 => Ok(done("the ranges are spread as evenly as possible".to_owned())),
-            left => Ok(under_way(format!("ranges still being scattered: {left}"))),
+            left => Ok(in_progress(format!("ranges still being scattered: {left}"))),
         }
     }
 }
 
-impl Place {
+impl PlacementDriver {
     /// Starts scattering ranges, or reports the progress.
-    pub(crate) fn scatter(&self, ask: &ScatterRequest) -> Result<Progress, ServerError> {
+    pub(crate) fn scatter(&self, request: &ScatterRequest) -> Result<Progress, ServerError> {
         let now = self.parts().runtime.now();
-        let progress = self.with_lead(|lead| match ask.watch {
-            true => lead.watch_scatter(),
-            false => lead.begin_scatter(&ask.ranges, now),
+        let progress = self.with_state(|state| match request.watch {
+            true => state.watch_scatter(),
+            false => state.begin_scatter(&request.ranges, now),
         })?;
         self.leader_changed();
         progress
@@ -202,9 +202,9 @@ impl Place {
         ranges: &BTreeSet<RangeId>,
     ) -> Result<(), ServerError> {
         let now = self.parts().runtime.now();
-        self.with_lead(|lead| {
-            lead.schedule_at = now;
-            lead.scattering.add(group, ranges, now)
+        self.with_state(|state| {
+            state.schedule_at = now;
+            state.scattering.add(group, ranges, now)
         })??;
         self.leader_changed();
         Ok(())
@@ -212,11 +212,11 @@ impl Place {
 
     /// The scatter scheduler if the range is being scattered, or else the scheduler whose operator is changing it.
     pub(crate) fn changed_by(&self, range: RangeId) -> Result<Option<&'static str>, ServerError> {
-        self.with_lead(|lead| {
-            if lead.scattering.moves(range) && lead.directory.map().get_by_id(range).is_some() {
+        self.with_state(|state| {
+            if state.scattering.moves(range) && state.directory.map().get_by_id(range).is_some() {
                 return Some(SCATTER);
             }
-            let mut running = lead.running.iter();
+            let mut running = state.operators.iter();
             let found = running.find(|it| it.operator.ranges().any(|changed| changed == range));
             found.map(|running| running.scheduler)
         })

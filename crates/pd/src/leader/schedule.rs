@@ -9,43 +9,43 @@ use cribwork_placement::{
     ClusterView, Decision, Operator, PlacementPolicy, RangeView, StoreState, StoreView,
     decommissioned_stores, placement_handover, placement_members, schedule,
 };
+use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{RangeId, StoreId};
 
-use super::Place;
-use super::carry::Order;
-use super::lead::{Lead, Past, Running};
-use super::rows;
-use cribwork_rpc::{ServerError, StoreInfo};
+use super::PlacementDriver;
+use super::meta_storage;
+use super::operator_controller::StepRequest;
+use super::state::{HistoryRecord, LeaderState, RunningOperator};
 
 /// Interval between scheduling passes.
 pub(super) const PERIOD: Duration = Duration::from_millis(500);
 /// The interval after a pass that found nothing to do.
-const QUIET_PERIOD: Duration = Duration::from_secs(2);
+const IDLE_PERIOD: Duration = Duration::from_secs(2);
 /// A store without a heartbeat for this long is down.
 pub(super) const DOWN_AFTER: Duration = Duration::from_secs(3);
 
-impl Lead {
+impl LeaderState {
     /// True if a store has sent a heartbeat recently, whatever its administrative state.
-    pub(super) fn hears(&self, store: StoreId, now: Duration) -> bool {
-        let heard = self.heard.get(&store);
-        heard.is_some_and(|heard| now.saturating_sub(heard.at) < DOWN_AFTER)
+    pub(super) fn store_is_live(&self, store: StoreId, now: Duration) -> bool {
+        let stats = self.store_stats.get(&store);
+        stats.is_some_and(|stats| now.saturating_sub(stats.at) < DOWN_AFTER)
     }
 
     /// A store's effective state. Decommissioning continues while the store is silent, but a drained store is down once
     /// it stops.
-    pub(super) fn state(&self, store: StoreId, now: Duration) -> StoreState {
-        let told = self.stores.get(&store).map(|info| info.state).unwrap_or_default();
-        match told {
-            StoreState::Decommissioning | StoreState::Decommissioned => told,
-            _ if !self.hears(store, now) => StoreState::Down,
-            told => told,
+    pub(super) fn store_state(&self, store: StoreId, now: Duration) -> StoreState {
+        let admin_state = self.stores.get(&store).map(|info| info.state).unwrap_or_default();
+        match admin_state {
+            StoreState::Decommissioning | StoreState::Decommissioned => admin_state,
+            _ if !self.store_is_live(store, now) => StoreState::Down,
+            admin_state => admin_state,
         }
     }
 
     fn store_view(&self, info: &StoreInfo, now: Duration) -> StoreView {
-        let heard = self.heard.get(&info.id).copied().unwrap_or_default();
+        let stats = self.store_stats.get(&info.id).copied().unwrap_or_default();
         // This leader cannot know about silence before it took over.
-        let age = now.saturating_sub(heard.at.max(self.since));
+        let age = now.saturating_sub(stats.at.max(self.took_over_at));
         // A store that has not sent this leader a heartbeat is not live, however recent the takeover.
         let not_yet = DOWN_AFTER.as_millis() as u64 + 1;
         let age_ms = age.as_millis() as u64;
@@ -54,19 +54,19 @@ impl Lead {
             address: info.address.clone(),
             http: info.http.clone(),
             zone: info.zone.clone(),
-            state: self.state(info.id, now),
-            heartbeat_age_ms: match self.heard.contains_key(&info.id) {
+            state: self.store_state(info.id, now),
+            heartbeat_age_ms: match self.store_stats.contains_key(&info.id) {
                 true => age_ms,
                 false => age_ms.max(not_yet),
             },
-            leaders: heard.leaders,
-            replicas: heard.replicas,
-            used_bytes: heard.used_bytes,
-            capacity_bytes: heard.capacity_bytes,
-            disk_full: heard.disk_full,
-            sync_ms: heard.sync_ms,
+            leaders: stats.leaders,
+            replicas: stats.replicas,
+            used_bytes: stats.used_bytes,
+            capacity_bytes: stats.capacity_bytes,
+            disk_full: stats.disk_full,
+            sync_ms: stats.sync_ms,
             slow_for_ms: 0,
-            wrong_clock: heard.wrong_clock,
+            wrong_clock: stats.wrong_clock,
         }
     }
 
@@ -76,8 +76,8 @@ impl Lead {
         self.slow_disks.look(&mut stores, &policy, now);
         let ranges = self.directory.map().iter().map(|entry| {
             let id = entry.descriptor.id;
-            let changed = self.changed.get(&id).copied().unwrap_or(self.since);
-            let cut = self.cut.get(&id).copied().unwrap_or(self.since);
+            let changed = self.changed_at.get(&id).copied().unwrap_or(self.took_over_at);
+            let cut = self.split_at.get(&id).copied().unwrap_or(self.took_over_at);
             RangeView {
                 descriptor: entry.descriptor.clone(),
                 leader: entry.leader,
@@ -89,20 +89,20 @@ impl Lead {
             }
         });
         let ranges = ranges.collect();
-        let operators = self.running.iter().map(|running| running.operator).collect();
-        let recently_moved = Place::recently_moved(self, now);
-        let differing = self.differing.values().map(|it| (it.range, it.replica.store)).collect();
+        let operators = self.operators.iter().map(|running| running.operator).collect();
+        let recently_moved = self.recently_moved(now);
+        let differing = self.inconsistent.values().map(|it| (it.range, it.replica.store)).collect();
         ClusterView { stores, ranges, operators, recently_moved, differing }
     }
 
     /// Runs one pass: advances the running operators and starts new ones. Returns the steps to send, and the stores
     /// whose decommissioning is complete.
-    fn look(&mut self, now: Duration, wall_ms: u64) -> (Vec<Order>, Vec<StoreId>) {
+    fn run_pass(&mut self, now: Duration, wall_ms: u64) -> (Vec<StepRequest>, Vec<StoreId>) {
         let policy = self.policy();
         let mut view = self.view(now);
-        let mut orders = self.advance(&view, &policy, now, wall_ms, false);
-        view.operators = self.running.iter().map(|running| running.operator).collect();
-        view.recently_moved = Place::recently_moved(self, now);
+        let mut requests = self.advance(&view, &policy, now, wall_ms, false);
+        view.operators = self.operators.iter().map(|running| running.operator).collect();
+        view.recently_moved = self.recently_moved(now);
         let group = self.group.iter().flat_map(|group| {
             let handover = placement_handover(&view, group);
             [handover.unwrap_or_else(|| placement_members(&view, group, &policy))]
@@ -116,24 +116,24 @@ impl Lead {
         for decision in decisions {
             self.begin(decision, now, wall_ms);
         }
-        orders.extend(self.advance(&view, &policy, now, wall_ms, true));
-        let quiet = self.running.is_empty() && self.moved.is_empty();
-        self.schedule_at = now + if quiet { QUIET_PERIOD } else { PERIOD };
-        let mut gone = decommissioned_stores(&view);
+        requests.extend(self.advance(&view, &policy, now, wall_ms, true));
+        let quiet = self.operators.is_empty() && self.cool_downs.is_empty();
+        self.schedule_at = now + if quiet { IDLE_PERIOD } else { PERIOD };
+        let mut decommissioned = decommissioned_stores(&view);
         let holds =
             |store| self.group.as_ref().is_some_and(|it| it.descriptor.replica_on(store).is_some());
-        gone.retain(|store| !holds(*store));
-        (orders, gone)
+        decommissioned.retain(|store| !holds(*store));
+        (requests, decommissioned)
     }
 
     /// Updates the schedulers' view of the placement group, which is not in the directory.
-    fn see_group(&mut self, holder: &Replica, now: Duration) {
-        let (id, descriptor) = (RangeId::PLACEMENT, holder.descriptor());
-        let view = holder.leader();
+    fn update_group(&mut self, group_replica: &Replica, now: Duration) {
+        let (id, descriptor) = (RangeId::PLACEMENT, group_replica.descriptor());
+        let view = group_replica.leader();
         if self.group.as_ref().is_none_or(|group| group.descriptor != descriptor) {
-            self.changed.insert(id, now);
+            self.changed_at.insert(id, now);
         }
-        let changed = self.changed.get(&id).copied().unwrap_or(now);
+        let changed = self.changed_at.get(&id).copied().unwrap_or(now);
         self.group = Some(RangeView {
             descriptor,
             leader: view.leader,
@@ -150,9 +150,14 @@ impl Lead {
         let operator = decision.operator;
         let stores = operator.map(|operator| self.stores_of(&operator)).unwrap_or_default();
         if let Some(operator) = operator {
-            self.running.push(Running::new(operator, stores.clone(), decision.scheduler, now));
+            self.operators.push(RunningOperator::new(
+                operator,
+                stores.clone(),
+                decision.scheduler,
+                now,
+            ));
         }
-        self.remember(Past { at_ms: wall_ms, decision, operator, stores });
+        self.record_history(HistoryRecord { at_ms: wall_ms, decision, operator, stores });
     }
 
     /// The stores involved in an operator. For a merge, those are all stores with a replica of either range.
@@ -167,31 +172,31 @@ impl Lead {
     }
 
     /// The inputs of the schedulers.
-    pub(super) fn decide_by(&mut self, now: Duration) -> (ClusterView, PlacementPolicy) {
+    pub(super) fn scheduler_inputs(&mut self, now: Duration) -> (ClusterView, PlacementPolicy) {
         (self.view(now), self.policy())
     }
 }
 
-impl Place {
+impl PlacementDriver {
     /// Runs a scheduling pass if one is due, and sends the resulting steps.
     pub(super) async fn schedule(&self) {
         let (now, wall_ms) = (self.parts().runtime.now(), self.parts().runtime.wall_ms());
-        let (holder, metrics) = (self.holder(), &self.parts().metrics);
-        let looked = self.with_lead(|lead| match now < lead.schedule_at {
+        let (group_replica, metrics) = (self.group_replica(), &self.parts().metrics);
+        let outcome = self.with_state(|state| match now < state.schedule_at {
             true => (Vec::new(), Vec::new()),
             false => {
-                if let Some(holder) = &holder {
-                    lead.see_group(holder, now);
+                if let Some(group_replica) = &group_replica {
+                    state.update_group(group_replica, now);
                 }
-                let looked = lead.look(now, wall_ms);
-                metrics.slow_disks.set(lead.slow_disks.count(now) as i64);
-                metrics.differing_replaced.inc_by(std::mem::take(&mut lead.replacements));
-                looked
+                let outcome = state.run_pass(now, wall_ms);
+                metrics.slow_disks.set(state.slow_disks.count(now) as i64);
+                metrics.differing_replaced.inc_by(std::mem::take(&mut state.replacements));
+                outcome
             }
         });
-        let (orders, gone) = looked.unwrap_or_default();
-        orders.into_iter().for_each(|order| self.carry_out(order));
-        for store in gone {
+        let (requests, decommissioned) = outcome.unwrap_or_default();
+        requests.into_iter().for_each(|request| self.dispatch(request));
+        for store in decommissioned {
             if let Err(error) = self.set_state(store, StoreState::Decommissioned).await {
                 self.log_failure(&format!("cannot mark store {store} as decommissioned"), &error);
             }
@@ -202,19 +207,19 @@ impl Place {
     pub(super) async fn set_state(
         &self,
         store: StoreId,
-        state: StoreState,
+        new_state: StoreState,
     ) -> Result<(), ServerError> {
-        let plan = |lead: &Lead| {
+        let plan = |state: &LeaderState| {
             let missing = || ServerError::NotFound(format!("store {store}"));
-            let known = lead.stores.get(&store).ok_or_else(missing)?;
-            let info = StoreInfo { state, ..known.clone() };
-            let row = (*known != info).then(|| rows::store(&info));
+            let known = state.stores.get(&store).ok_or_else(missing)?;
+            let info = StoreInfo { state: new_state, ..known.clone() };
+            let row = (*known != info).then(|| meta_storage::store(&info));
             Ok((row.into_iter().collect(), info))
         };
         let now = self.parts().runtime.now();
-        let keep = |lead: &mut Lead, info: &StoreInfo| {
-            lead.stores.insert(store, info.clone());
-            lead.schedule_at = now;
+        let keep = |state: &mut LeaderState, info: &StoreInfo| {
+            state.stores.insert(store, info.clone());
+            state.schedule_at = now;
         };
         self.change(plan, keep).await?;
         self.leader_changed();

@@ -10,10 +10,9 @@ use cribwork_placement::{
     ReplicationFactor, SLOW_SYNC_MS,
 };
 use cribwork_proto::cribwork::admin::Setting;
-use cribwork_types::quirk::{Quirk, at_work};
-
 use cribwork_rpc::units::{parse_bool, portable_duration, portable_size};
 use cribwork_rpc::{ServerError, parse_duration, parse_size};
+use cribwork_types::quirk::{Quirk, at_work};
 
 const REPLICATION_FACTOR: &str = "replication_factor";
 const REPAIR_AFTER: &str = "repair_after";
@@ -99,10 +98,7 @@ const ALL: [(&str, &str); 13] = [
         MERGE_BELOW,
         "Combined size below which adjacent ranges are merged automatically; at most half of split_size, 0B to disable.",
     ),
-    (
-        MERGE_AFTER,
-        "How long after a split a range may be merged automatically; 1s or more.",
-    ),
+    (MERGE_AFTER, "How long after a split a range may be merged automatically; 1s or more."),
     (
         COLD_AFTER_NAME,
         "How long a replica is idle before it is quiesced, which stops its Raft instance until it is needed; 1s or more, 0s to disable.",
@@ -299,7 +295,7 @@ impl Settings {
     }
 
     /// How long a replica is idle before it is quiesced; zero disables quiescence.
-    pub(super) fn cold_after(&self) -> Duration {
+    pub(super) fn quiesce_after(&self) -> Duration {
         parse_duration(&self.value(COLD_AFTER_NAME)).unwrap_or(COLD_AFTER)
     }
 
@@ -315,7 +311,7 @@ impl Settings {
 
     /// Whether inconsistent replicas may be deleted. Off by default: a corrupt replica may have spread its corruption
     /// through a snapshot, and then the minority replica is the last intact one.
-    pub(super) fn replaces_differing(&self) -> bool {
+    pub(super) fn replaces_inconsistent(&self) -> bool {
         self.value(REPLACE_DIFFERING) == ON
     }
 
@@ -380,8 +376,8 @@ mod tests {
         let values: Vec<_> = settings.list("").unwrap().into_iter().map(|it| it.value).collect();
         let defaults = "3 300s 96MiB 20000 on 20MiB 60m 30s 10m auto off 100ms off";
         assert_eq!(values.join(" "), defaults);
-        assert!(!settings.replaces_differing());
-        assert!(settings.with(REPLACE_DIFFERING, "on").unwrap().replaces_differing());
+        assert!(!settings.replaces_inconsistent());
+        assert!(settings.with(REPLACE_DIFFERING, "on").unwrap().replaces_inconsistent());
         let settings = settings.with(REPLICATION_FACTOR, "5").unwrap();
         let settings = settings.with(REPAIR_AFTER, "1m 30s").unwrap();
         let policy = Settings::new(settings.stored().clone()).policy();
@@ -389,7 +385,7 @@ mod tests {
         assert_eq!(settings.list(REPAIR_AFTER).unwrap()[0].value, "1m 30s");
         let settings = settings.with(SPLIT_SIZE, "16MiB").unwrap();
         assert_eq!(settings.split_size_bytes(), 16 << 20);
-        assert_eq!(settings.cold_after(), Duration::from_secs(30));
+        assert_eq!(settings.quiesce_after(), Duration::from_secs(30));
         let settings = settings.with(MERGE_BELOW, "8MiB").unwrap();
         assert_eq!(settings.policy().merge_below_bytes, 8 << 20);
         let off = settings.with(MERGE, "off").unwrap();
@@ -405,7 +401,7 @@ mod tests {
         let settings = settings.with(MERGE_AFTER, "10s").unwrap();
         assert_eq!(settings.policy().merge_after_ms, 10_000);
         let settings = settings.with(COLD_AFTER_NAME, "0s").unwrap();
-        assert_eq!(settings.cold_after(), Duration::ZERO);
+        assert_eq!(settings.quiesce_after(), Duration::ZERO);
         assert_eq!(settings.gc_life_time(), Duration::from_secs(600));
         let settings = settings.with(GC_LIFE_TIME, "1h").unwrap();
         assert_eq!(settings.gc_life_time(), Duration::from_secs(3600));
@@ -457,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_build_stored_does_not_disturb() {
+    fn settings_of_a_later_build_are_kept_and_ignored() {
         let set = [("mood", "good"), (REPLICATION_FACTOR, "7")];
         let set = set.map(|(name, value)| (name.to_owned(), value.to_owned()));
         let settings = Settings::new(BTreeMap::from(set));

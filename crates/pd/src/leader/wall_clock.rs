@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use cribwork_types::StoreId;
 
-use super::Place;
+use super::PlacementDriver;
 
 /// Minimum interval between two logged errors.
 const LOG_PERIOD: Duration = Duration::from_secs(60);
 
-impl Place {
+impl PlacementDriver {
     /// Unix time in milliseconds, even if the wall clock is wrong.
     pub(super) fn time_ms(&self) -> u64 {
         self.parts().clock.checked_ms()
@@ -21,7 +21,7 @@ impl Place {
 
     /// Records the placement leader's time in Unix milliseconds; 0 if its build does not send it. For a store without
     /// replicas, or among older builds, this is the only reading of another node's clock.
-    pub fn hear_time(&self, leader: StoreId, time_ms: u64) {
+    pub fn observe_leader_time(&self, leader: StoreId, time_ms: u64) {
         if time_ms > 0 && leader != self.parts().store {
             self.parts().clock.observe_peer(leader, time_ms);
         }
@@ -33,7 +33,7 @@ impl Place {
     }
 
     /// Checks the wall clock, and logs an error if it is wrong.
-    pub(super) fn look_at_clock(&self) {
+    pub(super) fn check_clock(&self) {
         let time = self.parts().clock.check();
         if !time.own_clock_is_wrong {
             return;

@@ -4,7 +4,7 @@ use cribwork_fuzz::{Shape, target};
 use cribwork_types::RangeId;
 
 use super::*;
-use crate::place::settings::Settings;
+use crate::leader::settings::Settings;
 
 /// Encodes a row as one fuzz input: key length, key, value.
 fn joined((key, value): Row) -> Vec<u8> {
@@ -14,7 +14,7 @@ fn joined((key, value): Row) -> Vec<u8> {
 #[test]
 fn placement_rows() {
     let info = StoreInfo { id: StoreId(7), address: "a:1".into(), ..StoreInfo::default() };
-    let point = ServicePoint { service: "backup".into(), expires_ms: 5, safe_point: 6 };
+    let point = ServiceSafePoint { service: "backup".into(), expires_ms: 5, safe_point: 6 };
     let descriptor = RangeDescriptor { id: RangeId(3), ..RangeDescriptor::default() };
     let set = [("replication_factor", "5"), ("repair_after", "90s"), ("of a later build", "on")];
     let set = set.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
@@ -31,7 +31,7 @@ fn placement_rows() {
         safe_point(4),
         service(&point),
         store(&info),
-        newcomer(StoreId(7), 99),
+        registration(StoreId(7), 99),
         features(FeatureLevel(1)),
         range(&descriptor),
         settings(&set),

@@ -9,15 +9,15 @@ use cribwork_multiraft::{
     MultiRaft, MultiRaftMetrics, MultiRaftOptions, NoObserver, NodeParts, Sender,
 };
 use cribwork_placement::{BootstrapPlan, PlannedStore};
-use cribwork_proto::cribwork::admin::{HeartbeatRequest, RangeReport};
+use cribwork_proto::cribwork::admin::{HeartbeatRequest, HeartbeatResponse, RangeReport};
+use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
+use cribwork_runtime::{TokioRuntime, tokio_runtime};
 use cribwork_transport::{Class, Message, SendError, TcpConnector};
 use cribwork_types::{ClusterId, FeatureLevel, RangeDescriptor, Runtime, StoreId};
 use prometheus_client::registry::Registry;
 
-use crate::pd::PdService;
-use crate::place::{Place, PlaceMetrics, PlaceParts};
-use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
-use cribwork_runtime::{TokioRuntime, tokio_runtime};
+use crate::api::PdService;
+use crate::leader::{PlacementDriver, PlacementDriverParts, PlacementMetrics};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(77);
 struct NoWire;
@@ -46,7 +46,7 @@ fn plan(ranges: u32, address: SocketAddr) -> BootstrapPlan {
 }
 
 /// Opens the Raft groups of `store`, as a node does.
-pub(crate) fn open_groups(
+pub(crate) fn open_multi_raft(
     engine: &Arc<MemoryEngine>,
     store: StoreId,
     runtime: &Arc<dyn Runtime>,
@@ -74,15 +74,15 @@ fn silent() -> TcpListener {
 }
 
 /// One incarnation of a node.
-pub(crate) struct Life {
+pub(crate) struct TestNode {
     runtime: tokio::runtime::Runtime,
     engine: Arc<MemoryEngine>,
-    pub(crate) place: Place,
+    pub(crate) driver: PlacementDriver,
     pub(crate) plan: BootstrapPlan,
     silent: TcpListener,
 }
 
-impl Life {
+impl TestNode {
     /// The node that holds the placement group, on an empty store.
     pub(crate) fn first(ranges: u32) -> Self {
         Self::of(StoreId(1), ranges)
@@ -104,13 +104,13 @@ impl Life {
         let runtime = tokio_runtime(2).unwrap();
         let _entered = runtime.enter();
         let clock: Arc<dyn Runtime> = Arc::new(TokioRuntime::new(runtime.handle().clone()));
-        let multi = open_groups(&engine, store, &clock);
+        let multi = open_multi_raft(&engine, store, &clock);
         multi.start(Arc::new(NoWire));
         if plan.placement.replica_on(store).is_some() {
             let (group, leader) = (plan.placement.clone(), plan.placement.replicas[0]);
             runtime.block_on(multi.create_range(group, leader)).unwrap();
         }
-        let place = Place::new(PlaceParts {
+        let driver = PlacementDriver::new(PlacementDriverParts {
             store,
             cluster: CLUSTER,
             plan: plan.clone(),
@@ -119,10 +119,10 @@ impl Life {
             clock: Arc::new(HybridClock::new(clock.clone())),
             addresses: Arc::new(AddressBook::from_plan(&plan)),
             peers: Arc::new(PeerClients::new(Arc::new(TcpConnector), clock)),
-            metrics: PlaceMetrics::register(&mut Registry::default()),
+            metrics: PlacementMetrics::register(&mut Registry::default()),
         });
         drop(_entered);
-        Self { runtime, engine, place, plan, silent }
+        Self { runtime, engine, driver, plan, silent }
     }
 
     /// Simulates a power failure, and returns the next incarnation.
@@ -133,30 +133,35 @@ impl Life {
     }
 
     pub(crate) fn pd(&self) -> PdService {
-        PdService::new(self.place.clone())
+        PdService::new(self.driver.clone())
     }
 
     /// Waits for `future`, 20 seconds at most.
     pub(crate) fn wait<T>(&self, future: impl Future<Output = T>) -> T {
-        let limited = self
+        let result = self
             .runtime
             .block_on(async { tokio::time::timeout(Duration::from_secs(20), future).await });
-        limited.expect("timed out")
+        result.expect("timed out")
     }
 
     /// Sends a heartbeat from `store`, which leads the given ranges in the given terms.
-    pub(crate) fn beat(&self, store: u64, full: bool, led: &[(RangeDescriptor, u64)]) -> Beat {
-        self.beat_syncing(store, full, led, None)
+    pub(crate) fn heartbeat(
+        &self,
+        store: u64,
+        full: bool,
+        led: &[(RangeDescriptor, u64)],
+    ) -> HeartbeatResponse {
+        self.heartbeat_with_sync(store, full, led, None)
     }
 
     /// Sends a heartbeat that also reports a disk sync time.
-    pub(crate) fn beat_syncing(
+    pub(crate) fn heartbeat_with_sync(
         &self,
         store: u64,
         full: bool,
         led: &[(RangeDescriptor, u64)],
         sync_ms: Option<u64>,
-    ) -> Beat {
+    ) -> HeartbeatResponse {
         let report = |(range, term): &(RangeDescriptor, u64)| RangeReport {
             descriptor: range.encode(),
             leader_replica: range.replica_on(StoreId(store)).unwrap().id.get(),
@@ -179,17 +184,17 @@ impl Life {
             feature_level: FeatureLevel::OWN.0,
             ..HeartbeatRequest::default()
         };
-        self.wait(self.place.heartbeat(request)).unwrap()
+        self.wait(self.driver.heartbeat(request)).unwrap()
     }
 }
 
-impl Life {
+impl TestNode {
     /// Sends a heartbeat from a store of the bootstrap plan that runs another build.
-    pub(crate) fn beat_of_build(
+    pub(crate) fn heartbeat_of_build(
         &self,
         store: u64,
         level: FeatureLevel,
-    ) -> Result<Beat, ServerError> {
+    ) -> Result<HeartbeatResponse, ServerError> {
         let planned = &self.plan.stores[store as usize - 1];
         let request = HeartbeatRequest {
             cluster_id: CLUSTER.get(),
@@ -199,12 +204,12 @@ impl Life {
             feature_level: level.0,
             ..HeartbeatRequest::default()
         };
-        self.wait(self.place.heartbeat(request))
+        self.wait(self.driver.heartbeat(request))
     }
 
     /// Sends a heartbeat from a store that joined later. Its disk is nearly full, so that nothing moves there except on
     /// request.
-    pub(crate) fn beat_of(&self, store: u64, address: &str) -> Beat {
+    pub(crate) fn heartbeat_of(&self, store: u64, address: &str) -> HeartbeatResponse {
         let request = HeartbeatRequest {
             cluster_id: CLUSTER.get(),
             store,
@@ -215,11 +220,9 @@ impl Life {
             feature_level: FeatureLevel::OWN.0,
             ..HeartbeatRequest::default()
         };
-        self.wait(self.place.heartbeat(request)).unwrap()
+        self.wait(self.driver.heartbeat(request)).unwrap()
     }
 }
-
-pub(crate) type Beat = cribwork_proto::cribwork::admin::HeartbeatResponse;
 
 /// Polls until `condition` holds, for at most 10 seconds.
 pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {

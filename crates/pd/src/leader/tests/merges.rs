@@ -2,44 +2,45 @@
 
 use cribwork_proto::cribwork::admin::MergeRequest;
 
-use super::harness::{Life, eventually};
-use crate::place::rows::MergeState;
+use super::harness::{TestNode, eventually};
+use crate::leader::meta_storage::MergeState;
 
 /// Sends heartbeats from all stores. Store 1 leads all ranges.
-fn all_beat(life: &Life) {
-    let led: Vec<_> = life.plan.ranges.iter().map(|range| (range.clone(), 1)).collect();
-    life.beat(1, true, &led);
-    life.beat(2, true, &[]);
-    life.beat(3, true, &[]);
+fn heartbeat_all(node: &TestNode) {
+    let led: Vec<_> = node.plan.ranges.iter().map(|range| (range.clone(), 1)).collect();
+    node.heartbeat(1, true, &led);
+    node.heartbeat(2, true, &[]);
+    node.heartbeat(3, true, &[]);
 }
 
-fn states(life: &Life) -> Vec<MergeState> {
-    let states =
-        |lead: &mut crate::place::lead::Lead| lead.merges.values().map(|row| row.state).collect();
-    life.place.with_lead(states).unwrap_or_default()
+fn states(node: &TestNode) -> Vec<MergeState> {
+    let states = |state: &mut crate::leader::state::LeaderState| {
+        state.merges.values().map(|row| row.state).collect()
+    };
+    node.driver.with_state(states).unwrap_or_default()
 }
 
 #[test]
 fn a_merge_that_was_begun_is_driven_by_the_next_leader() {
-    let life = Life::first(2);
-    all_beat(&life);
-    let begun = life.place.merge(&MergeRequest { range: 1, watched: 0 }).unwrap();
+    let node = TestNode::first(2);
+    heartbeat_all(&node);
+    let begun = node.driver.merge(&MergeRequest { range: 1, watched: 0 }).unwrap();
     assert!(!begun.done && begun.other_range == 2, "{begun:?}");
     eventually("its row", || {
-        all_beat(&life);
-        states(&life) == [MergeState::Preparing]
+        heartbeat_all(&node);
+        states(&node) == [MergeState::Preparing]
     });
     // The row was applied, so it survives a power failure.
-    let life = life.crash();
+    let node = node.crash();
     eventually("the row again", || {
-        all_beat(&life);
-        !states(&life).is_empty()
+        heartbeat_all(&node);
+        !states(&node).is_empty()
     });
     // The next leader gets no response either, and rolls the merge back.
     eventually("the decision", || {
-        all_beat(&life);
-        states(&life) == [MergeState::Abandoned]
+        heartbeat_all(&node);
+        states(&node) == [MergeState::Abandoned]
     });
-    let life = life.crash();
-    eventually("the decision once more", || states(&life) == [MergeState::Abandoned]);
+    let node = node.crash();
+    eventually("the decision once more", || states(&node) == [MergeState::Abandoned]);
 }

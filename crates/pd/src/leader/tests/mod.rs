@@ -1,10 +1,10 @@
 //! Tests of one node's placement driver, including restarts.
 
+mod admin_ops;
+mod deadlock;
 mod features;
 pub(crate) mod harness;
 mod heartbeats;
 mod labels;
 mod merges;
-mod admin_ops;
-mod deadlock;
 mod tables;

@@ -1,0 +1,158 @@
+//! `cribwork explain`: the recent decisions about a range or store, and what each scheduler would do now.
+
+use std::time::Duration;
+
+use cribwork_placement::{
+    Candidate, Decision, SCATTER, explain_range, explain_store, heal, placement_members,
+};
+use cribwork_proto::cribwork::admin::{CandidateInfo, DecisionInfo, ExplainResponse};
+use cribwork_rpc::ServerError;
+use cribwork_types::{RangeId, StoreId};
+
+use super::PlacementDriver;
+use super::state::{LeaderState, RunningOperator};
+
+/// The scheduler name under which `explain` shows when this leader's history begins.
+const LEADERSHIP: &str = "placement";
+
+impl PlacementDriver {
+    /// The recent decisions about a range, and each scheduler's current assessment of it.
+    pub fn explain_range(&self, range: RangeId) -> Result<ExplainResponse, ServerError> {
+        let (now, wall_ms) = (self.parts().runtime.now(), self.parts().runtime.wall_ms());
+        let decisions = self.with_state(|state| {
+            let (view, policy) = state.scheduler_inputs(now);
+            let record = state.history.iter().filter(|record| record.concerns(range));
+            let mut decisions = vec![state.about_history(self.parts().store, now, wall_ms)];
+            decisions.extend(record.map(|record| decision(record.at_ms, &record.decision)));
+            decisions.extend(
+                state.in_flight(wall_ms, |it| it.operator.ranges().any(|other| other == range)),
+            );
+            let thoughts = match (&state.group, range) {
+                (Some(group), RangeId::PLACEMENT) => {
+                    vec![placement_members(&view, group, &policy)]
+                }
+                _ => explain_range(&view, &policy, range),
+            };
+            let known = !thoughts.is_empty();
+            decisions.extend(thoughts.iter().map(|it| decision(wall_ms, it)));
+            if range != RangeId::PLACEMENT {
+                decisions.push(state.about_size(range, wall_ms));
+                decisions.push(state.about_load(range, wall_ms));
+            }
+            if let Some(found) = state.inconsistent.get(&range) {
+                let replaces = state.settings.replaces_inconsistent();
+                decisions.push(decision(wall_ms, &heal(&view, &policy, found, replaces)));
+            }
+            if state.scattering.moves(range) {
+                let summary =
+                    "is being scattered: the balance schedulers skip it until that is done";
+                decisions.push(about(SCATTER, format!("range {range}: {summary}"), wall_ms));
+            }
+            known.then_some(decisions)
+        })?;
+        let decisions = decisions.ok_or_else(|| ServerError::NotFound(format!("range {range}")))?;
+        Ok(ExplainResponse { subject: format!("range {range}"), decisions })
+    }
+
+    /// The recent decisions that involve a store, and each scheduler's current assessment of it.
+    pub(crate) fn explain_store(&self, store: StoreId) -> Result<ExplainResponse, ServerError> {
+        let (now, wall_ms) = (self.parts().runtime.now(), self.parts().runtime.wall_ms());
+        let decisions = self.with_state(|state| {
+            let (view, policy) = state.scheduler_inputs(now);
+            let record = state.history.iter().filter(|record| record.stores.contains(&store));
+            let mut decisions = vec![state.about_history(self.parts().store, now, wall_ms)];
+            decisions.extend(record.map(|record| decision(record.at_ms, &record.decision)));
+            decisions.extend(state.in_flight(wall_ms, |it| it.stores.contains(&store)));
+            let notes = explain_store(&view, &policy, state.group.as_ref(), store);
+            let known = !notes.is_empty();
+            decisions.extend(notes.into_iter().map(|note| DecisionInfo {
+                time_ms: wall_ms,
+                scheduler: note.scheduler.to_owned(),
+                summary: note.summary,
+                ..DecisionInfo::default()
+            }));
+            known.then_some(decisions)
+        })?;
+        let decisions = decisions.ok_or_else(|| ServerError::NotFound(format!("store {store}")))?;
+        Ok(ExplainResponse { subject: format!("store {store}"), decisions })
+    }
+}
+
+impl LeaderState {
+    /// States when the history begins. It is in the memory of `leader`, which is this store, and nowhere else.
+    fn about_history(&self, leader: StoreId, now: Duration, wall_ms: u64) -> DecisionInfo {
+        let age = now.saturating_sub(self.took_over_at).as_millis() as u64;
+        let summary =
+            format!("store {leader} became the placement leader: earlier decisions are not known");
+        about(LEADERSHIP, summary, wall_ms.saturating_sub(age))
+    }
+
+    /// Explains whether a range will be split by size.
+    fn about_size(&self, range: RangeId, wall_ms: u64) -> DecisionInfo {
+        let limit = self.settings.split_size_bytes();
+        let size = self.sizes.get(&range).copied().unwrap_or_default();
+        let summary = match self.unsplittable_by_size.get(&range) {
+            _ if size <= limit => format!("not split: {size} bytes, threshold {limit}"),
+            None => format!("its leader will split it: {size} bytes, threshold {limit}"),
+            Some(why) => format!("not split despite {size} bytes, threshold {limit}: {why}"),
+        };
+        about("split", summary, wall_ms)
+    }
+
+    /// Explains whether a range will be split by load.
+    fn about_load(&self, range: RangeId, wall_ms: u64) -> DecisionInfo {
+        let load = self.loads.get(&range).copied().unwrap_or_default();
+        let summary = match (self.settings.split_load(), self.unsplittable_by_load.get(&range)) {
+            (0, _) => format!("not split: {load} requests/s, but load-based splits are off"),
+            (limit, Some(why)) => {
+                format!("not split despite more than {limit} requests/s: {why}")
+            }
+            (limit, None) if load > limit => {
+                format!(
+                    "its leader will split it if the load persists: {load} requests/s, threshold {limit}"
+                )
+            }
+            (limit, None) => format!("not split: {load} requests/s, threshold {limit}"),
+        };
+        about("load-split", summary, wall_ms)
+    }
+
+    /// The running operators, formatted as decisions.
+    fn in_flight(
+        &self,
+        wall_ms: u64,
+        concerns: impl Fn(&RunningOperator) -> bool,
+    ) -> Vec<DecisionInfo> {
+        let running = self.operators.iter().filter(|running| concerns(running));
+        let info = |running: &RunningOperator| DecisionInfo {
+            time_ms: wall_ms,
+            scheduler: running.scheduler.to_owned(),
+            summary: format!(
+                "range {}: in progress: {}",
+                running.operator.range(),
+                running.last_step
+            ),
+            ..DecisionInfo::default()
+        };
+        running.map(info).collect()
+    }
+}
+
+fn about(scheduler: &str, summary: String, time_ms: u64) -> DecisionInfo {
+    DecisionInfo { time_ms, scheduler: scheduler.to_owned(), summary, ..DecisionInfo::default() }
+}
+
+fn decision(time_ms: u64, decision: &Decision) -> DecisionInfo {
+    let candidate = |candidate: &Candidate| CandidateInfo {
+        store: candidate.store.get(),
+        score: candidate.score,
+        rejected_because: candidate.rejected_because.clone().unwrap_or_default(),
+    };
+    DecisionInfo {
+        time_ms,
+        scheduler: decision.scheduler.to_owned(),
+        chosen_store: decision.chosen.map_or(0, StoreId::get),
+        candidates: decision.candidates.iter().map(candidate).collect(),
+        summary: decision.summary.clone(),
+    }
+}
