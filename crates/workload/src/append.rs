@@ -1,12 +1,12 @@
-//! Append: transactions read lists and append to them, and everything is written down as a [`History`].
+//! The list-append workload: transactions read lists and append to them, and are recorded in a [`History`].
 //!
-//! Keys: `"wapp" ++ spread u32 ++ run u64 ++ list u32 ++ generation u32`. A list is one value. The run is a
-//! timestamp of the cluster, so that every list is empty at first; every element is unique. Few lists are hot, as the
-//! keys of YCSB are. Since a read gives a whole list, lists must not grow for ever: after some steps on one, all
-//! workers go on to its next generation.
+//! Keys: `"wapp" ++ spread u32 ++ run u64 ++ list u32 ++ generation u32`. A list is one value. `run` is a cluster
+//! timestamp, so every list starts empty. Every element is unique. Lists are chosen with YCSB's zipfian distribution,
+//! so a few are hot. A read returns a whole list, so lists must stay short: after a fixed number of steps on one, all
+//! workers move to its next generation.
 //!
-//! After the load every list is read once more, and the checkers `append` (the isolation asked for, in real
-//! time) and `acknowledged` of [`cribwork_checker`] judge the whole history.
+//! After the load, every list is read once more. The `append` checker (the requested isolation level, with real-time
+//! order) and the `acknowledged` checker of [`cribwork_checker`] then check the whole history.
 
 mod scribe;
 
@@ -31,15 +31,15 @@ use crate::{CommonOptions, WorkloadError};
 const NAME: &str = "append";
 const TAG: [u8; 4] = *b"wapp";
 const KEYS_MAX: u32 = 100_000;
-/// Steps on a list after which its next generation begins.
+/// Number of steps on a list before its next generation starts.
 const GENERATION_LENGTH: u32 = 150;
 
-/// What append can be told.
+/// Options of the append workload.
 #[derive(Clone, Debug)]
 pub struct AppendOptions {
-    /// What every workload can be told.
+    /// Options of every workload.
     pub common: CommonOptions,
-    /// Number of lists in use at a time. Few make conflicts.
+    /// Number of lists in use at a time. Fewer lists cause more conflicts.
     pub keys: u32,
     /// Mode and isolation.
     pub transaction: TransactionOptions,
@@ -59,15 +59,15 @@ struct Lists {
     space: KeySpace,
     run: Timestamp,
     keys: u32,
-    /// Which of them are hot.
+    /// Chooses a list.
     zipfian: Zipfian,
     terms: TransactionOptions,
-    /// For each list the steps of all workers so far.
+    /// For each list, the number of steps that all workers have started on it.
     begun: Vec<AtomicU32>,
 }
 
 impl Lists {
-    /// `keys` is not zero.
+    /// `keys` must not be zero.
     fn new(space: KeySpace, run: Timestamp, keys: u32, terms: TransactionOptions) -> Self {
         let begun = (0..keys).map(|_| AtomicU32::new(0)).collect();
         Self { space, run, keys, zipfian: Zipfian::new(keys), terms, begun }
@@ -85,7 +85,7 @@ impl Lists {
         self.space.slot(spread_evenly(list, self.keys))
     }
 
-    /// The key of a list for a step that begins now.
+    /// Counts a new step on a list and returns the key of its current generation.
     fn begin(&self, list: u32) -> Bytes {
         let steps = self.begun[list as usize].fetch_add(1, Ordering::Relaxed);
         self.key(list, steps / GENERATION_LENGTH)
@@ -102,10 +102,10 @@ impl Lists {
     }
 }
 
-/// Loads the lists for the time asked for, reads them once more, and judges what happened.
+/// Runs the append workload for the configured duration, reads every list once more, and checks the history.
 ///
 /// # Errors
-/// [`WorkloadError`] if the load could not be run at all. What the checkers found is in the report.
+/// [`WorkloadError`] if the workload could not run. The checkers' findings are in the report.
 pub async fn run_append(
     client: &Client,
     runtime: &Arc<dyn Runtime>,
@@ -119,7 +119,7 @@ pub async fn run_append(
     let terms = options.transaction;
     let lists = Arc::new(Lists::new(space, run, options.keys, terms));
     let seed = options.common.seed.unwrap_or_else(|| runtime.random_u64());
-    tracing::info!(seed, %run, "append begins");
+    tracing::info!(seed, %run, "starting the append workload");
     let clock_zero = clock_zero_unix_ms(runtime);
 
     let scribes = (0..options.common.workers)
@@ -127,7 +127,7 @@ pub async fn run_append(
         .collect();
     let (scribes, summary) = drive(NAME, runtime, &options.common, space.slots(), scribes).await?;
     let mut operations: Vec<_> = scribes.into_iter().flat_map(Scribe::into_record).collect();
-    tracing::info!(operations = operations.len(), "the load is over; reading every list");
+    tracing::info!(operations = operations.len(), "load finished; reading every list");
     let reads = lists.all().into_iter().map(Reading);
     operations.extend(read_finally(client, runtime, terms, options.common.workers, reads).await);
     let history = history_of(operations)?;
@@ -148,7 +148,7 @@ mod tests {
         let begun: Vec<_> = (0..=GENERATION_LENGTH).map(|_| lists.begin(1)).collect();
         let length = GENERATION_LENGTH as usize;
         assert_eq!((&begun[0], &begun[length - 1]), (&lists.key(1, 0), &lists.key(1, 0)));
-        assert_eq!(begun[length], lists.key(1, 1), "the hot one goes on");
+        assert_eq!(begun[length], lists.key(1, 1), "the hot list starts a new generation");
         assert_eq!(lists.all(), [lists.key(0, 0), lists.key(1, 0), lists.key(1, 1)]);
         assert_eq!((lists.slot(0), lists.slot(1)), (0, 2));
     }

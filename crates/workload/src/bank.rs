@@ -1,14 +1,13 @@
-//! Bank: money moves between accounts, each transfer one transaction, and none may appear or vanish.
+//! The bank workload: each transaction transfers money between two accounts, and the total must never change.
 //!
-//! With receipts on, every attempt of a transfer writes a receipt with a name of its own in the same
-//! transaction, and its worker records how the attempt ended. After the load, receipts and balances
-//! are read at one timestamp and must agree with these records and with each other:
+//! With receipts on, every attempt of a transfer writes a uniquely named receipt in the same transaction, and its
+//! worker records the attempt's outcome. After the load, receipts and balances are read at one timestamp and must agree
+//! with those records and with each other:
 //!
-//! * an acknowledged attempt's receipt is there (nothing acknowledged is lost);
-//! * an attempt that certainly failed left none (nothing takes effect after "no");
-//! * the receipts, replayed from the opening balances, give the balances (transactions are atomic and
-//!   isolated);
-//! * the total is what it was, here and in every snapshot that was read during the load.
+//! * Every acknowledged attempt has a receipt (no acknowledged write is lost).
+//! * No attempt that definitely failed has one (a rejected transaction has no effect).
+//! * Replaying the receipts from the opening balances gives the final balances (transactions are atomic and isolated).
+//! * The total is unchanged, at the end and in every snapshot that was read during the load.
 
 mod audit;
 mod checker;
@@ -37,15 +36,15 @@ use crate::{CommonOptions, WorkloadError};
 const NAME: &str = "bank";
 const TAG: [u8; 4] = *b"bank";
 const ACCOUNTS_MAX: u32 = 1_000_000;
-/// Accounts opened by one transaction.
+/// Number of accounts created per transaction.
 const OPENED_AT_ONCE: u32 = 256;
-/// Transactions under way while accounts are opened.
+/// Number of concurrent transactions while accounts are created.
 const OPENING_CONCURRENCY: usize = 4;
 
-/// What bank can be told.
+/// Options of the bank workload.
 #[derive(Clone, Debug)]
 pub struct BankOptions {
-    /// What every workload can be told.
+    /// Options of every workload.
     pub common: CommonOptions,
     /// Number of accounts; each opens with the same balance.
     pub accounts: u32,
@@ -63,11 +62,11 @@ impl Default for BankOptions {
     }
 }
 
-/// Opens accounts, moves money for the time asked for, and checks.
+/// Creates the accounts, runs transfers for the configured duration, and checks the result.
 ///
 /// # Errors
-/// [`WorkloadError`] if the load could not be run at all. What the check found, and even that it
-/// could not be made, is in the report.
+/// [`WorkloadError`] if the workload could not run. The findings of the check, or the reason it could not be made, are
+/// in the report.
 pub async fn run_bank(
     client: &Client,
     runtime: &Arc<dyn Runtime>,
@@ -82,7 +81,7 @@ pub async fn run_bank(
     open_accounts(client, runtime, &ledger).await?;
 
     let seed = options.common.seed.unwrap_or_else(|| runtime.random_u64());
-    tracing::info!(seed, %run, "bank opens");
+    tracing::info!(seed, %run, "starting the bank workload");
     let tellers = (0..options.common.workers)
         .map(|worker| Teller::new(client, runtime, &ledger, options, (seed, worker)));
     let mut totals = SnapshotTotals::default();
@@ -94,7 +93,7 @@ pub async fn run_bank(
             Either::Right((never, _)) => match never {},
         }
     };
-    tracing::info!(snapshots = totals.read, "the load is over; checking");
+    tracing::info!(snapshots = totals.read, "load finished; checking the ledger");
     let records: Vec<_> = tellers.into_iter().map(Teller::into_record).collect();
     let findings = audit(client, runtime, &ledger, &records, options.receipts).await;
     let terms = options.transaction.into();
@@ -116,7 +115,7 @@ async fn open_accounts(
         .map_err(|source| WorkloadError::Setup { stage: "open accounts", source })
 }
 
-/// Opening an account twice before the load changes nothing.
+/// Creates one batch of accounts. Idempotent until the load starts.
 async fn open_some(client: &Client, ledger: &Ledger, first: u32) -> Result<(), ClientError> {
     let last = (first + OPENED_AT_ONCE).min(ledger.accounts());
     let opened = client

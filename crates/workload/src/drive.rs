@@ -1,5 +1,10 @@
-//! Runs closed-loop workers for a time: each begins its next operation when the last one is
-//! answered.
+//! The load driver. It runs closed-loop workers for a fixed time: each starts its next operation when the previous one
+//! completes.
+//!
+//! - This file: the [`Worker`] trait and the loop.
+//! - `gaps`: the longest intervals without a successful operation.
+//! - `meter`: counts and latencies, and the [`Summary`] built from them.
+//! - `progress`: the live display on stderr.
 
 use std::future::Future;
 use std::pin::pin;
@@ -16,8 +21,7 @@ use crate::meter::{Meter, Summary};
 use crate::progress::{Live, PERIOD, Progress};
 use crate::{CommonOptions, WorkloadError};
 
-/// Pause of a worker whose operation failed: an error that comes at once must not become a busy
-/// loop.
+/// Delay after a failed operation, so that immediate errors do not cause a busy loop.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
 
 /// How an operation ended.
@@ -25,26 +29,26 @@ const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
 pub(crate) enum Outcome {
     /// It succeeded.
     Done,
-    /// It failed, in words.
+    /// It failed with this message.
     Failed(String),
-    /// Nobody can say; the worker keeps count of these itself.
+    /// The outcome is unknown. The worker counts these itself.
     Unknown,
 }
 
-/// One worker. It holds whatever it records, and gets itself back at the end.
+/// A closed-loop worker. It keeps its own records, and [`drive`] returns it at the end.
 pub(crate) trait Worker: Send + 'static {
-    /// What it does next.
+    /// One operation.
     type Job: Send + 'static;
 
-    /// Chooses an operation and says which ranges it needs.
+    /// Chooses the next operation, and returns the ranges that it touches.
     fn next(&mut self) -> (Self::Job, Touched);
 
-    /// Does it, with all its retries.
+    /// Runs an operation, including its retries.
     fn run(&mut self, job: Self::Job) -> impl Future<Output = Outcome> + Send;
 }
 
-/// Runs `workers` for the duration in `options`, on `slots` own ranges; the workers come back with
-/// what they recorded.
+/// Runs `workers` for the duration in `options`, on a key space of `slots` ranges. Returns the workers, with their
+/// records, and the summary.
 ///
 /// # Errors
 /// [`WorkloadError::WorkerLost`].
@@ -63,7 +67,7 @@ pub(crate) async fn drive<W: Worker>(
         let (answer, handle) = oneshot::channel();
         let lane = Lane { runtime: runtime.clone(), gaps: gaps.clone(), live: live.clone() };
         runtime.spawn(Box::pin(async move {
-            // Nobody waits any more if the run was given up.
+            // The send fails only if the run was cancelled.
             let _ = answer.send(lane.run(worker, until).await);
         }));
         handle
@@ -94,7 +98,7 @@ async fn show_progress(
     }
 }
 
-/// What one worker runs in.
+/// The task that runs one worker.
 struct Lane {
     runtime: Arc<dyn Runtime>,
     gaps: Arc<Gaps>,
@@ -131,14 +135,14 @@ impl Lane {
     }
 }
 
-/// Growing pauses between the attempts of one operation, up to 64 ms, with jitter.
+/// Exponential backoff with jitter between the attempts of one operation, up to 64 ms.
 #[derive(Debug, Default)]
 pub(crate) struct Pauses {
     count: u32,
 }
 
 impl Pauses {
-    /// Waits a little longer than the last time.
+    /// Sleeps for the next backoff interval.
     pub(crate) async fn wait(&mut self, runtime: &dyn Runtime) {
         let full_us = 1000_u64 << self.count.min(6);
         self.count += 1;

@@ -1,12 +1,12 @@
-//! Why a workload could not be run. What it finds out about the cluster is no error but its report.
+//! Errors that prevent a workload from running. Findings about the cluster go into its report instead.
 
 use cribwork_client::ClientError;
 use cribwork_types::CodedError;
 
-/// Why a workload gave up.
+/// Why a workload could not run.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WorkloadError {
-    /// An option that cannot be right.
+    /// An option is invalid.
     #[error("{what}: {why}")]
     Invalid {
         /// The option.
@@ -17,18 +17,18 @@ pub enum WorkloadError {
     /// The cluster could not be prepared.
     #[error("{stage}: {source}")]
     Setup {
-        /// What was being done.
+        /// The setup stage that failed.
         stage: &'static str,
         /// The last failure.
         source: ClientError,
     },
-    /// A worker ended before its time: the runtime stopped, or the worker panicked.
-    #[error("a worker ended before its time")]
+    /// A worker exited early: the runtime stopped, or the worker panicked.
+    #[error("a worker exited unexpectedly")]
     WorkerLost,
-    /// The record of what was done says what cannot be.
-    #[error("the history is not one: {why}")]
+    /// The recorded history is malformed.
+    #[error("the recorded history is malformed: {why}")]
     History {
-        /// What is impossible.
+        /// What is wrong with it.
         why: String,
     },
 }
@@ -63,7 +63,7 @@ impl CodedError for WorkloadError {
             WorkloadError::Invalid { .. } => "correct the option",
             WorkloadError::Setup { source, .. } => source.hint(),
             WorkloadError::WorkerLost => "look for a panic in the log and report it",
-            WorkloadError::History { .. } => "a mistake in the workload: report it",
+            WorkloadError::History { .. } => "this is a bug in the workload; please report it",
         }
     }
 }

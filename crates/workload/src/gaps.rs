@@ -1,7 +1,8 @@
-//! The longest times without success: of the workload as a whole, and of each of its ranges.
+//! Measures unavailability: the longest interval without a successful operation, for the whole workload and for each of
+//! its ranges.
 //!
-//! A range's time runs only while some operation waits there: a range that nobody asks is not
-//! unavailable. It starts again with every success there.
+//! A range's interval runs only while an operation is waiting on it, so an idle range does not count as unavailable.
+//! Every success on the range restarts the interval.
 //!
 //! All times are [`cribwork_types::Runtime::now`].
 
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// The own ranges (by slot) that one operation needs.
+/// The slots (indexes of the workload's ranges) that one operation touches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Touched {
     first: usize,
@@ -33,11 +34,11 @@ impl Touched {
     }
 }
 
-/// One range's.
+/// The gap state of one range.
 #[derive(Debug, Default)]
 struct RangeGap {
     waiting: u32,
-    /// When the current time without success began; meaningless while nobody waits.
+    /// When the current gap started; meaningless while `waiting` is 0.
     since: Duration,
     longest: Duration,
 }
@@ -51,7 +52,7 @@ pub(crate) struct Gaps {
 }
 
 impl Gaps {
-    /// The load begins at `now`.
+    /// Creates the state for a load that starts at `now`.
     pub(crate) fn new(slots: usize, now: Duration) -> Self {
         Self {
             last_success_us: AtomicU64::new(micros(now)),
@@ -60,7 +61,7 @@ impl Gaps {
         }
     }
 
-    /// An operation begins to wait.
+    /// Records the start of an operation.
     pub(crate) fn begin(&self, touched: Touched, now: Duration) {
         for slot in touched.slots() {
             let mut range = self.ranges[slot].lock();
@@ -71,14 +72,14 @@ impl Gaps {
         }
     }
 
-    /// It is answered, or has given up.
+    /// Records that an operation has succeeded or given up.
     pub(crate) fn end(&self, touched: Touched, now: Duration, success: bool) {
         for slot in touched.slots() {
             let mut range = self.ranges[slot].lock();
             range.longest = range.longest.max(now.saturating_sub(range.since));
             range.waiting -= 1;
             if success {
-                // Not backwards: another worker may have come here first with a later time.
+                // Never move backwards: another worker may already have recorded a later time.
                 range.since = range.since.max(now);
             }
         }
@@ -89,7 +90,7 @@ impl Gaps {
         }
     }
 
-    /// The load ends at `now`: the longest time of the whole, and of any range.
+    /// Returns the longest gap overall and the longest gap of any range, for a load that ends at `now`.
     pub(crate) fn finish(&self, now: Duration) -> (Duration, Duration) {
         let last = micros(now).saturating_sub(self.last_success_us.load(Ordering::Relaxed));
         let whole = last.max(self.longest_us.load(Ordering::Relaxed));
@@ -124,8 +125,8 @@ mod tests {
             gaps.begin(touched, ms(begin));
             gaps.end(touched, ms(end), success);
         }
-        assert_eq!(gaps.finish(ms(210)).0, ms(70), "a failure ends nothing");
-        assert_eq!(gaps.finish(ms(500)).0, ms(300), "nor does the end of the run");
+        assert_eq!(gaps.finish(ms(210)).0, ms(70), "a failure does not end a gap");
+        assert_eq!(gaps.finish(ms(500)).0, ms(300), "a gap at the end of the run counts");
     }
 
     #[test]

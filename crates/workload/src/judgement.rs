@@ -1,4 +1,4 @@
-//! The report of workloads that write a history: what was measured, and what the checkers say.
+//! The report of a workload that records a history: the measurements and the checkers' verdicts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,12 +9,12 @@ use serde::Serialize;
 
 use crate::{Anomalies, Summary, Terms, Verdict, WorkloadError};
 
-/// Steps of the search for an order, for each operation of the history. One that fits takes about one.
+/// The search budget per operation of the history. A correct history needs about one step per operation.
 const STEPS_PER_OPERATION: u64 = 50;
-/// Violations of one checker that the report tells; the history has them all.
+/// Maximum number of violations per checker in the report. The history contains all of them.
 const EVIDENCE_MAX: usize = 5;
 
-/// Nanoseconds of a history. 64 bits hold 584 years.
+/// Converts a time to the nanoseconds of a history. 64 bits hold 584 years.
 pub(crate) fn nanos(now: Duration) -> u64 {
     now.as_nanos() as u64
 }
@@ -24,7 +24,7 @@ pub(crate) fn clock_zero_unix_ms(runtime: &Arc<dyn Runtime>) -> i64 {
     runtime.wall_ms() as i64 - runtime.now().as_millis() as i64
 }
 
-/// The history of what all workers did.
+/// Merges the operations of all workers into a history.
 ///
 /// # Errors
 /// [`WorkloadError::History`].
@@ -33,20 +33,20 @@ pub(crate) fn history_of(mut operations: Vec<Operation>) -> Result<History, Work
     History::try_from(operations).map_err(|error| WorkloadError::History { why: error.to_string() })
 }
 
-/// Budgets that fit the history.
+/// Checker options with a search budget that scales with the history.
 pub(crate) fn checker_options(history: &History) -> Options {
     let defaults = Options::default();
     let steps_max = defaults.steps_max.max(history.len() as u64 * STEPS_PER_OPERATION);
     Options { steps_max, ..defaults }
 }
 
-/// The result of a run whose history was checked. As JSON, the evidence is there only if there is some.
+/// The result of a run whose history was checked. The JSON form omits `evidence` if it is empty.
 #[derive(Clone, Debug, Serialize)]
 pub struct HistoryReport {
-    /// What every workload reports.
+    /// The measurements that every workload reports.
     #[serde(flatten)]
     pub summary: Summary,
-    /// On which terms transactions ran; absent if there were none.
+    /// The mode and isolation level; absent if the workload uses no transactions.
     #[serde(flatten)]
     pub terms: Option<Terms>,
     /// Unix time in milliseconds of the instant from which the times of the history count.
@@ -55,17 +55,17 @@ pub struct HistoryReport {
     pub operations: u64,
     /// Operations of unknown outcome.
     pub unknown: u64,
-    /// What the transactions of `workload skew` did to each other; absent for others.
+    /// The anomalies that `workload skew` found; absent for other workloads.
     #[serde(flatten)]
     pub anomalies: Option<Anomalies>,
     /// What each checker found.
     pub verdicts: Vec<CheckerVerdict>,
     /// True if the verdict is [`Verdict::Holds`].
     pub ok: bool,
-    /// Violations, or why nothing is proved, in words.
+    /// Descriptions of the violations, or of why the result is inconclusive.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub evidence: Vec<String>,
-    /// What the run proves.
+    /// The overall result.
     #[serde(skip)]
     pub verdict: Verdict,
 }
@@ -75,11 +75,11 @@ pub struct HistoryReport {
 pub struct CheckerVerdict {
     /// Name of the checker.
     pub checker: &'static str,
-    /// Items it judged.
+    /// Number of items checked.
     pub checked: u64,
-    /// Things that must not be.
+    /// Number of violations found.
     pub violations: u64,
-    /// Whether it gave up.
+    /// Whether the checker ran out of search budget.
     pub exhausted: bool,
 }
 
@@ -134,14 +134,13 @@ fn judge(summary: &Summary, verdicts: &[Checked]) -> (Verdict, Vec<String>) {
         return (Verdict::Violated, evidence);
     }
     if summary.ops == 0 {
-        evidence.push("no operation was acknowledged: nothing is proved".to_owned());
+        evidence.push("no operation was acknowledged".to_owned());
     }
     for verdict in verdicts {
         if verdict.exhausted {
-            evidence
-                .push(format!("{}: gave up before it had searched everything", verdict.checker));
+            evidence.push(format!("{}: ran out of search budget", verdict.checker));
         } else if verdict.checked == 0 {
-            evidence.push(format!("{}: had nothing to judge", verdict.checker));
+            evidence.push(format!("{}: had nothing to check", verdict.checker));
         }
     }
     match evidence.is_empty() {

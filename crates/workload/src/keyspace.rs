@@ -1,6 +1,6 @@
-//! The keys of one workload: a 4-byte tag, a 4-byte big-endian spread number, and the rest. The
-//! tag keeps workloads apart; the spread number says which of the workload's own ranges a key lies
-//! in, so that a key's range is known without asking.
+//! The key layout of a workload: a 4-byte tag, a 4-byte big-endian spread number, and a workload-specific suffix. The
+//! tag separates workloads. The spread number determines the key's slot, the index of the workload's range that holds
+//! it, so no lookup is needed.
 
 use bytes::Bytes;
 use cribwork_router::tagged_bounds;
@@ -14,19 +14,19 @@ pub(crate) struct KeySpace {
 }
 
 impl KeySpace {
-    /// Bytes before what is the workload's own.
+    /// Length of the tag and the spread number.
     pub(crate) const PREFIX_BYTES: usize = 8;
 
     pub(crate) fn new(tag: [u8; 4], ranges: u32) -> Self {
         Self { tag, ranges: ranges.max(1) }
     }
 
-    /// Number of own ranges.
+    /// Number of ranges of this workload.
     pub(crate) fn slots(&self) -> usize {
         self.ranges as usize
     }
 
-    /// Which of the own ranges a spread number falls into: the inverse of `floor(i * 2^32 / n)`.
+    /// The slot of a spread number: the inverse of `floor(i * 2^32 / n)`.
     pub(crate) fn slot(&self, spread: u32) -> usize {
         (((u64::from(spread) + 1) * u64::from(self.ranges) - 1) >> 32) as usize
     }
@@ -39,8 +39,7 @@ impl KeySpace {
         key
     }
 
-    /// The bounds that pre-splitting makes (encoded), the first at the tag itself; none for one
-    /// range.
+    /// The encoded split bounds. The first is at the start of the tag; there are none for a single range.
     pub(crate) fn bounds(&self) -> Vec<Bytes> {
         if self.ranges == 1 {
             return Vec::new();
@@ -68,12 +67,12 @@ impl KeySpace {
     }
 }
 
-/// `floor(index * 2^32 / count)`: spreads `count` things evenly; unique for each `index < count`.
+/// `floor(index * 2^32 / count)`: spaces `count` items evenly. Unique for each `index < count`.
 pub(crate) fn spread_evenly(index: u32, count: u32) -> u32 {
     ((u64::from(index) << 32) / u64::from(count)) as u32
 }
 
-/// A number that looks random but is always the same for the same input (SplitMix64's finalizer).
+/// A deterministic hash of a number (SplitMix64's finalizer).
 pub(crate) fn scramble(number: u64) -> u64 {
     let mut z = number.wrapping_add(0x9E37_79B9_7F4A_7C15);
     z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);

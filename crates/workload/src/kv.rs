@@ -1,10 +1,10 @@
-//! Kv: reads and writes of single keys, raw or as transactions of one operation.
+//! The key-value benchmark: single-key reads and writes, raw or as one transaction per operation.
 //!
-//! Key: `"wkv_" ++ spread u32 ++ number u64`, filled up with zeros; the spread number is scrambled out of
-//! the key's number, so that neighbours, and the hot keys of a skewed choice, lie in different ranges.
+//! Keys: `"wkv_" ++ spread u32 ++ number u64`, padded with zeros. The spread number is a hash of the key's number, so
+//! consecutive keys, and the hot keys of a skewed distribution, lie in different ranges.
 //!
-//! Nothing is checked here, so a write whose answer was lost is simply made again. [`crate::ycsb`] is the same with
-//! other operations.
+//! Nothing is checked here, so a write whose response was lost is simply retried. [`super::ycsb`] uses the same code
+//! with other operation mixes.
 
 mod load;
 
@@ -28,7 +28,7 @@ use crate::{CommonOptions, Summary, WorkloadError};
 
 const NAME: &str = "kv";
 const TAG: [u8; 4] = *b"wkv_";
-/// Tag, spread number and number.
+/// The length of the tag, the spread number and the key number.
 const KEY_BYTES_MIN: u32 = 16;
 const KEYS_MAX: u32 = 100_000_000;
 
@@ -38,34 +38,34 @@ pub enum Api {
     /// Single keys without transactions.
     #[default]
     Raw,
-    /// One transaction an operation.
+    /// One transaction per operation.
     Txn,
 }
 
 /// How keys are chosen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Distribution {
-    /// Each as likely as any other.
+    /// All keys are equally likely.
     #[default]
     Uniform,
-    /// Few keys are hot, as in YCSB.
+    /// A few keys are hot, as in YCSB.
     Zipfian,
-    /// The keys that were inserted last are hot, as in YCSB.
+    /// The most recently inserted keys are hot, as in YCSB.
     Latest,
 }
 
-/// What kv can be told.
+/// Options of the kv workload.
 #[derive(Clone, Debug)]
 pub struct KvOptions {
-    /// What every workload can be told.
+    /// Options of every workload.
     pub common: CommonOptions,
-    /// Raw or transactions.
+    /// The API to use.
     pub api: Api,
-    /// Operations that read, of 100.
+    /// Percentage of operations that are reads.
     pub read_percent: u32,
-    /// Bytes of a key.
+    /// Size of a key in bytes.
     pub key_bytes: u32,
-    /// Bytes of a value.
+    /// Size of a value in bytes.
     pub value_bytes: u32,
     /// Number of keys.
     pub keys: u32,
@@ -74,7 +74,7 @@ pub struct KvOptions {
 }
 
 impl Default for KvOptions {
-    /// Raw writes of 128 bytes to 100000 keys of 16 bytes, chosen evenly.
+    /// Raw writes of 128 bytes to 100000 keys of 16 bytes, chosen uniformly.
     fn default() -> Self {
         Self {
             common: CommonOptions::default(),
@@ -101,7 +101,7 @@ impl KvOptions {
 /// The result of a run.
 #[derive(Clone, Debug, Serialize)]
 pub struct KvReport {
-    /// What every workload reports.
+    /// The measurements that every workload reports.
     #[serde(flatten)]
     pub summary: Summary,
 }
@@ -111,11 +111,11 @@ pub struct KvReport {
 struct Table {
     space: KeySpace,
     key_bytes: usize,
-    /// Those that are there before the load.
+    /// Number of keys before the load.
     keys: u32,
-    /// The next one to insert.
+    /// The number of the next key to insert.
     next: AtomicU32,
-    /// One more than the highest that was inserted. One below it may yet be on its way.
+    /// One more than the highest inserted key number. Inserts of lower numbers may still be in flight.
     end: AtomicU32,
 }
 
@@ -129,7 +129,7 @@ impl Table {
         self.end.fetch_max(number.saturating_add(1), Ordering::Relaxed);
     }
 
-    /// All keys from this one on.
+    /// The span from this key to the end of the table.
     fn span_from(&self, number: u32) -> KeyRange {
         KeyRange { start: self.key(number), end: self.space.end() }
     }
@@ -150,10 +150,10 @@ impl Table {
     }
 }
 
-/// Writes all keys first if there will be reads, then reads and writes for the time asked for.
+/// Preloads all keys if the mix has reads, then reads and writes for the configured duration.
 ///
 /// # Errors
-/// [`WorkloadError`] if the load could not be run.
+/// [`WorkloadError`] if the workload could not run.
 pub async fn run_kv(
     client: &Client,
     runtime: &Arc<dyn Runtime>,
@@ -164,10 +164,10 @@ pub async fn run_kv(
     Ok(KvReport { summary })
 }
 
-/// Does what `mix` says to the keys under a tag; `options.read_percent` does not count.
+/// Runs `mix` on the keys under a tag. `mix` replaces `options.read_percent`.
 ///
 /// # Errors
-/// [`WorkloadError`] if the load could not be run.
+/// [`WorkloadError`] if the workload could not run.
 pub(crate) async fn load_table(
     client: &Client,
     runtime: &Arc<dyn Runtime>,
@@ -180,7 +180,7 @@ pub(crate) async fn load_table(
     prepare(client, runtime, &space).await?;
     let table = Arc::new(Table::new(space, options.key_bytes, options.keys));
     let seed = options.common.seed.unwrap_or_else(|| runtime.random_u64());
-    tracing::info!(seed, name, "the load begins");
+    tracing::info!(seed, name, "starting the workload");
     if mix != Mix::default() {
         eprintln!("{name}: writing {} keys", options.keys);
         preload(client, runtime, &table, options, seed).await?;

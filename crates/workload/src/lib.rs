@@ -1,18 +1,20 @@
-//! Workloads: programs that load a cluster and, where they can, prove that it kept its promises.
+//! Workloads that put load on a cluster, measure it and, where possible, check its guarantees.
 //!
-//! * [`run_bank`] moves money between accounts in transactions, and afterwards holds every answer
-//!   that it got against what the cluster stores.
-//! * [`run_register`] reads, writes, deletes and swaps single keys, and has the history of it checked.
-//! * [`run_append`] appends to lists in transactions, and has their isolation checked.
-//! * [`run_skew`] has transactions decide by what others change, which only serializability forbids.
-//! * [`run_kv`] reads and writes single keys in a closed loop and measures; [`run_ycsb`] does so with the mixes that
-//!   other stores are measured with.
+//! * [`run_bank`] transfers money between accounts in transactions, then checks every response against the stored data.
+//! * [`run_register`] reads, writes, deletes and compare-and-swaps single keys, and checks linearizability.
+//! * [`run_append`] appends to lists in transactions, and checks their isolation.
+//! * [`run_skew`] provokes the anomalies that snapshot isolation allows and serializability forbids.
+//! * [`run_kv`] benchmarks single-key reads and writes in a closed loop; [`run_ycsb`] does so with the YCSB mixes.
 //!
-//! Data flow of all: `setup` splits the workload's own keys into ranges; `drive` runs the workers
-//! against the clock and fills a [`Summary`] from their `meter`s and the shared `gaps`; bank's
-//! `checker` then compares the outcomes that the workers recorded with one scan of the data.
+//! Modules, lowest first. Each imports only from those before it:
 //!
-//! Clock and tasks come from the [`cribwork_types::Runtime`] of the caller, choices from a seed.
+//! * `error`, `options`, `keyspace`, `zipfian`, `retry`: what all workloads share.
+//! * `setup`: splits a workload's keys into ranges before the load.
+//! * `drive/`: runs the workers for a fixed time and produces a [`Summary`].
+//! * `history/`: records operations and turns the checkers' verdicts into a report.
+//! * `workloads/`: the six workloads.
+//!
+//! Time and tasks come from the caller's [`cribwork_types::Runtime`], and random choices from a seed.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]

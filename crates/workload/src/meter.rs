@@ -1,11 +1,11 @@
-//! What is measured: by each worker alone ([`Meter`]), and put together at the end ([`Summary`]).
+//! Counts and latencies: collected per worker in a [`Meter`], and merged into a [`Summary`] at the end.
 
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-/// Longest latency that is told apart, microseconds; longer ones count as this.
+/// The upper bound of the latency histogram, in microseconds. Longer latencies are clamped to it.
 const LATENCY_MAX_US: u64 = 600_000_000;
 
 /// One worker's measurements.
@@ -32,42 +32,41 @@ impl Meter {
     }
 }
 
-/// What every workload reports.
+/// The measurements that every workload reports.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Summary {
     /// Name of the workload.
     pub workload: &'static str,
     /// Number of workers.
     pub workers: u32,
-    /// Load time in seconds, without set-up and check.
+    /// Duration of the load in seconds, excluding setup and checking.
     pub duration_s: f64,
     /// Operations that succeeded.
     pub ops: u64,
-    /// Of them in a second.
+    /// Successful operations per second.
     pub ops_per_s: f64,
-    /// Operations that failed for another reason than an unknown outcome.
+    /// Operations that failed, not counting those with an unknown outcome.
     pub errors: u64,
-    /// Median latency of a successful operation, retries included, milliseconds.
+    /// Median latency of successful operations in milliseconds, including retries.
     pub p50_ms: f64,
-    /// 95 % took at most so long.
+    /// 95th percentile latency.
     pub p95_ms: f64,
-    /// 99 % took at most so long.
+    /// 99th percentile latency.
     pub p99_ms: f64,
-    /// The slowest.
+    /// Maximum latency.
     pub max_ms: f64,
-    /// Longest time in which no operation succeeded.
+    /// Longest interval in which no operation succeeded.
     pub max_gap_ms: f64,
-    /// Over the workload's own ranges, the longest time in which an operation waited there and none
-    /// succeeded.
+    /// Longest interval in which operations were waiting on one of the workload's ranges and none succeeded there.
     pub max_range_gap_ms: f64,
-    /// Successful operations of the worker that had fewest.
+    /// The lowest number of successful operations of any worker.
     pub worker_ops_min: u64,
-    /// Successful operations of a worker on average.
+    /// The mean number of successful operations per worker.
     pub worker_ops_mean: f64,
 }
 
 impl Summary {
-    /// Puts the measurements of all workers together.
+    /// Merges the measurements of all workers.
     pub(crate) fn new(
         workload: &'static str,
         duration: Duration,

@@ -1,26 +1,26 @@
-//! What all workloads can be told.
+//! Options and limits that all workloads share.
 
 use std::time::Duration;
 
 use crate::WorkloadError;
 
-/// Most workers of one run; each is a task with one operation under way.
+/// Maximum number of workers. Each is a task with one operation in flight.
 pub(crate) const WORKERS_MAX: u32 = 4096;
-/// Most ranges that a workload splits its keys into.
+/// Maximum number of ranges that a workload splits its keys into.
 pub(crate) const RANGES_MAX: u32 = 4096;
-/// How long one operation is tried before it counts as an error.
+/// How long an operation is retried before it counts as an error.
 pub(crate) const OPERATION_LIMIT: Duration = Duration::from_secs(10);
 
 /// Options of every workload.
 #[derive(Clone, Debug)]
 pub struct CommonOptions {
-    /// Closed-loop workers, each with one operation under way.
+    /// Number of closed-loop workers, each with one operation in flight.
     pub workers: u32,
-    /// Load time, without set-up and check.
+    /// How long to run the load, excluding setup and checking.
     pub duration: Duration,
-    /// Where all choices come from; a random one if absent. Timing still differs between runs.
+    /// The seed of all random choices; random if absent. Timing still differs between runs.
     pub seed: Option<u64>,
-    /// Ranges that the workload's own keys are split into; 1 splits nothing.
+    /// Number of ranges to split the workload's keys into; 1 means no splitting.
     pub ranges: u32,
 }
 
@@ -38,7 +38,7 @@ impl CommonOptions {
         within("workers", self.workers, 1, WORKERS_MAX)?;
         within("ranges", self.ranges, 1, RANGES_MAX)?;
         if self.duration.is_zero() {
-            return Err(WorkloadError::invalid("duration", "must be longer than nothing"));
+            return Err(WorkloadError::invalid("duration", "must be greater than zero"));
         }
         Ok(())
     }
@@ -55,7 +55,7 @@ pub(crate) fn within(
     if (least..=most).contains(&value) {
         return Ok(());
     }
-    Err(WorkloadError::invalid(what, format!("{value}; there must be {least} to {most}")))
+    Err(WorkloadError::invalid(what, format!("must be between {least} and {most}, but is {value}")))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What a run shows while it lasts, on stderr: a spinner on a terminal, else a line a second.
+//! Shows a run's progress on stderr: a spinner on a terminal, otherwise one line per second.
 
 use std::io::IsTerminal;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// Counts that workers share, only to be shown.
+/// Counters that the workers share, used only for display.
 #[derive(Debug, Default)]
 pub(crate) struct Live {
     pub(crate) ops: AtomicU64,
     pub(crate) errors: AtomicU64,
 }
 
-/// How often something is shown.
+/// The refresh interval.
 pub(crate) const PERIOD: Duration = Duration::from_secs(1);
 
 /// The spinner, or the plain lines.
@@ -27,13 +27,13 @@ impl Progress {
     pub(crate) fn new(name: &'static str) -> Self {
         let bar = std::io::stderr().is_terminal().then(|| {
             let style = ProgressStyle::with_template("{spinner} {prefix} {msg}")
-                .expect("the template is right");
+                .expect("the template is valid");
             ProgressBar::new_spinner().with_style(style).with_prefix(name)
         });
         Self { name, bar, ops_before: 0 }
     }
 
-    /// Shows a state; to be called once a [`PERIOD`].
+    /// Updates the display. Call it once per [`PERIOD`].
     pub(crate) fn show(&mut self, elapsed: Duration, total: Duration, live: &Live) {
         let ops = live.ops.load(Ordering::Relaxed);
         let errors = live.errors.load(Ordering::Relaxed);
@@ -51,10 +51,10 @@ impl Progress {
     }
 }
 
-/// A bar for writes before the load, on a terminal only.
+/// A progress bar for the preload, shown only on a terminal.
 pub(crate) fn keys_bar(keys: u32) -> ProgressBar {
     let style = ProgressStyle::with_template("{wide_bar} {human_pos}/{human_len} keys, {eta} left")
-        .expect("the template is right");
+        .expect("the template is valid");
     ProgressBar::new(keys.into()).with_style(style)
 }
 

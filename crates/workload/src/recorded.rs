@@ -1,4 +1,4 @@
-//! Transactions that are written down: every attempt becomes an [`Operation`] of a history.
+//! Runs transactions and records every attempt as an [`Operation`] of a history.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::options::OPERATION_LIMIT;
 use crate::setup::passes;
 use crate::terms::promised;
 
-/// How long the last reads are tried: the cluster may only just have healed.
+/// How long the final reads are retried. The cluster may only just have recovered from a fault.
 const FINAL_LIMIT: Duration = Duration::from_secs(60);
 const FINAL_CONCURRENCY: usize = 8;
 
-/// What a transaction does.
+/// The body of a transaction.
 pub(crate) trait Program: Send {
-    /// Does it once, from its beginning, and notes each step in `done`. To commit is not its business.
+    /// Runs one attempt from the start and appends each step to `done`. The caller commits.
     fn run(
         &mut self,
         transaction: &Transaction,
@@ -28,7 +28,7 @@ pub(crate) trait Program: Send {
     ) -> impl Future<Output = Result<(), ClientError>> + Send;
 }
 
-/// One process of a history: it runs one transaction after the other.
+/// One process of a history. It runs one transaction at a time.
 pub(crate) struct Recorder {
     client: Client,
     runtime: Arc<dyn Runtime>,
@@ -53,7 +53,7 @@ impl Recorder {
         self.record
     }
 
-    /// Runs a transaction again until it commits, fails for good, or the time is up.
+    /// Retries a transaction until it commits, fails permanently, times out or has an unknown outcome.
     pub(crate) async fn transact(&mut self, program: &mut impl Program) -> Outcome {
         let limit = if self.is_final { FINAL_LIMIT } else { OPERATION_LIMIT };
         let deadline = self.runtime.now() + limit;
@@ -114,7 +114,7 @@ impl Recorder {
     }
 }
 
-/// Runs the reads after the load, each as a process of its own, numbered from `first_process`.
+/// Runs the final reads after the load, each as a separate process, numbered from `first_process`.
 pub(crate) async fn read_finally<P: Program>(
     client: &Client,
     runtime: &Arc<dyn Runtime>,
@@ -126,7 +126,7 @@ pub(crate) async fn read_finally<P: Program>(
         let recorder = Recorder::new(client, runtime, terms, process);
         let mut recorder = Recorder { is_final: true, ..recorder };
         if let Outcome::Failed(why) = recorder.transact(&mut read).await {
-            tracing::warn!(why, process, "one of the last reads failed");
+            tracing::warn!(why, process, "a final read failed");
         }
         recorder.record
     });

@@ -1,13 +1,13 @@
-//! Register: single keys are read, written, deleted and swapped by the raw API, and everything is
-//! written down as a [`History`].
+//! The register workload: reads, writes, deletes and compare-and-swaps of single keys through the raw API, recorded in
+//! a [`History`].
 //!
-//! Keys: `"wreg" ++ spread u32 ++ run u64 ++ number u32`. The run is a timestamp of the cluster, so that
-//! every key is absent at first. Every value that is written is unique, so that a read says which write
-//! it saw. Puts and deletes ask to wait for swaps ([`RawClient::atomic`](cribwork_client::RawClient)):
-//! without that, a swap would not be atomic against them.
+//! Keys: `"wreg" ++ spread u32 ++ run u64 ++ number u32`. `run` is a cluster timestamp, so every key starts absent.
+//! Every written value is unique, so a read identifies the write that it saw. Puts and deletes use atomic mode
+//! ([`RawClient::atomic`](cribwork_client::RawClient)); otherwise a compare-and-swap would not be atomic with respect
+//! to them.
 //!
-//! After the load every key is read once more, and the checkers `linearizable` and `acknowledged` of
-//! [`cribwork_checker`] judge the whole history.
+//! After the load, every key is read once more. The `linearizable` and `acknowledged` checkers of [`cribwork_checker`]
+//! then check the whole history.
 
 mod clerk;
 
@@ -31,16 +31,16 @@ use crate::{CommonOptions, WorkloadError};
 const NAME: &str = "register";
 const TAG: [u8; 4] = *b"wreg";
 const KEYS_MAX: u32 = 100_000;
-/// How long the last reads are tried: the cluster may only just have healed.
+/// How long the final reads are retried. The cluster may only just have recovered from a fault.
 const FINAL_LIMIT: Duration = Duration::from_secs(60);
 const FINAL_CONCURRENCY: usize = 8;
 
-/// What register can be told.
+/// Options of the register workload.
 #[derive(Clone, Debug)]
 pub struct RegisterOptions {
-    /// What every workload can be told.
+    /// Options of every workload.
     pub common: CommonOptions,
-    /// Number of keys. Few keys make contention, and with it hard histories.
+    /// Number of keys. Fewer keys cause more contention, and histories that are harder to check.
     pub keys: u32,
 }
 
@@ -72,10 +72,10 @@ impl Registers {
     }
 }
 
-/// Loads the keys for the time asked for, reads them once more, and judges what happened.
+/// Runs the register workload for the configured duration, reads every key once more, and checks the history.
 ///
 /// # Errors
-/// [`WorkloadError`] if the load could not be run at all. What the checkers found is in the report.
+/// [`WorkloadError`] if the workload could not run. The checkers' findings are in the report.
 pub async fn run_register(
     client: &Client,
     runtime: &Arc<dyn Runtime>,
@@ -88,7 +88,7 @@ pub async fn run_register(
     let run = run_number(client, runtime).await?;
     let registers = Registers { space, run, keys: options.keys };
     let seed = options.common.seed.unwrap_or_else(|| runtime.random_u64());
-    tracing::info!(seed, %run, "register begins");
+    tracing::info!(seed, %run, "starting the register workload");
     let clock_zero = clock_zero_unix_ms(runtime);
 
     let clerks = (0..options.common.workers)
@@ -96,7 +96,7 @@ pub async fn run_register(
         .collect();
     let (clerks, summary) = drive(NAME, runtime, &options.common, space.slots(), clerks).await?;
     let mut operations: Vec<Operation> = clerks.into_iter().flat_map(Clerk::into_record).collect();
-    tracing::info!(operations = operations.len(), "the load is over; reading every key");
+    tracing::info!(operations = operations.len(), "load finished; reading every key");
     operations.extend(final_reads(client, runtime, &registers, options.common.workers).await);
     let history = history_of(operations)?;
 
@@ -106,7 +106,7 @@ pub async fn run_register(
     Ok((report, history))
 }
 
-/// Reads every key. Each read is a process of its own, numbered from `first_process`.
+/// Reads every key. Each read is a separate process, numbered from `first_process`.
 async fn final_reads(
     client: &Client,
     runtime: &Arc<dyn Runtime>,
@@ -121,7 +121,7 @@ async fn final_reads(
         let outcome = match &read {
             Ok(_) => Outcome::Ok,
             Err(error) => {
-                tracing::warn!(%error, number, "the last read of a key failed");
+                tracing::warn!(%error, number, "the final read of a key failed");
                 Outcome::Failed
             }
         };

@@ -1,5 +1,5 @@
-//! Before the load: the workload's own keys are split into ranges, and the leaders of these are
-//! given time to spread over the nodes.
+//! Setup before the load: splits the workload's keys into ranges and waits for their leaders to be balanced across the
+//! nodes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use crate::drive::Pauses;
 use crate::keyspace::KeySpace;
 use crate::options::OPERATION_LIMIT;
 
-/// How long making all the bounds may take.
+/// Time limit for all splits.
 const SPLIT_LIMIT: Duration = Duration::from_secs(60);
-/// How often one bound is asked for, if that is refused.
+/// Maximum attempts of a split that the cluster rejects.
 const SPLIT_ATTEMPTS: u32 = 5;
-/// How long the leaders are given to spread; then the load begins all the same.
+/// How long to wait for balanced leaders. After that, the load starts anyway.
 const SETTLE_LIMIT: Duration = Duration::from_secs(10);
 const SETTLE_PERIOD: Duration = Duration::from_millis(100);
-/// What a node is called that takes part.
+/// The state of a node that can lead ranges.
 const UP: &str = "up";
 
-/// Splits and waits.
+/// Splits the key space and waits for balanced leaders.
 ///
 /// # Errors
 /// [`WorkloadError::Setup`].
@@ -44,14 +44,13 @@ pub(crate) async fn prepare(
     Ok(())
 }
 
-/// True if the same call may succeed later. An unknown outcome counts: whoever asks this makes calls
-/// that find what is done already.
+/// True if a retry may succeed. This includes an unknown outcome, so callers must either be idempotent or handle that
+/// case first.
 pub(crate) fn passes(error: &ClientError) -> bool {
     error.is_retryable() || matches!(error, ClientError::Unknown { .. })
 }
 
-/// Runs `work` again until it succeeds, fails for good, or the time is up. `work` must be one that
-/// finds what is done already.
+/// Retries `work` until it succeeds, fails permanently or `deadline` passes. `work` must be idempotent.
 pub(crate) async fn retry<T, F>(
     runtime: &Arc<dyn Runtime>,
     deadline: Duration,
@@ -69,12 +68,12 @@ where
         if !passes(&error) || runtime.now() >= deadline {
             return Err(error);
         }
-        tracing::debug!(%error, "set-up is tried again");
+        tracing::debug!(%error, "retrying");
         pauses.wait(&**runtime).await;
     }
 }
 
-/// A timestamp of the cluster that is the name of this run: keys that hold it are absent at first.
+/// Gets a cluster timestamp to identify this run. Keys that contain it start absent.
 ///
 /// # Errors
 /// [`WorkloadError::Setup`].
@@ -97,12 +96,12 @@ async fn split_missing(client: &Client, space: &KeySpace) -> Result<(), ClientEr
         }
         let mut refusals = 0;
         while let Err(error) = admin.split(key.clone()).await {
-            // An earlier request, whose answer was lost, may have made the bound.
+            // An earlier request whose response was lost may have made the split.
             if begins_at(&client.ranges(space.span(), 0).await?, bound) {
                 break;
             }
-            // Somebody else may have split the same range meanwhile: then the node refuses for good
-            // what it would do if asked again.
+            // Another client may have split the same range concurrently. The node then returns a non-retryable error,
+            // although a new request would succeed.
             refusals += 1;
             if refusals == SPLIT_ATTEMPTS || !matches!(error, ClientError::Refused { .. }) {
                 return Err(error);
@@ -127,7 +126,7 @@ async fn settle(client: &Client, runtime: &Arc<dyn Runtime>, space: &KeySpace) {
         }
         runtime.sleep(SETTLE_PERIOD).await;
     }
-    tracing::warn!(why, "leaders have not spread; the load begins all the same");
+    tracing::warn!(why, "leaders are not balanced; starting the load anyway");
 }
 
 async fn imbalance(client: &Client, space: &KeySpace) -> Result<Option<String>, ClientError> {
@@ -137,8 +136,8 @@ async fn imbalance(client: &Client, space: &KeySpace) -> Result<Option<String>, 
     Ok(judge(&ranges, &space.bounds(), up))
 }
 
-/// What is wrong with the distribution of the leaders of the ranges that begin at `bounds`: with N
-/// of them, no store may lead more than `ceil(N / nodes) + 1`.
+/// Describes any leader imbalance among the ranges that start at `bounds`. With N ranges, no store may lead more than
+/// `ceil(N / nodes) + 1`.
 fn judge(ranges: &[Placed], bounds: &[Bytes], nodes: usize) -> Option<String> {
     let own: Vec<_> =
         ranges.iter().filter(|placed| bounds.contains(&placed.range.span.start)).collect();
@@ -156,7 +155,7 @@ fn judge(ranges: &[Placed], bounds: &[Bytes], nodes: usize) -> Option<String> {
     led.into_iter()
         .filter(|(_, count)| *count > most)
         .max_by_key(|(store, count)| (*count, *store))
-        .map(|(store, count)| format!("store {store} leads {count}, at most {most} are even"))
+        .map(|(store, count)| format!("store {store} leads {count} ranges; the limit is {most}"))
 }
 
 #[cfg(test)]
@@ -182,7 +181,7 @@ mod tests {
             .zip(leaders)
             .zip(1..)
             .map(|((start, leader), id)| placed(id, start, *leader));
-        // A range that is not the workload's own counts for nothing.
+        // Ranges outside the workload's key space are ignored.
         let foreign = placed(99, &Bytes::from_static(b"other"), 1);
         (own.chain([foreign]).collect(), bounds)
     }
@@ -192,7 +191,7 @@ mod tests {
         let (ranges, bounds) = cluster(&[1, 1, 1, 2, 2, 3]);
         assert_eq!(judge(&ranges, &bounds, 3), None);
         let (ranges, bounds) = cluster(&[1, 1, 1, 1, 2, 3]);
-        assert_eq!(judge(&ranges, &bounds, 3).unwrap(), "store 1 leads 4, at most 3 are even");
+        assert_eq!(judge(&ranges, &bounds, 3).unwrap(), "store 1 leads 4 ranges; the limit is 3");
     }
 
     #[test]

@@ -1,22 +1,22 @@
-//! Skew: transactions decide by what they read and write something else. Snapshot isolation lets two of them
-//! miss each other, serializability must not.
+//! The skew workload: each transaction writes one key based on what it read from others. Under snapshot isolation two
+//! such transactions can miss each other's writes; under serializability they must not.
 //!
-//! Everything happens in *places*. All workers are at the same few, and after [`VISITS`] transactions go on to
-//! the next. Every key of a place is absent at first and written at most once:
+//! The run is a sequence of *cases*, each a small set of keys. All workers work on the same few cases, and move on to
+//! the next after [`TXNS_PER_CASE`] transactions. Every key starts absent and is written at most once. There are three
+//! kinds of case:
 //!
-//! * a *pair* of keys of which one may be written while both are absent (write skew, Berenson et al., SIGMOD
-//!   1995);
-//! * a *statement*: the second key is written in any case, the first by who looks at both. Who only reads may see
-//!   the second without the first, although the first was written without knowledge of the second (the
-//!   anomaly of a transaction that only reads, Fekete et al., SIGMOD Record 2004);
-//! * a *room*: a span of keys, one of which may be written while the span is empty (phantoms).
+//! * *Write skew* (Berenson et al., SIGMOD 1995): two keys. A transaction writes one only if both are absent.
+//! * *Read-only anomaly* (Fekete et al., SIGMOD Record 2004): two keys. The second is written without reading the
+//!   first, and the first by a transaction that reads both. It is an anomaly if a reader sees only the second, although
+//!   the writer of the first did not see the second.
+//! * *Phantom*: a span of keys. A transaction inserts one only if the span is empty.
 //!
-//! Keys: `"wskw" ++ spread u32 ++ run u64 ++ place u32 ++ item u32`. The two keys of a pair or a statement lie in
-//! different halves of the key space.
+//! Keys: `"wskw" ++ spread u32 ++ run u64 ++ case u32 ++ item u32`. The keys of a two-key case lie in different halves
+//! of the key space.
 //!
-//! After the load every place is read once more. Every read of the run is then held against what may be in a
-//! place ([`anomalies`]); two checkers of [`cribwork_checker`] look for what neither isolation allows: reads that
-//! disagree on the order of two writes (`long-fork`), acknowledged writes that are gone (`acknowledged`).
+//! After the load, every case is read once more, and [`anomalies`] checks all reads of the run. Two checkers of
+//! [`cribwork_checker`] look for what both isolation levels forbid: reads that disagree on the order of two writes
+//! (`long-fork`), and lost acknowledged writes (`acknowledged`).
 
 mod anomalies;
 mod visitor;
@@ -41,21 +41,21 @@ use crate::{CommonOptions, WorkloadError};
 
 const NAME: &str = "skew";
 const TAG: [u8; 4] = *b"wskw";
-/// Transactions in one place. More than there are workers by default: some must come while others commit.
+/// Transactions per case. This exceeds the default number of workers, so that some start while others commit.
 const VISITS: u32 = 32;
-/// Place and item, at the end of a key.
+/// Length of the case and item numbers at the end of a key.
 const ITEM_BYTES: usize = 8;
 
-/// What skew can be told.
+/// Options of the skew workload.
 #[derive(Clone, Debug, Default)]
 pub struct SkewOptions {
-    /// What every workload can be told.
+    /// Options of every workload.
     pub common: CommonOptions,
     /// Mode and isolation.
     pub transaction: TransactionOptions,
 }
 
-/// What a place is.
+/// The anomaly that a case provokes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Pair,
@@ -69,12 +69,12 @@ impl Kind {
     }
 }
 
-/// The places of one run.
+/// The cases of one run.
 #[derive(Debug)]
 struct Places {
     space: KeySpace,
     run: Timestamp,
-    /// Visits of all workers so far.
+    /// Number of transactions that all workers have started.
     begun: AtomicU64,
 }
 
@@ -99,35 +99,35 @@ impl Places {
         key.into()
     }
 
-    /// All that a room can hold.
+    /// The span of a phantom case.
     fn span(&self, place: u32) -> KeyRange {
         KeyRange { start: self.key(place, 0), end: self.key(place, u32::MAX) }
     }
 
-    /// Place and number of a visit that begins now.
+    /// Assigns a new transaction its case, and its number within that case.
     fn begin(&self) -> (u32, u32) {
         let visits = self.begun.fetch_add(1, Ordering::Relaxed);
         let count = u64::from(VISITS);
         ((visits / count) as u32, (visits % count) as u32)
     }
 
-    /// How many places there were.
+    /// Number of cases started so far.
     fn count(&self) -> u32 {
         self.begun.load(Ordering::Relaxed).div_ceil(u64::from(VISITS)) as u32
     }
 }
 
-/// Place and item of a key; `None` for one that [`Places::key`] does not make.
+/// The case and item of a key from [`Cases::key`]; `None` if the key is too short.
 fn item_of(key: &[u8]) -> Option<(u32, u32)> {
     let (_, end) = key.split_last_chunk::<ITEM_BYTES>()?;
     let number = u64::from_be_bytes(*end);
     Some(((number >> 32) as u32, number as u32))
 }
 
-/// Visits places for the time asked for, reads them once more, and judges what happened.
+/// Runs the skew workload for the configured duration, reads every case once more, and checks the history.
 ///
 /// # Errors
-/// [`WorkloadError`] if the load could not be run at all. What was found is in the report.
+/// [`WorkloadError`] if the workload could not run. The findings are in the report.
 pub async fn run_skew(
     client: &Client,
     runtime: &Arc<dyn Runtime>,
@@ -139,7 +139,7 @@ pub async fn run_skew(
     let run = run_number(client, runtime).await?;
     let places = Arc::new(Places { space, run, begun: AtomicU64::new(0) });
     let seed = options.common.seed.unwrap_or_else(|| runtime.random_u64());
-    tracing::info!(seed, %run, "skew begins");
+    tracing::info!(seed, %run, "starting the skew workload");
     let clock_zero = clock_zero_unix_ms(runtime);
 
     let (terms, workers) = (options.transaction, options.common.workers);
@@ -149,7 +149,7 @@ pub async fn run_skew(
     let driven = drive(NAME, runtime, &options.common, space.slots(), visitors).await?;
     let (visitors, summary) = driven;
     let mut operations: Vec<_> = visitors.into_iter().flat_map(Visitor::into_record).collect();
-    tracing::info!(operations = operations.len(), "the load is over; reading every place");
+    tracing::info!(operations = operations.len(), "load finished; reading every case");
     let reads = (0..places.count()).map(|place| Visit::last(&places, terms, place));
     operations.extend(read_finally(client, runtime, terms, workers, reads).await);
     let history = history_of(operations)?;

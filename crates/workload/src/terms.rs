@@ -1,4 +1,4 @@
-//! On which terms the transactions of a workload run, as reports and histories say it.
+//! A workload's transaction mode and isolation level, as they appear in reports and histories.
 
 use cribwork_checker as checker;
 use cribwork_client::{Isolation, Mode, TransactionOptions};
@@ -28,7 +28,7 @@ impl From<TransactionOptions> for Terms {
     }
 }
 
-/// What a history says that its transactions were promised.
+/// The isolation level that the checkers hold a recorded transaction to.
 pub(crate) fn promised(options: TransactionOptions) -> checker::Isolation {
     match options.isolation {
         Isolation::Snapshot => checker::Isolation::Snapshot,

@@ -1,7 +1,6 @@
-//! YCSB: the six core workloads of the Yahoo! Cloud Serving Benchmark (Cooper et al., SoCC 2010), on the tables
-//! of [`crate::kv`].
+//! The six core workloads of the Yahoo! Cloud Serving Benchmark (Cooper et al., SoCC 2010), built on [`super::kv`].
 //!
-//! A record is one value; YCSB's ten fields are not told apart. As there, keys are scattered, so that hot ones lie in
+//! A record is one value; YCSB's ten fields are not stored separately. As in YCSB, keys are hashed, so hot keys lie in
 //! different ranges.
 
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use crate::{Api, CommonOptions, Distribution, KvOptions, Summary, WorkloadError}
 const NAME: &str = "ycsb";
 const TAG: [u8; 4] = *b"ycsb";
 
-/// One of the six.
+/// One of the six YCSB core workloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CoreWorkload {
@@ -26,11 +25,11 @@ pub enum CoreWorkload {
     B,
     /// Reads only.
     C,
-    /// 95 % reads, most of them of what was inserted last; 5 % inserts.
+    /// 95 % reads, mostly of recent inserts; 5 % inserts.
     D,
     /// 95 % scans of 1 to 100 keys, 5 % inserts.
     E,
-    /// Half reads, half updates of what was read just before.
+    /// Half reads, half read-modify-writes.
     F,
 }
 
@@ -55,23 +54,23 @@ impl CoreWorkload {
     }
 }
 
-/// What ycsb can be told.
+/// Options of the YCSB workload.
 #[derive(Clone, Debug)]
 pub struct YcsbOptions {
-    /// What every workload can be told.
+    /// Options of every workload.
     pub common: CommonOptions,
-    /// Which of the six.
+    /// The core workload to run.
     pub workload: CoreWorkload,
-    /// Raw or transactions.
+    /// The API to use.
     pub api: Api,
-    /// Bytes of a value.
+    /// Size of a value in bytes.
     pub value_bytes: u32,
-    /// Keys before the load.
+    /// Number of keys to preload.
     pub keys: u32,
 }
 
 impl YcsbOptions {
-    /// Raw, 100000 values of 1000 bytes, which is a record of YCSB.
+    /// The defaults: the raw API and 100000 values of 1000 bytes, the size of a YCSB record.
     pub fn new(workload: CoreWorkload) -> Self {
         let (common, api) = Default::default();
         Self { common, workload, api, value_bytes: 1000, keys: 100_000 }
@@ -81,17 +80,17 @@ impl YcsbOptions {
 /// The result of a run.
 #[derive(Clone, Debug, Serialize)]
 pub struct YcsbReport {
-    /// What every workload reports.
+    /// The measurements that every workload reports.
     #[serde(flatten)]
     pub summary: Summary,
-    /// Which of the six.
+    /// The core workload that ran.
     pub core_workload: CoreWorkload,
 }
 
-/// Writes all keys, then does what the workload says for the time asked for.
+/// Preloads all keys, then runs the core workload for the configured duration.
 ///
 /// # Errors
-/// [`WorkloadError`] if the load could not be run.
+/// [`WorkloadError`] if the workload could not run.
 pub async fn run_ycsb(
     client: &Client,
     runtime: &Arc<dyn Runtime>,

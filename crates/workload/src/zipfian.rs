@@ -1,10 +1,10 @@
-//! The skewed choice of YCSB: number `i` comes with a probability proportional to
-//! `1 / (i + 1)^0.99`. The method is that of Gray et al., "Quickly generating billion-record
-//! synthetic databases", 1994: one draw a number, after summing up once.
+//! YCSB's zipfian distribution: the probability of `i` is proportional to `1 / (i + 1)^0.99`. The method is from Gray
+//! et al., "Quickly generating billion-record synthetic databases", 1994: one uniform draw per sample, after
+//! precomputing a sum.
 
 const THETA: f64 = 0.99;
 
-/// The sums for one count of numbers.
+/// The precomputed constants for one `count`.
 #[derive(Clone, Debug)]
 pub(crate) struct Zipfian {
     count: u32,
@@ -14,7 +14,7 @@ pub(crate) struct Zipfian {
 }
 
 impl Zipfian {
-    /// For numbers below `count`, which is not zero. Takes time in proportion to it.
+    /// A distribution over `0..count`. `count` must not be zero. Takes O(`count`) time.
     pub(crate) fn new(count: u32) -> Self {
         let sum = |count: u32| (1..=count).map(|i| f64::from(i).powf(-THETA)).sum::<f64>();
         let zeta = sum(count);
@@ -22,7 +22,7 @@ impl Zipfian {
         Self { count, zeta, eta, alpha: 1.0 / (1.0 - THETA) }
     }
 
-    /// The number that belongs to `draw`, evenly drawn out of `[0, 1)`.
+    /// Maps `draw`, which is uniform in `[0, 1)`, to a sample.
     pub(crate) fn pick(&self, draw: f64) -> u32 {
         let scaled = draw * self.zeta;
         let number = match scaled {

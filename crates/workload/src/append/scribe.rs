@@ -1,4 +1,4 @@
-//! The workers of append: they do one transaction after the other.
+//! The worker of the append workload, and its transactions.
 
 use std::sync::Arc;
 
@@ -15,34 +15,34 @@ use crate::gaps::Touched;
 use crate::keyspace::scramble;
 use crate::recorded::{Program, Recorder};
 
-/// Most steps of a transaction; at least one.
+/// Maximum number of steps in a transaction. The minimum is one.
 const STEPS_MAX: u32 = 5;
-/// Elements of one worker are apart from those of others.
+/// An element holds the worker's number above this bit, which makes it unique.
 const WORKER_SHIFT: u32 = 40;
 
-/// One step of a transaction to come: a list by its number, read or appended to.
+/// One planned step of a transaction: the list to read, and whether to append to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Planned {
     list: u32,
     appends: bool,
 }
 
-/// Whether a transaction locks a list as it reads it. A pessimistic one does so with the lists that it appends
-/// to. With snapshot isolation it then has to lock all others too: a plain read shows the state of its
-/// beginning, a locked one the newest, and the two together are no snapshot.
+/// Whether a transaction locks a list when it reads it. A pessimistic transaction locks the lists that it appends to.
+/// Under snapshot isolation it must then lock all other lists too: a plain read sees the start timestamp and a locking
+/// read the latest version, and a mix of the two is not a snapshot.
 fn locks(terms: TransactionOptions, plan: &[Planned], list: u32) -> bool {
     let all = terms.isolation == Isolation::Snapshot;
     let appends = plan.iter().any(|planned| planned.appends && (all || planned.list == list));
     terms.mode == Mode::Pessimistic && appends
 }
 
-/// A worker.
+/// Runs one transaction at a time.
 pub(super) struct Scribe {
     recorder: Recorder,
     lists: Arc<Lists>,
     worker: u32,
     random: StdRng,
-    /// Elements made so far.
+    /// Number of elements generated so far.
     made: u64,
 }
 
@@ -79,7 +79,7 @@ impl Worker for Scribe {
                 appends: self.random.random(),
             })
             .collect();
-        // Of more than two ranges only the first and the last are measured.
+        // Availability is measured only for the ranges of the first and the last step.
         let slot = |planned: &Planned| self.lists.slot(planned.list);
         let touched = Touched::two(slot(&plan[0]), slot(&plan[plan.len() - 1]));
         (plan, touched)
@@ -91,7 +91,7 @@ impl Worker for Scribe {
     }
 }
 
-/// One transaction.
+/// One transaction of the load.
 struct Writing<'a> {
     lists: &'a Lists,
     worker: u32,
@@ -121,7 +121,7 @@ impl Program for Writing<'_> {
     }
 }
 
-/// The last read of a list.
+/// The final read of a list.
 pub(super) struct Reading(pub(super) Bytes);
 
 impl Program for Reading {
@@ -134,7 +134,7 @@ impl Program for Reading {
     }
 }
 
-/// Reads one list, with a lock or without, and notes that.
+/// Reads one list, with or without a lock, and records the step.
 async fn list(
     transaction: &Transaction,
     key: &Bytes,
@@ -148,7 +148,7 @@ async fn list(
     let value = value.unwrap_or_default();
     let elements = decode_list(&value).ok_or_else(|| ClientError::Protocol {
         what: "list",
-        why: format!("{} is none", value.escape_ascii()),
+        why: format!("{} is not a valid list", value.escape_ascii()),
     })?;
     done.push(Step::List { key: key.clone().into(), elements: elements.clone() });
     Ok(elements)

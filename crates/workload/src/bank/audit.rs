@@ -13,23 +13,23 @@ use super::ledger::{Ledger, Row};
 use super::transfer::Record;
 use crate::setup::retry;
 
-/// Pause between two snapshots.
+/// Delay between snapshots.
 const SNAPSHOT_PERIOD: Duration = Duration::from_millis(500);
-/// Accounts read by one request of a snapshot.
+/// Number of accounts read per batch.
 const READ_AT_ONCE: u32 = 4096;
-/// Accounts scanned at the same time.
+/// Number of accounts scanned concurrently.
 const SCAN_CONCURRENCY: usize = 16;
-/// How long the ledger is given to become readable after the load.
+/// How long to retry the final read of the ledger.
 const AUDIT_LIMIT: Duration = Duration::from_secs(60);
-/// Most wrong totals that are kept.
+/// Maximum number of wrong totals to keep.
 const WRONG_MAX: usize = 5;
 
-/// What snapshots during the load showed.
+/// The results of the snapshot reads during the load.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct SnapshotTotals {
-    /// Snapshots read.
+    /// Number of snapshots read.
     pub(super) read: u64,
-    /// Those with a wrong total, the first few.
+    /// The first few snapshots with a wrong total.
     pub(super) wrong: Vec<(Timestamp, i64)>,
 }
 
@@ -42,7 +42,7 @@ impl SnapshotTotals {
     }
 }
 
-/// Reads the total at one snapshot after another, until it is dropped.
+/// Periodically reads the total at a new snapshot, until the future is dropped.
 pub(super) async fn watch_totals(
     client: &Client,
     runtime: &Arc<dyn Runtime>,
@@ -52,7 +52,7 @@ pub(super) async fn watch_totals(
     loop {
         match total(client, ledger).await {
             Ok((ts, total)) => totals.take(ts, total, ledger.total()),
-            // Unavailable for a while: the next one may succeed.
+            // The cluster may be temporarily unavailable; the next snapshot may succeed.
             Err(error) => tracing::debug!(%error, "a snapshot could not be read"),
         }
         runtime.sleep(SNAPSHOT_PERIOD).await;
@@ -87,7 +87,7 @@ pub(super) async fn audit(
     receipts: bool,
 ) -> Result<Findings, ClientError> {
     let deadline = runtime.now() + AUDIT_LIMIT;
-    // From the beginning each time: half of a ledger proves nothing.
+    // Each retry starts over, because a partial ledger cannot be checked.
     retry(runtime, deadline, || async {
         let snapshot = client.snapshot(client.timestamp().await?);
         let mut checker = Checker::new(ledger, records, receipts);

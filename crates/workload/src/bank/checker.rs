@@ -1,10 +1,10 @@
-//! Holds what the cluster stores against what it said. Pure: rows go in one by one, findings come
-//! out; memory is a byte an attempt and a few words an account.
+//! Checks the stored ledger against the responses that the workers received. It does no I/O: rows are fed in one at a
+//! time. It needs one byte per attempt and a few machine words per account.
 
 use super::ledger::{AttemptId, Ledger, OPENING_BALANCE, Row, Transfer};
 use super::transfer::{Known, Record};
 
-/// Most lines of evidence that are kept; counts go on.
+/// Maximum number of evidence lines to keep. The counts are not limited.
 const EVIDENCE_MAX: usize = 20;
 
 /// What the check found.
@@ -14,9 +14,9 @@ pub(super) struct Findings {
     pub(super) acknowledged_lost: u64,
     pub(super) aborted_but_applied: u64,
     pub(super) replay_mismatch: u64,
-    /// Violations in words: what was expected, what was found.
+    /// Descriptions of the violations.
     pub(super) evidence: Vec<String>,
-    /// Violations beyond those that the counts and the total tell.
+    /// Number of violations that neither the other counts nor the total reflect.
     pub(super) others: u64,
 }
 
@@ -28,18 +28,18 @@ impl Findings {
     }
 }
 
-/// One account's part.
+/// The expected and observed balance of one account.
 #[derive(Clone, Debug)]
 struct Account {
-    /// From the opening balance and the receipts.
+    /// The opening balance plus the effect of the receipts.
     replayed: i64,
     observed: Option<i64>,
 }
 
-/// A check under way.
+/// The state of one check.
 pub(super) struct Checker<'a> {
     records: &'a [Record],
-    /// Attempts whose receipts were found, as in `records`.
+    /// Whether each attempt's receipt was found, indexed like `records`.
     found: Vec<Vec<bool>>,
     accounts: Vec<Account>,
     expected: i64,
@@ -48,7 +48,7 @@ pub(super) struct Checker<'a> {
 }
 
 impl<'a> Checker<'a> {
-    /// `records[w]` is worker `w`'s; without `receipts` only balances are checked.
+    /// `records[w]` is the record of worker `w`. Without `receipts`, only balances are checked.
     pub(super) fn new(ledger: &Ledger, records: &'a [Record], receipts: bool) -> Self {
         let account = Account { replayed: OPENING_BALANCE, observed: None };
         Self {
@@ -61,7 +61,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Takes in a row that was found under `account`; `None` for one that bank does not write.
+    /// Adds a row that was found under `account`. `None` stands for a row that the workload never writes.
     pub(super) fn row(&mut self, account: u32, row: Option<Row>) {
         match row {
             Some(Row::Balance(balance)) => {
@@ -74,7 +74,7 @@ impl<'a> Checker<'a> {
             Some(Row::Receipt(id, transfer)) => self.receipt(account, id, transfer),
             None => {
                 self.findings.others += 1;
-                self.findings.tell(format!("account {account} has a row that nobody wrote"));
+                self.findings.tell(format!("account {account} has a row that no worker wrote"));
             }
         }
     }
@@ -86,8 +86,7 @@ impl<'a> Checker<'a> {
             Some(Known::Acknowledged | Known::Unknown) => self.found[worker][number] = true,
             Some(Known::Aborted) => {
                 self.findings.aborted_but_applied += 1;
-                let told =
-                    format!("attempt {id} had failed, but its receipt is there: {transfer:?}");
+                let told = format!("attempt {id} failed, but its receipt exists: {transfer:?}");
                 self.findings.tell(told);
             }
             None => {
@@ -98,7 +97,7 @@ impl<'a> Checker<'a> {
         let parties = [transfer.from, transfer.to].map(|party| party as usize);
         if transfer.from != account || parties.iter().any(|party| *party >= self.accounts.len()) {
             self.findings.others += 1;
-            let told = format!("receipt {id} under account {account} says {transfer:?}");
+            let told = format!("receipt {id} under account {account} is invalid: {transfer:?}");
             self.findings.tell(told);
             return;
         }
@@ -106,7 +105,7 @@ impl<'a> Checker<'a> {
         self.accounts[parties[1]].replayed += transfer.amount;
     }
 
-    /// Every row is in.
+    /// Completes the check after the last row.
     pub(super) fn finish(mut self) -> Findings {
         if self.replays {
             self.find_lost();
@@ -114,7 +113,7 @@ impl<'a> Checker<'a> {
         for (number, account) in self.accounts.iter().enumerate() {
             let Some(observed) = account.observed else {
                 self.findings.others += 1;
-                self.findings.tell(format!("account {number} is gone"));
+                self.findings.tell(format!("account {number} is missing"));
                 continue;
             };
             self.findings.total_observed += observed;
@@ -122,7 +121,7 @@ impl<'a> Checker<'a> {
                 self.findings.replay_mismatch += 1;
                 let replayed = account.replayed;
                 self.findings.tell(format!(
-                    "account {number} holds {observed}, its receipts make {replayed}"
+                    "account {number} holds {observed}, but its receipts add up to {replayed}"
                 ));
             }
         }
@@ -138,8 +137,9 @@ impl<'a> Checker<'a> {
             for (number, (known, found)) in record.attempts.iter().zip(found).enumerate() {
                 if *known == Known::Acknowledged && !found {
                     self.findings.acknowledged_lost += 1;
-                    let told =
-                        format!("attempt {worker}/{number} was acknowledged, its receipt is gone");
+                    let told = format!(
+                        "attempt {worker}/{number} was acknowledged, but its receipt is missing"
+                    );
                     self.findings.tell(told);
                 }
             }
@@ -198,7 +198,7 @@ mod tests {
     fn an_acknowledged_transfer_that_vanished() {
         let known = [Known::Acknowledged, Known::Acknowledged];
         let findings = check(&known, &[receipt(0, 5)], [995, 1005, 1000]);
-        let evidence = vec!["attempt 1/1 was acknowledged, its receipt is gone".to_owned()];
+        let evidence = vec!["attempt 1/1 was acknowledged, but its receipt is missing".to_owned()];
         assert_eq!(findings, Findings { acknowledged_lost: 1, evidence, ..GOOD });
     }
 
@@ -216,7 +216,7 @@ mod tests {
         assert_eq!(findings.evidence.len(), 2, "{:?}", findings.evidence);
     }
 
-    /// A lost update keeps the total, so only the replay shows it.
+    /// A lost update preserves the total, so only the replay detects it.
     #[test]
     fn a_lost_update_that_keeps_the_total() {
         let known = [Known::Acknowledged, Known::Acknowledged];

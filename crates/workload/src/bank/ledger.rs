@@ -1,10 +1,11 @@
-//! Bank's keys and values.
+//! The keys and values of the bank workload.
 //!
-//! Account: `"bank" ++ spread u32 ++ run u64`, value: the balance in decimal. Receipt: the source
-//! account's key `++ worker u32 ++ number u64`, so it lies in the same range and a scan that begins
-//! at an account meets the balance first and then the account's receipts; value: `from to amount` in
-//! decimal. All integers in keys are big-endian. `run` is a timestamp of the cluster, so that runs
-//! never meet each other's data.
+//! - Account: the key is `"bank" ++ spread u32 ++ run u64`, and the value is the balance in decimal.
+//! - Receipt: the key is the source account's key `++ worker u32 ++ number u64`, and the value is `from to amount` in
+//!   decimal. A receipt thus lies in its account's range, and a scan from an account returns the balance and then the
+//!   receipts.
+//!
+//! Integers in keys are big-endian. `run` is a cluster timestamp, so runs never see each other's data.
 
 use bytes::Bytes;
 use cribwork_types::{KeyRange, Timestamp};
@@ -14,18 +15,18 @@ use crate::keyspace::{KeySpace, spread_evenly};
 #[cfg(test)]
 mod fuzz;
 
-/// What every account holds at first.
+/// The initial balance of every account.
 pub(super) const OPENING_BALANCE: i64 = 1000;
 
 const RUN_BYTES: usize = 8;
 const ATTEMPT_BYTES: usize = 12;
 const ACCOUNT_KEY_BYTES: usize = KeySpace::PREFIX_BYTES + RUN_BYTES;
 
-/// Names one attempt of a transfer.
+/// Identifies one attempt of a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct AttemptId {
     pub(super) worker: u32,
-    /// Counts the worker's attempts.
+    /// The sequence number among the worker's attempts.
     pub(super) number: u64,
 }
 
@@ -35,7 +36,7 @@ impl std::fmt::Display for AttemptId {
     }
 }
 
-/// Money that moves.
+/// A transfer between two accounts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Transfer {
     pub(super) from: u32,
@@ -43,14 +44,14 @@ pub(super) struct Transfer {
     pub(super) amount: i64,
 }
 
-/// A row of the ledger, as found.
+/// A parsed row of the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Row {
     Balance(i64),
     Receipt(AttemptId, Transfer),
 }
 
-/// Where one run keeps its accounts.
+/// The key layout of one run.
 #[derive(Clone, Debug)]
 pub(super) struct Ledger {
     space: KeySpace,
@@ -67,12 +68,12 @@ impl Ledger {
         self.accounts
     }
 
-    /// The sum of all balances, always.
+    /// The expected sum of all balances.
     pub(super) fn total(&self) -> i64 {
         i64::from(self.accounts) * OPENING_BALANCE
     }
 
-    /// The own range that holds an account.
+    /// The slot (index of the workload's range) that holds an account.
     pub(super) fn slot(&self, account: u32) -> usize {
         self.space.slot(spread_evenly(account, self.accounts))
     }
@@ -95,13 +96,13 @@ impl Ledger {
         key.into()
     }
 
-    /// The account's balance and receipts.
+    /// The span of the account's balance and receipts.
     pub(super) fn account_span(&self, account: u32) -> KeyRange {
-        // Timestamps stay far below the largest number.
+        // Timestamps are far below `u64::MAX`, so this does not overflow.
         KeyRange::new(self.account_key(account), self.key(account, self.run.get() + 1, 0))
     }
 
-    /// Reads a row out of [`Self::account_span`]; `None` if bank never writes such a row.
+    /// Parses a row from [`Self::account_span`]. Returns `None` if the workload never writes such a row.
     pub(super) fn parse(key: &[u8], value: &[u8]) -> Option<Row> {
         let text = std::str::from_utf8(value).ok()?;
         let rest = key.get(ACCOUNT_KEY_BYTES..)?;

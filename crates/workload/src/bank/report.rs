@@ -1,4 +1,4 @@
-//! What bank says in the end.
+//! The report of the bank workload.
 
 use cribwork_client::ClientError;
 use serde::Serialize;
@@ -9,29 +9,29 @@ use super::ledger::Ledger;
 use super::transfer::{Known, Record};
 use crate::{Summary, Terms};
 
-/// What a run proves.
+/// The overall result of a run's checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Everything that was checked holds.
+    /// All checks passed.
     Holds,
-    /// An invariant is violated; the evidence says how.
+    /// An invariant is violated; the evidence has the details.
     Violated,
-    /// Nothing is proved: no transfer committed, or the ledger could not be read.
+    /// Inconclusive: for example, no operation succeeded, or the final state could not be read.
     Unchecked,
 }
 
-/// The result of a run. As JSON, the evidence is there only if there is some.
+/// The result of a bank run. The JSON form omits `evidence` if it is empty.
 #[derive(Clone, Debug, Serialize)]
 pub struct BankReport {
-    /// What every workload reports.
+    /// The measurements that every workload reports.
     #[serde(flatten)]
     pub summary: Summary,
-    /// On which terms transfers ran.
+    /// The mode and isolation level of the transfers.
     #[serde(flatten)]
     pub terms: Terms,
     /// Transfers that were acknowledged.
     pub committed: u64,
-    /// Attempts that lost to another transaction and were made again.
+    /// Attempts that lost a conflict with another transaction and were retried.
     pub conflicts: u64,
     /// Transfers whose outcome the client does not know.
     pub unknown: u64,
@@ -41,16 +41,16 @@ pub struct BankReport {
     pub total_observed: Option<i64>,
     /// Acknowledged transfers without a receipt.
     pub acknowledged_lost: u64,
-    /// Receipts of attempts that had certainly failed.
+    /// Receipts of attempts that definitely failed.
     pub aborted_but_applied: u64,
-    /// Accounts whose balance is not what their receipts make.
+    /// Accounts whose balance does not match their receipts.
     pub replay_mismatch: u64,
     /// True if the verdict is [`Verdict::Holds`].
     pub ok: bool,
-    /// Violations, or why nothing is proved, in words.
+    /// Descriptions of the violations, or of why the result is inconclusive.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub evidence: Vec<String>,
-    /// What the run proves.
+    /// The overall result.
     #[serde(skip)]
     pub verdict: Verdict,
 }
@@ -90,7 +90,7 @@ impl BankReport {
         }
         let mut checked = report.committed > 0;
         if !checked {
-            report.evidence.push("no transfer was committed: nothing is proved".to_owned());
+            report.evidence.push("no transfer was committed".to_owned());
         }
         match findings {
             Ok(findings) => violated |= report.take(findings),
@@ -108,7 +108,7 @@ impl BankReport {
         report
     }
 
-    /// True if something is violated.
+    /// Adds the findings to the report. Returns true if they include a violation.
     fn take(&mut self, findings: Findings) -> bool {
         self.total_observed = Some(findings.total_observed);
         self.acknowledged_lost = findings.acknowledged_lost;

@@ -1,4 +1,4 @@
-//! The workers of bank: they move money and write down how every attempt ended.
+//! The worker of the bank workload. It runs transfers and records the outcome of every attempt.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,31 +19,30 @@ use crate::keyspace::scramble;
 use crate::options::OPERATION_LIMIT;
 use crate::setup::passes;
 
-/// Most money that one transfer asks for.
+/// Maximum amount of one transfer.
 const AMOUNT_MAX: i64 = 100;
 
-/// What a worker knows about one attempt.
+/// The outcome of one attempt, as its worker saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Known {
-    /// The cluster said yes.
+    /// The commit was acknowledged.
     Acknowledged,
-    /// The cluster said no, or the attempt was never committed.
+    /// The cluster rejected the attempt, or the worker never committed it.
     Aborted,
-    /// No answer came: either may be true.
+    /// No response arrived, so the attempt may or may not have committed.
     Unknown,
 }
 
-/// One worker's record, a byte an attempt: attempt `n` is `attempts[n]`.
+/// One worker's record, with one byte per attempt: attempt `n` is `attempts[n]`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Record {
     pub(super) attempts: Vec<Known>,
-    /// Attempts that lost to another transaction.
+    /// Attempts that lost a conflict with another transaction.
     pub(super) conflicts: u64,
 }
 
 impl Record {
-    /// Notes how a transfer ended that took `runs` attempts. Each but the first began after the one before it had
-    /// certainly failed.
+    /// Records a transfer that took `runs` attempts. Every attempt but the last has definitely failed.
     fn note(&mut self, runs: u64, error: Option<&ClientError>) {
         let last = match error {
             None => Known::Acknowledged,
@@ -52,14 +51,14 @@ impl Record {
         };
         let earlier = runs.saturating_sub(1);
         self.attempts.extend((0..earlier).map(|_| Known::Aborted));
-        // There is none if it could not even begin.
+        // There is no attempt if the transaction could not begin.
         self.attempts.extend((runs > 0).then_some(last));
         let lost = error.is_some_and(ClientError::is_transaction_retryable);
         self.conflicts += earlier + u64::from(lost);
     }
 }
 
-/// A worker.
+/// Runs one transfer at a time.
 pub(super) struct Teller {
     client: Client,
     runtime: Arc<dyn Runtime>,
@@ -95,7 +94,7 @@ impl Teller {
         self.record
     }
 
-    /// Moves the money in one transaction, in as many runs as that takes before `limit`.
+    /// Runs a transfer in one transaction, retrying for up to `limit`.
     async fn transfer(&mut self, wanted: &Transfer, limit: Duration) -> Result<(), ClientError> {
         let options = TransactOptions {
             attempts_max: u32::MAX,
@@ -106,7 +105,7 @@ impl Teller {
         let (teller, first) = (&*self, self.record.attempts.len() as u64);
         let mut runs = 0_u64;
         let body = |transaction: Transaction| {
-            // Each has a receipt of its own: that of one which failed must never show up.
+            // Each attempt has its own receipt, so that the receipt of a failed attempt can be detected.
             let id = AttemptId { worker: teller.worker, number: first + runs };
             runs += 1;
             async move { teller.write(&transaction, wanted, id).await }
@@ -116,7 +115,7 @@ impl Teller {
         outcome.map(|_| ())
     }
 
-    /// What one run does.
+    /// The body of one attempt.
     async fn write(
         &self,
         transaction: &Transaction,
@@ -126,7 +125,7 @@ impl Teller {
         let from_key = self.ledger.account_key(wanted.from);
         let to_key = self.ledger.account_key(wanted.to);
         let [from, to] = self.balances(transaction, [&from_key, &to_key]).await?;
-        // An empty account moves nothing, but its transaction counts like any other.
+        // A transfer from an empty account moves 0, but still counts as a transaction.
         let amount = wanted.amount.min(from).max(0);
         transaction.put(from_key, balance_value(from - amount))?;
         transaction.put(to_key, balance_value(to + amount))?;
@@ -137,7 +136,7 @@ impl Teller {
         Ok(())
     }
 
-    /// Reads both; a pessimistic transaction locks them, one after the other.
+    /// Reads both balances. A pessimistic transaction locks them one at a time.
     async fn balances(
         &self,
         transaction: &Transaction,
@@ -191,7 +190,7 @@ impl Worker for Teller {
             if !passes(&error) || self.runtime.now() >= deadline {
                 return Outcome::Failed(error.to_string());
             }
-            tracing::debug!(worker = self.worker, %error, "a transfer is tried again");
+            tracing::debug!(worker = self.worker, %error, "retrying a transfer");
             pauses.wait(&*self.runtime).await;
         }
     }

@@ -1,8 +1,8 @@
-//! The driver with workers that only pretend.
+//! Tests of the driver, with fake workers.
 
 use super::*;
 
-/// Tokio's paused clock: time passes only when everybody waits.
+/// Tokio's paused clock: time advances only when all tasks are waiting.
 struct TestRuntime(tokio::time::Instant);
 
 impl Runtime for TestRuntime {
@@ -31,7 +31,7 @@ impl Runtime for TestRuntime {
     }
 }
 
-/// Takes `latency` an operation; every `fails`th one fails.
+/// Takes `latency` per operation; every `fails`th operation fails.
 struct Fake {
     runtime: Arc<dyn Runtime>,
     latency: Duration,

@@ -1,4 +1,4 @@
-//! The workers of kv and ycsb, and the writes before the load.
+//! The worker of the kv and YCSB workloads, and the preload.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,16 +21,16 @@ use crate::progress::keys_bar;
 use crate::setup::{passes, retry};
 use crate::zipfian::Zipfian;
 
-/// Keys in one request before the load.
+/// Maximum number of keys per preload request.
 const PRELOAD_KEYS: u32 = 256;
-/// Bytes of keys and values in one request before the load.
+/// Maximum bytes of keys and values per preload request.
 const PRELOAD_BYTES: u32 = 1024 * 1024;
-/// Requests under way before the load.
+/// Number of preload requests in flight.
 const PRELOAD_CONCURRENCY: usize = 8;
-/// Most keys that one scan asks for; at least one.
+/// Maximum number of keys per scan. The minimum is one.
 const SCAN_MAX: u32 = 100;
 
-/// Operations of 100; the others overwrite a key.
+/// The percentage of each kind of operation. The remainder overwrites a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Mix {
     /// Read a key.
@@ -48,13 +48,13 @@ pub(crate) struct Mix {
 pub(super) enum Job {
     Get(Bytes),
     Put(Bytes, Bytes),
-    /// The number of the key comes first.
+    /// Key number, key and value.
     Insert(u32, Bytes, Bytes),
     Scan(KeyRange, u32),
     Change(Bytes, Bytes),
 }
 
-/// Does operations by one API.
+/// Runs operations through one API.
 #[derive(Clone)]
 struct Access {
     client: Client,
@@ -116,7 +116,7 @@ impl Access {
     }
 }
 
-/// A worker.
+/// Runs one operation of the mix at a time.
 pub(super) struct Hand {
     access: Access,
     runtime: Arc<dyn Runtime>,
@@ -149,7 +149,7 @@ impl Hand {
         }
     }
 
-    /// The number of a key that is there.
+    /// Chooses the number of an existing key.
     fn choose(&mut self) -> u32 {
         let rank = match &self.zipfian {
             Some(zipfian) => zipfian.pick(self.random.random()),

@@ -1,4 +1,4 @@
-//! The workers of register: they do one operation after the other and write each one down.
+//! The worker of the register workload.
 
 use std::sync::Arc;
 
@@ -15,18 +15,18 @@ use crate::gaps::Touched;
 use crate::judgement::nanos;
 use crate::keyspace::scramble;
 
-/// Of 100 operations: reads, puts, deletions; the others are swaps.
+/// Percentages of reads, puts and deletes. The remainder is compare-and-swaps.
 const READS: u32 = 40;
 const PUTS: u32 = 25;
 const DELETES: u32 = 10;
 
-/// What a worker does next, on a key by its number.
+/// One operation on the key with this number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Job {
     Get(u32),
     Put(u32, Bytes),
     Delete(u32),
-    /// The value to write; what is expected is what the worker saw last.
+    /// Compare-and-swap to this value. The expected value is the one that the worker saw last.
     Swap(u32, Bytes),
 }
 
@@ -40,17 +40,17 @@ impl Job {
     }
 }
 
-/// A worker.
+/// Runs one operation at a time and records it.
 pub(super) struct Clerk {
     client: Client,
     runtime: Arc<dyn Runtime>,
     registers: Registers,
     worker: u32,
     random: StdRng,
-    /// Values made so far.
+    /// Number of values generated so far.
     made: u64,
-    /// What each key held when this worker last learnt it. A swap expects that: often it is right, and
-    /// when it is not, the answer must say so.
+    /// The last value of each key that this worker saw. A compare-and-swap expects that value: it is often current, and
+    /// when it is stale the swap must fail.
     seen: Vec<Option<Bytes>>,
     record: Vec<Operation>,
 }
@@ -96,8 +96,8 @@ impl Clerk {
         }
     }
 
-    /// Does it once; the client makes the attempts. Gives what is written down, and what the key holds
-    /// now as far as this worker knows.
+    /// Runs the operation once; the client handles retries. Returns the operation to record, and the key's current
+    /// value as far as this worker knows.
     async fn attempt(&self, job: &Job) -> (Op, Result<Option<Bytes>, ClientError>) {
         let bytes = self.registers.key(job.number());
         let raw = self.client.raw().atomic();

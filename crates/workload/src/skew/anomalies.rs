@@ -1,4 +1,4 @@
-//! What must not be in a place if transactions are serializable. Pure: a history goes in, findings come out.
+//! Finds the anomalies that serializability forbids in a history of the skew workload. It does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -7,35 +7,35 @@ use serde::Serialize;
 
 use super::{Kind, item_of};
 
-/// Places that show what serializability forbids.
+/// Counts of the anomalies that the skew workload found. Serializability forbids all of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Anomalies {
-    /// Pairs of which both keys were written, each while the other was absent.
+    /// Pairs of keys that were both written, each by a transaction that saw the other absent.
     pub write_skews: u64,
-    /// Statements that a reader saw in a state that never was.
+    /// Pairs of keys that a reader saw in a state that no serial order produces.
     pub read_only_anomalies: u64,
-    /// Rooms with two keys, each written while the room was empty.
+    /// Spans with several keys, each inserted by a transaction that saw the span empty.
     pub phantoms: u64,
 }
 
-/// What one acknowledged transaction saw and did, by items of its place.
+/// The items of its case that one acknowledged transaction read and wrote.
 #[derive(Debug, Default)]
 struct Visited {
-    /// In the history.
+    /// The transaction's index in the history.
     index: usize,
     present: Vec<u32>,
     absent: Vec<u32>,
     wrote: Option<u32>,
 }
 
-/// Everything that was found.
+/// The anomalies in one history.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     visits: u64,
     by_place: Vec<(Kind, Violation)>,
 }
 
-/// Looks at every place of a history.
+/// Checks every case of a history.
 pub(super) fn find(history: &History) -> Found {
     let mut found = Found::default();
     let mut places: BTreeMap<u32, Vec<Visited>> = BTreeMap::new();
@@ -52,7 +52,7 @@ pub(super) fn find(history: &History) -> Found {
     found
 }
 
-/// A transaction stays in one place.
+/// Returns the case of a transaction, which touches only one, and what it read and wrote there.
 fn visited(index: usize, txn: &Txn) -> Option<(u32, Visited)> {
     let (mut place, mut visited) = (None, Visited { index, ..Visited::default() });
     for step in &txn.steps {
@@ -74,12 +74,12 @@ fn judge(kind: Kind, place: u32, visits: &[Visited]) -> Option<Violation> {
         Kind::Pair | Kind::Room => {
             let witness = visits.iter().find(|visited| visited.present.len() > 1)?;
             let (name, what) = match kind {
-                Kind::Room => ("phantom", "keys were written into an empty room"),
-                _ => ("write skew", "keys were written of which only one may be"),
+                Kind::Room => ("phantom", "keys were each inserted into an empty span"),
+                _ => ("write skew", "mutually exclusive keys were written"),
             };
             let count = witness.present.len();
             let ops = writers.map(|visited| visited.index).chain([witness.index]).collect();
-            Some(Violation { what: format!("{name}: {count} {what} (place {place})"), ops })
+            Some(Violation { what: format!("{name}: {count} {what} (case {place})"), ops })
         }
         Kind::Statement => {
             let blind =
@@ -87,8 +87,8 @@ fn judge(kind: Kind, place: u32, visits: &[Visited]) -> Option<Violation> {
             let early = |visited: &&Visited| visited.present == [1] && visited.absent == [0];
             let (writer, reader) = (visits.iter().find(blind)?, visits.iter().find(early)?);
             let what = format!(
-                "read-only anomaly: the second key is seen without the first, which was written without \
-                 knowledge of it (place {place})"
+                "read-only anomaly: a reader saw the second key without the first, but the writer of the \
+                 first did not see the second (case {place})"
             );
             Some(Violation { what, ops: vec![writer.index, reader.index] })
         }
@@ -105,7 +105,7 @@ impl Found {
         }
     }
 
-    /// The verdict on transactions that were promised serializability.
+    /// The verdict for serializable transactions, where every anomaly is a violation.
     pub(super) fn into_verdict(self) -> Verdict {
         let unlisted = self.by_place.len().saturating_sub(VIOLATIONS_MAX) as u64;
         let violations = self.by_place.into_iter().map(|(_, violation)| violation);
@@ -125,7 +125,7 @@ mod tests {
 
     use super::*;
 
-    /// Reads of items with what was found, and the item that was written.
+    /// The items read, with whether each was present, and the item written.
     type Visit<'a> = (&'a [(u32, bool)], Option<u32>);
 
     fn operation(place: u32, number: usize, visit: &Visit<'_>, outcome: Outcome) -> Operation {

@@ -1,4 +1,4 @@
-//! The workers of skew.
+//! The worker of the skew workload, and its transactions.
 
 use std::sync::Arc;
 
@@ -15,12 +15,13 @@ use crate::gaps::Touched;
 use crate::keyspace::scramble;
 use crate::recorded::{Program, Recorder};
 
-/// Of 100 visits those that only read.
+/// Percentage of read-only transactions.
 const LOOKS: u32 = 35;
-/// How often the second key of a statement is read for the first: so long, others have time to write it and to look.
+/// How many times the writer of a read-only anomaly case's first key reads the second. The delay gives other
+/// transactions time to write the second key and read both.
 const READS: u32 = 4;
 
-/// A worker.
+/// Runs one transaction at a time.
 pub(super) struct Visitor {
     recorder: Recorder,
     places: Arc<Places>,
@@ -65,28 +66,28 @@ impl Worker for Visitor {
     }
 }
 
-/// One transaction in one place.
+/// One transaction on one case.
 pub(super) struct Visit {
     places: Arc<Places>,
     terms: TransactionOptions,
     place: u32,
-    /// Among those of the place; at the end one more than any.
+    /// The transaction's number within its case. The final read has a number above all others.
     number: u32,
-    /// Whether it only reads.
+    /// Whether the transaction only reads.
     looks: bool,
-    /// So far; each writes a value of its own.
+    /// Number of attempts so far. Each writes a distinct value.
     attempts: u32,
 }
 
 impl Visit {
-    /// The one after the load.
+    /// The final read after the load.
     pub(super) fn last(places: &Arc<Places>, terms: TransactionOptions, place: u32) -> Self {
         let (places, number) = (places.clone(), VISITS);
         Self { places, terms, place, number, looks: true, attempts: 0 }
     }
 
-    /// Reads an item; whether it is there. A pessimistic transaction locks what it may write. With snapshot
-    /// isolation such a read is left out of the record: it shows the newest state, not that of the snapshot.
+    /// Reads an item and returns whether it exists. A pessimistic transaction locks an item that it may write. Under
+    /// snapshot isolation such a read is not recorded, because it sees the latest version rather than the snapshot.
     async fn sees(
         &self,
         transaction: &Transaction,
@@ -128,7 +129,7 @@ impl Visit {
         let is_pair = Kind::of(self.place) == Kind::Pair;
         let mine = self.number % 2;
         let taken = self.sees(transaction, mine, !self.looks, done).await?;
-        // The second key of a statement is written without a look at the first.
+        // In a read-only anomaly case, the second key is written without reading the first.
         let reads = match (self.looks || is_pair, mine) {
             (true, _) => 1,
             (false, 0) => READS,
@@ -155,7 +156,8 @@ impl Visit {
             let key = self.places.key(self.place, item);
             let value =
                 rows.iter().find(|(found, _)| *found == key).map(|(_, value)| value.clone());
-            // Of what is absent only its own key is told: else each scan would be dozens of reads to the checkers.
+            // Of the absent keys, record only the transaction's own. Otherwise the checkers would see dozens of reads
+            // per scan.
             if value.is_some() || is_last || item == self.number {
                 done.push(read(key, value));
             }

@@ -1,10 +1,10 @@
-//! Hostile bytes for the rows that bank reads back from a cluster.
+//! Fuzzes the parser of ledger rows.
 
 use cribwork_fuzz::{Shape, target};
 
 use super::*;
 
-/// A row as one input: length of the key, key, value.
+/// Encodes a row as one fuzz input: key length, key, value.
 fn joined(key: &[u8], value: &Bytes) -> Vec<u8> {
     [&[key.len() as u8], key, value].concat()
 }
@@ -25,7 +25,7 @@ fn bank_rows() {
             Row::Receipt(_, transfer) => receipt_value(&transfer),
         });
         if let Some(again) = again {
-            assert_eq!(Ledger::parse(key, &again), row, "what was read is written the same way");
+            assert_eq!(Ledger::parse(key, &again), row, "a parsed row round-trips");
         }
         Shape::of(&row.map(|row| matches!(row, Row::Balance(_))))
     });
