@@ -30,7 +30,7 @@ pub(crate) async fn range(context: &Context, id: u64) -> Result<(), Failure> {
     let found = context.admin().range(RangeId(id)).await?;
     let range = found.map(Range::from).ok_or_else(|| {
         let message = format!("range {id} does not exist");
-        Failure::new("CW-CLI-NOT-FOUND", message, "list what there is: cribwork ranges")
+        Failure::new("CW-CLI-NOT-FOUND", message, "list the ranges with `cribwork ranges`")
     })?;
     print(context.global.output, &range, |range| ranges_table([range]))
 }

@@ -1,5 +1,10 @@
-//! What can be asked for. Help texts are written for somebody who has never seen a cluster; what is
-//! not built is not here, so that clap refuses it.
+//! The command-line grammar. Doc comments on the clap types are the `--help` text, written for a first-time user.
+//!
+//! - This file: the top-level commands, and the arguments of the small ones.
+//! - `global`: options that every command takes.
+//! - `data`, `inspect`, `start`, `workload`: the arguments of those command groups.
+//! - `parse`: parsers for keys, durations and sizes.
+//! - `help`: the clap command with its help text reflowed.
 
 mod data;
 mod global;
@@ -24,7 +29,7 @@ use crate::parse;
 
 const NODES_MAX: i64 = 16;
 
-/// A transactional key-value store that splits itself into ranges and replicates each with Raft.
+/// A distributed transactional key-value store, sharded into ranges that are replicated with Raft.
 #[derive(Debug, Parser)]
 #[command(name = "cribwork", version, subcommand_required = true)]
 #[command(arg_required_else_help = true, after_help = AFTER_HELP)]
@@ -37,23 +42,23 @@ pub(crate) struct Cli {
 
 const AFTER_HELP: &str = "\
 Examples:
-  cribwork demo                      a cluster in one process, under load
+  cribwork demo                      run a cluster in one process, under load
   cribwork start --data-dir d1 --join HOST1:20160,HOST2:20160,HOST3:20160
-  cribwork init                      once, when all these nodes are started
+  cribwork init                      run once, after starting all those nodes
   cribwork kv put greeting hello && cribwork kv get greeting
   cribwork ranges --output json
-  cribwork store compare d1 d2 d3    whether stopped nodes hold the same
-  cribwork store recover d3          what is left if d1 and d2 are lost
+  cribwork store compare d1 d2 d3    compare the data of stopped nodes
+  cribwork store recover d3          plan a recovery from losing d1 and d2
 
-Exit status: 0 done, 1 failed, 2 an invariant is violated, 64 wrong usage.";
+Exit status: 0 success, 1 failure, 2 invariant violated, 64 usage error.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a whole cluster in this process and prove it by moving money
+    /// Run a cluster in this process and test it with the bank workload
     Demo(Demo),
     #[command(flatten)]
     Serve(Serve),
-    /// Make a cluster out of started nodes; once
+    /// Initialise a new cluster from started nodes; run it once
     Init(Init),
     #[command(flatten)]
     Inspect(Inspect),
@@ -61,93 +66,93 @@ pub(crate) enum Command {
     Ranges,
     /// Show one range; `kv locate` and `txn locate` find the range of a key
     Range {
-        /// Number of the range, as in `cribwork ranges`
+        /// Range ID, as listed by `cribwork ranges`
         id: u64,
     },
-    /// Make a key the bound of a range
+    /// Split a range at a key
     #[command(after_help = "Examples:\n  cribwork split user/5000\n  cribwork split 0x00ff")]
     Split {
-        /// Text, or bytes as 0x and hexadecimal digits
+        /// The first key of the new range: text, or 0x followed by hexadecimal digits
         #[arg(value_parser = parse::key)]
         key: Bytes,
     },
-    /// Make another store lead a range
+    /// Transfer the leadership of a range to another store
     TransferLeader {
-        /// Number of the range
+        /// Range ID
         id: u64,
-        /// Number of the store, as in `cribwork nodes`; it must hold a replica
+        /// Target store ID, as listed by `cribwork nodes`; it must hold a replica of the range
         store: u64,
     },
-    /// Move the replica of a range from one store to another
+    /// Move a replica of a range from one store to another
     #[command(after_help = MOVE_HELP)]
     MoveReplica {
-        /// Number of the range
+        /// Range ID
         id: u64,
-        /// The store that holds a replica now
+        /// ID of the store that holds the replica
         from: u64,
-        /// The store that shall hold it
+        /// ID of the store to move it to
         to: u64,
     },
     /// Merge a range with its right neighbour
     #[command(after_help = MERGE_HELP)]
     Merge {
-        /// Number of the left range, which stays
+        /// ID of the left range, which the merged range keeps
         id: u64,
     },
-    /// Move the replicas and leaders of some ranges apart, before load comes to them
+    /// Spread the replicas and leaders of ranges across nodes, ahead of expected load
     #[command(after_help = SCATTER_HELP)]
     Scatter {
-        /// Numbers of the ranges
+        /// Range IDs
         #[arg(required_unless_present = "all")]
         ids: Vec<u64>,
         /// Scatter all ranges
         #[arg(long, conflicts_with = "ids")]
         all: bool,
     },
-    /// Move all leaderships away from a node, so that it can be stopped without anybody noticing
+    /// Transfer all leaderships off a node, so that it can be stopped without disruption
     #[command(after_help = DRAIN_HELP)]
     Drain {
-        /// Number of the node's store, as in `cribwork nodes`
+        /// The node's store ID, as listed by `cribwork nodes`
         node: u64,
         /// Put the node back in service
         #[arg(long)]
         undo: bool,
     },
-    /// Move all replicas away from a node, so that it can be removed for good
+    /// Move all replicas off a node, so that it can be removed permanently
     #[command(after_help = DECOMMISSION_HELP)]
     Decommission {
-        /// Number of the node's store, as in `cribwork nodes`
+        /// The node's store ID, as listed by `cribwork nodes`
         node: u64,
     },
-    /// Say why placement does what it does, or does nothing
+    /// Explain the placement driver's decisions about a range or a store
     #[command(subcommand, after_help = EXPLAIN_HELP)]
     Explain(Explain),
-    /// Read and change settings of the whole cluster
+    /// Show or change cluster-wide settings
     #[command(subcommand, after_help = CONFIG_HELP)]
     Config(ConfigCommand),
-    /// Prove that the replicas of every range are equal, while the cluster runs
+    /// Run a consistency check on the replicas of every range, while the cluster is serving
     #[command(after_help = VERIFY_HELP)]
     Verify {
-        /// Only this range
+        /// Check only this range
         #[arg(long, value_name = "ID")]
         range: Option<u64>,
     },
     /// Read and write keys without transactions
     #[command(after_help = data::KV_HELP)]
     Kv(Kv),
-    /// Read and write keys, each command one transaction, or see what became of one
+    /// Read and write keys in transactions, or look up a transaction's status
     #[command(subcommand, after_help = data::TXN_HELP)]
     Txn(Txn),
-    /// Load a cluster and measure, or prove that it keeps its promises
+    /// Run a benchmark or a correctness test against a cluster
     #[command(subcommand)]
     Workload(Workload),
-    /// Look at the data directories of stopped nodes, or go on with what is left of a cluster
+    /// Inspect the data directories of stopped nodes, or recover from a loss of quorum
     #[command(subcommand, after_help = STORE_HELP)]
     Store(Store),
-    /// Print a script that completes commands and options in a shell
+    /// Print a shell completion script
     #[command(after_help = COMPLETION_HELP)]
     Completion {
-        /// The shell
+        /// The shell to generate it for
         shell: clap_complete::Shell,
     },
 }
@@ -159,98 +164,98 @@ Examples:
   cribwork completion fish > ~/.config/fish/completions/cribwork.fish";
 
 const MOVE_HELP: &str = "\
-The new replica receives the data first and votes once it has caught up; then the old one goes. Returns
-when that is done. Replica balance may move another one in exchange.
+Adds the new replica as a learner, promotes it to a voter once it has caught up, and then removes the old replica.
+Waits until the move is complete. Replica balancing may then move another replica in the opposite direction.
 
 Example:
   cribwork move-replica 7 1 4";
 
 const MERGE_HELP: &str = "\
-The replicas of the right one move to the stores of the left one first. Then it stops for a moment, until its
-keys belong to the left one. Returns when that is done.
+First moves the right range's replicas to the stores of the left range. The right range is then briefly unavailable
+while the left range takes over its keys. Waits until the merge is complete.
 
 Example:
   cribwork merge 7";
 
 const SCATTER_HELP: &str = "\
-Balance looks at how much each node holds in all; this at how many of these very ranges. Returns when they are
-as far apart as they can be. A later one takes the place of one that is under way.
+Regular balancing evens out each node's totals; scatter evens out only the given ranges. Waits until they are spread
+as widely as possible. A new scatter replaces one that is in progress.
 
 Examples:
   cribwork scatter 7 8 9
   cribwork scatter --all";
 
 const DRAIN_HELP: &str = "\
-Returns when the node leads nothing any more. Its replicas stay, and it gets no leaders until `--undo`.
+Waits until the node leads no ranges. The node keeps its replicas, but gets no leaderships until you run `--undo`.
 
 Examples:
-  cribwork drain 2             then stop node 2, upgrade it, start it again
+  cribwork drain 2             then stop, upgrade and restart node 2
   cribwork drain 2 --undo";
 
 const DECOMMISSION_HELP: &str = "\
-Every replica is made anew on another node first, so there must be enough other nodes for the replication
-factor. Returns when the node holds nothing. If that takes longer than --timeout it goes on all the same,
-and running the command again waits again. `cribwork drain NODE --undo` stops it.";
+Each replica is first re-replicated to another node, so enough other nodes must remain for the replication factor.
+Waits until the node holds no replicas. If --timeout expires, decommissioning continues in the background; run the
+command again to keep waiting. To cancel it, run `cribwork drain NODE --undo`.";
 
 const EXPLAIN_HELP: &str = "\
-Shows what was decided lately, with the stores that were weighed and why each was rejected; then what each
-scheduler thinks now: repair, drain, zones, merges, and balance of replicas, leaders and load.
+Shows recent decisions, with the candidate stores and the reason each was rejected. Then shows the current assessment
+of each scheduler: repair, drain, zones, merges, and the balancing of replicas, leaders and load.
 
 Examples:
   cribwork explain range 7
   cribwork explain store 3 --output json";
 
 const VERIFY_HELP: &str = "\
-Each range's leader adds an entry to its log; every replica sums up what it holds behind that very entry,
-and the sums are compared, for each column family. Reads all data once on every node, beside other work.
-The nodes do the same by themselves, each range once a day or more; see the metrics cribwork_verify_*.
+Each range's leader appends an entry to its Raft log. Every replica checksums its data at that log index, and the
+checksums are compared for each column family. Every node reads all its data once, while it continues to serve.
+Nodes also run this check in the background, at least once a day for each range; see the cribwork_verify_* metrics.
 
-Exit status: 0 all replicas of all ranges are equal, 2 some differ, 1 some could not be compared.";
+Exit status: 0 all replicas are consistent, 2 some are inconsistent, 1 some could not be checked.";
 
 const CONFIG_HELP: &str = "\
-The settings are kept by the cluster and hold for all nodes at once.
+These settings are stored in the cluster and apply to all nodes.
 
 Examples:
   cribwork config get
   cribwork config set repair_after 10m
   cribwork config set replication_factor 5";
 
-/// What can be explained.
+/// Subcommands of `explain`.
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub(crate) enum Explain {
-    /// Why the replicas and the leader of a range are where they are
+    /// Explain where a range's replicas and leader are placed
     Range {
-        /// Number of the range, as in `cribwork ranges`
+        /// Range ID, as listed by `cribwork ranges`
         id: u64,
     },
-    /// Why a node holds and leads what it does
+    /// Explain which replicas and leaderships a store holds
     Store {
-        /// Number of the store, as in `cribwork nodes`
+        /// Store ID, as listed by `cribwork nodes`
         id: u64,
     },
 }
 
-/// Commands of `config`.
+/// Subcommands of `config`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Show the settings and what they mean
+    /// Show the settings with their descriptions
     Get {
-        /// Only this one
+        /// Show only this setting
         key: Option<String>,
     },
     /// Change a setting
     Set {
-        /// Name of the setting, as in `cribwork config get`
+        /// Name of the setting, as listed by `cribwork config get`
         key: String,
-        /// Its new value
+        /// The new value
         value: String,
     },
 }
 
 const STORE_HELP: &str = "\
-Works on directories, not on a cluster: no --endpoints. A directory that a node is running on is
-refused; of others nothing is changed, not even a log's torn end, unless `recover` is told to. Every
-block read is checked.
+These commands read data directories directly and ignore --endpoints. They refuse a directory that a running node is
+using. Only `recover --yes` modifies a directory; the others do not even truncate a torn write at the end of the log.
+The checksum of every block that is read is verified.
 
 Examples:
   cribwork store show /var/lib/cribwork
@@ -258,56 +263,56 @@ Examples:
   cribwork store recover node3/data";
 
 const RECOVER_HELP: &str = "\
-The last resort: writes that were acknowledged may be lost, and transactions may be there in part. If the
-other nodes can be brought back, do that.
+This is a last resort: acknowledged writes may be lost, and transactions may be left partly applied. If you can bring
+the other nodes back, do that instead.
 
-Stop all nodes, and give the directories of ALL that are left; whoever is not among them is lost. Of each range
-the replica with the newest log goes on as its only one; ranges of which a majority is left stay as they are. Without
---yes nothing is written: see what may be lost, and copy the directories if there is room.
+Stop all nodes and pass the data directories of ALL surviving nodes; any node that you leave out is treated as lost.
+Each range that has lost its quorum continues with a single replica, the one with the newest log. Ranges that still
+have a quorum are unchanged. Without --yes, nothing is written: review what may be lost, and back up the directories
+if you have the space.
 
-Then start these nodes again, and new ones with empty directories: every range gets its replicas back by itself. The
-cluster has another id from then on, so clients have to connect anew, and lost nodes that come back are refused
-until their directories are emptied.
+Afterwards, restart the surviving nodes and add new ones with empty directories; every range is re-replicated
+automatically. The cluster gets a new ID, so clients must reconnect, and lost nodes that return are rejected until
+their directories are emptied.
 
 Examples:
   cribwork store recover node3/data --output json
   cribwork store recover node3/data --yes";
 
-/// Commands of `store`.
+/// Subcommands of `store`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Store {
-    /// Read all of one store and list families, files and ranges; exit 1 if anything is damaged
+    /// Read a whole store and list its column families, files and ranges; exit 1 if it is corrupt
     #[command(after_help = "\
-The fingerprint of a range is the number of its keys and a CRC-32C over all keys and values: two
-replicas that stand at the same index must have the same.")]
+A range's fingerprint is its key count plus a CRC-32C checksum of all its keys and values. Replicas at the same
+applied index must have the same fingerprint.")]
     Show {
         /// Data directory of a stopped node
         dir: PathBuf,
     },
-    /// Prove that the replicas on some stores are equal, byte for byte, at equal applied index
+    /// Check that the replicas on several stores hold identical data at the same applied index
     #[command(after_help = "\
-Nodes that stopped at different moments have applied different prefixes of the same log. Who is
-behind is brought up to the others first, in memory: by entries from the logs on these stores
-that are certainly committed, because one of them has applied them. ON DISK is what each store
-had applied by itself.
+Nodes that stopped at different times have applied different prefixes of the same log. Lagging replicas are first
+caught up in memory, using log entries from these stores that are known to be committed because one store has applied
+them. The ON DISK column shows each store's own applied index.
 
-A range that cannot be brought up, or of which only one replica is in these directories, is not
-compared; it is named, and the exit status is not 0.
+A range is not compared if a replica cannot be caught up, or if these directories hold only one of its replicas.
+Such ranges are listed, and the exit status is not 0.
 
-Exit status: 0 every range is equal on all stores that should hold it, 2 one differs, 1 a store
-cannot be opened or read, or not every range could be compared.")]
+Exit status: 0 every range is identical on all stores that should hold it, 2 a range differs, 1 a store cannot be
+opened or read, or some ranges could not be compared.")]
     Compare {
-        /// Data directories of stopped nodes of one cluster; best of all of them
+        /// Data directories of stopped nodes of one cluster, preferably all of them
         #[arg(required = true, num_args = 2.., value_name = "DIR")]
         dirs: Vec<PathBuf>,
     },
-    /// Go on with what is left after most nodes were lost for good
+    /// Recover a cluster after most of its nodes were permanently lost
     #[command(after_help = RECOVER_HELP)]
     Recover {
-        /// Data directories of all nodes that are left, stopped
+        /// Data directories of all surviving nodes, which must be stopped
         #[arg(required = true, value_name = "DIR")]
         dirs: Vec<PathBuf>,
-        /// Do it, instead of only saying what would be done
+        /// Apply the recovery; without this flag the command only prints the plan
         #[arg(long)]
         yes: bool,
     },
@@ -315,26 +320,26 @@ cannot be opened or read, or not every range could be compared.")]
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
-Each node has a data directory (removed at the end), an engine, a runtime and metrics of its own; they
-talk over gRPC on free ports of 127.0.0.1. Exit status 0 only if every check holds.
+Each node has its own temporary data directory, storage engine, runtime and metrics. The nodes communicate over gRPC
+on free ports of 127.0.0.1. The exit status is 0 only if every check passes.
 
 Examples:
   cribwork demo --nodes 5 --duration 30s
-  cribwork demo --stay        then use it from another terminal")]
+  cribwork demo --stay        then use the cluster from another terminal")]
 pub(crate) struct Demo {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=NODES_MAX))]
     pub(crate) nodes: u32,
-    /// Ranges that the cluster begins with, and that the accounts are split into
+    /// Number of ranges that the cluster starts with, and that the accounts are split into
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub(crate) ranges: u32,
-    /// How long money moves
+    /// How long to run transfers
     #[arg(long, default_value = "10s", value_parser = parse::duration)]
     pub(crate) duration: Duration,
     /// Number of accounts
     #[arg(long, default_value_t = 1000)]
     pub(crate) accounts: u32,
-    /// Transfers under way at the same time
+    /// Number of concurrent transfers
     #[arg(long, default_value_t = 16)]
     pub(crate) workers: u32,
     /// Keep the cluster running afterwards, until Ctrl-C
@@ -344,10 +349,10 @@ pub(crate) struct Demo {
 
 #[derive(Clone, Copy, Debug, Args)]
 #[command(after_help = "\
-Asks the node at --endpoints, which takes every node of its --join list into the cluster. All of them
-must be started, with empty data directories. An init that was interrupted can be repeated.")]
+Contacts the node at --endpoints, which forms a cluster with every node in its --join list. All of those nodes must be
+running, with empty data directories. If init is interrupted, you can run it again.")]
 pub(crate) struct Init {
-    /// Ranges to begin with, beside an empty one above all keys
+    /// Number of initial ranges, not counting one empty range above all keys
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub(crate) ranges: u32,
 }

@@ -1,4 +1,4 @@
-//! `workload check`: judges a history that was recorded earlier, or by another program.
+//! `workload check`: checks a history that was recorded earlier or by another program.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -11,7 +11,7 @@ use crate::args::Format;
 use crate::failure::{Failure, exit};
 use crate::output::print_fields;
 
-/// Most violations of one checker that the error message quotes; the report lists more.
+/// Maximum number of violations per checker in the error message. The report lists more.
 const QUOTED_MAX: usize = 3;
 
 /// Runs every checker that applies to the history in `path`, and prints the report.
@@ -46,14 +46,14 @@ fn judge(report: &Report) -> Result<(), Failure> {
         let failure = Failure::new("CW-CLI-VIOLATED", message, hint);
         return Err(Failure { exit: exit::VIOLATED, ..failure });
     }
-    doubts.extend(report.missing.iter().map(|checker| format!("{checker} judged nothing")));
+    doubts.extend(report.missing.iter().map(|checker| format!("{checker} had nothing to check")));
     if doubts.is_empty() && report.verdicts.iter().all(|verdict| verdict.checked == 0) {
-        doubts.push("no checker judged anything".to_owned());
+        doubts.push("no checker had anything to check".to_owned());
     }
     if doubts.is_empty() {
         return Ok(());
     }
-    let message = format!("nothing is proved: {}", doubts.join("; "));
+    let message = format!("the result is inconclusive: {}", doubts.join("; "));
     let hint = "check that the recording is complete; if a checker gave up, raise --steps";
     Err(Failure::new("CW-CLI-UNCHECKED", message, hint))
 }
@@ -66,7 +66,7 @@ mod tests {
     const GET: &str = r#"{"kind":"get","key":"k","value":"a"}"#;
     const GET_NOTHING: &str = r#"{"kind":"get","key":"k","value":null}"#;
 
-    /// Checks a file of acknowledged operations that ran one after the other.
+    /// Checks a history of acknowledged operations that ran sequentially.
     fn checked(ops: &[&str], options: &Options) -> Result<(), Failure> {
         let mut text = String::new();
         for (index, op) in ops.iter().enumerate() {
@@ -101,14 +101,14 @@ mod tests {
     fn a_required_checker_must_judge_something() {
         let options = Options { required: ["bank".to_owned()].into(), ..Options::default() };
         let failure = checked(&[PUT, GET], &options).unwrap_err();
-        assert_eq!(failure.message, "nothing is proved: bank judged nothing");
+        assert_eq!(failure.message, "the result is inconclusive: bank had nothing to check");
     }
 
     #[test]
     fn a_checker_that_gives_up_proves_nothing() {
         let options = Options { steps_max: 1, ..Options::default() };
         let failure = checked(&[PUT, PUT, GET], &options).unwrap_err();
-        assert_eq!(failure.message, "nothing is proved: linearizable gave up");
+        assert_eq!(failure.message, "the result is inconclusive: linearizable gave up");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Commands that read and write keys: `kv` without transactions, `txn` with one each.
+//! `kv` and `txn`: commands that read and write keys, through the raw API or in one transaction each.
 
 mod apply;
 mod export;
@@ -17,15 +17,15 @@ use crate::failure::Failure;
 use crate::run::Context;
 use crate::show;
 
-/// Which of the two sets of keys a command works on.
+/// The API, and thus the key space, that a command uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Api {
-    /// With the column family that `--cf` names.
+    /// The raw API, with the column family from `--cf`.
     Raw(Option<Family>),
     Txn,
 }
 
-/// The raw API.
+/// Runs a `kv` command.
 pub(crate) async fn kv(context: &Context, Kv { cf, command }: Kv) -> Result<(), Failure> {
     match command {
         KvCommand::Put { put, ttl } => write::put(context, Api::Raw(cf), put, ttl).await,
@@ -35,7 +35,7 @@ pub(crate) async fn kv(context: &Context, Kv { cf, command }: Kv) -> Result<(), 
     }
 }
 
-/// The transactional API.
+/// Runs a `txn` command.
 pub(crate) async fn txn(context: &Context, command: Txn) -> Result<(), Failure> {
     match command {
         Txn::Put(put) => write::put(context, Api::Txn, put, None).await,
@@ -61,7 +61,7 @@ async fn shared(context: &Context, api: Api, data: Data) -> Result<(), Failure> 
     }
 }
 
-/// The raw API for one column family.
+/// A raw client for one column family.
 fn raw(client: &Client, family: Option<Family>) -> RawClient {
     client.raw().with_cf(family.unwrap_or_default().name())
 }

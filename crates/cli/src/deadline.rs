@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::run::Context;
 use crate::setup;
 
-/// The most time that is kept back from requests, so that the command can report and exit before the deadline.
+/// Requests end up to this much earlier, so that the command can report and exit before the deadline.
 const RESERVE_MAX: Duration = Duration::from_millis(50);
 
 tokio::task_local! {
@@ -21,7 +21,7 @@ tokio::task_local! {
     static DEADLINE: Option<Duration>;
 }
 
-/// When the requests of the running command must have ended, on the clock of its runtime.
+/// The deadline for the requests of the running command, on the clock of its runtime.
 pub(crate) fn current() -> Option<Duration> {
     DEADLINE.try_get().ok().flatten()
 }
@@ -34,15 +34,15 @@ pub(crate) enum Kind {
     Init,
     /// Waits for replicas or leaders to move.
     Move,
-    /// Takes as long as the data is large. Without `--timeout`, only its requests are limited.
+    /// Takes time proportional to the amount of data. Without `--timeout`, only individual requests are limited.
     BulkRead,
-    /// As `BulkRead`, but it writes.
+    /// Like `BulkRead`, but writes.
     BulkWrite,
     /// Runs as long as its input, its output or its `--duration` lasts. `--timeout` limits each request.
     Stream,
 }
 
-/// Checks that a cluster is there, then runs `work`, both within the command's deadline.
+/// Checks that a cluster is reachable, then runs `work`, both within the command's deadline.
 pub(crate) async fn within(
     context: &Context,
     kind: Kind,

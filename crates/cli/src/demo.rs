@@ -1,5 +1,5 @@
-//! A whole cluster in one process: each node with its own directory, thread, runtime and metrics, and
-//! real gRPC between them; then bank.
+//! `demo`: runs a cluster in one process, then the bank workload. Each node has its own directory, thread, runtime and
+//! metrics, and the nodes communicate over real gRPC.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -21,10 +21,10 @@ use crate::run::Context;
 use crate::signals::Signals;
 use crate::{logging, workload};
 
-/// How long the nodes may take to start, and to elect leaders.
+/// Time limit for the nodes to start and elect leaders.
 const START_LIMIT: Duration = Duration::from_secs(60);
 
-/// Runs the cluster and bank; ends it and removes its data, whatever happens.
+/// Runs the cluster and the workload. Always stops the cluster and removes its data.
 pub(crate) fn demo(global: &Global, flags: &Demo) -> Result<(), Failure> {
     let directory = TempDir::with_prefix("cribwork-demo-")
         .map_err(|error| Failure::system("temporary directory", &error))?;
@@ -36,13 +36,13 @@ pub(crate) fn demo(global: &Global, flags: &Demo) -> Result<(), Failure> {
         tokio::select! {
             outcome = prove(global, flags, &runtime, &mut cluster) => {
                 if flags.stay {
-                    logging::status("the cluster stays until Ctrl-C");
+                    logging::status("the cluster is still running; press Ctrl-C to stop it");
                     signals.next().await;
                 }
                 outcome
             }
             () = signals.next() => {
-                Err(Failure::new("CW-CLI-INTERRUPTED", "interrupted", "nothing is proved"))
+                Err(Failure::new("CW-CLI-INTERRUPTED", "interrupted", "the checks did not finish"))
             }
         }
     });
@@ -64,11 +64,11 @@ async fn prove(
     let locals = match runtime.timeout(START_LIMIT, cluster.wait_ready()).await {
         Ok(locals) => locals?,
         Err(_) => {
-            let message = format!("not every range had a leader within {START_LIMIT:?}");
+            let message = format!("some ranges still had no leader after {START_LIMIT:?}");
             return Err(Failure::new(
                 "CW-CLI-DEMO-START",
                 message,
-                "see the log: --log-level info",
+                "run again with --log-level info and check the log",
             ));
         }
     };
@@ -86,17 +86,17 @@ async fn prove(
     workload::bank(&client, runtime, &bank, context.global.output).await
 }
 
-/// What a node's thread says when its ports are open.
+/// The addresses that a node's thread reports once it is listening.
 struct Addresses {
     grpc: String,
     http: String,
 }
 
-/// One node's thread, as seen from outside.
+/// A handle to one node's thread.
 struct NodeThread {
     started: Option<oneshot::Receiver<Result<Addresses, Failure>>>,
     ready: Option<oneshot::Receiver<LocalNode>>,
-    /// Dropped to end the node.
+    /// Dropped to stop the node.
     stop: oneshot::Sender<()>,
     thread: JoinHandle<()>,
 }
@@ -129,11 +129,11 @@ impl Cluster {
         Ok(Self { nodes, ending })
     }
 
-    /// The gRPC addresses of all nodes, in the order of the join list, when all listen.
+    /// Waits until all nodes are listening, and returns their gRPC addresses in join-list order.
     async fn wait_started(&mut self) -> Result<Vec<String>, Failure> {
         let mut endpoints = Vec::new();
         for (index, node) in self.nodes.iter_mut().enumerate() {
-            let started = node.started.take().expect("waited for once");
+            let started = node.started.take().expect("awaited only once");
             let Addresses { grpc, http } = started.await.map_err(|_| ended(index))??;
             logging::status(&format!("node {}: gRPC {grpc}, HTTP http://{http}", index + 1));
             endpoints.push(grpc);
@@ -141,17 +141,17 @@ impl Cluster {
         Ok(endpoints)
     }
 
-    /// The nodes' insides, when every range has a leader.
+    /// Waits until every range has a leader, and returns in-process handles to the nodes.
     async fn wait_ready(&mut self) -> Result<Vec<LocalNode>, Failure> {
         let mut locals = Vec::new();
         for (index, node) in self.nodes.iter_mut().enumerate() {
-            let ready = node.ready.take().expect("waited for once");
+            let ready = node.ready.take().expect("awaited only once");
             locals.push(ready.await.map_err(|_| ended(index))?);
         }
         Ok(locals)
     }
 
-    /// Ends all nodes at once. Leaderships are not handed over: there is nobody left to have them.
+    /// Stops all nodes at once, without transferring leaderships, as no node remains to take them.
     fn end(self) {
         self.ending.store(true, Ordering::Relaxed);
         let threads: Vec<_> = self
@@ -171,7 +171,7 @@ impl Cluster {
 }
 
 fn ended(index: usize) -> Failure {
-    let message = format!("node {} has ended", index + 1);
+    let message = format!("node {} exited unexpectedly", index + 1);
     Failure::new("CW-CLI-DEMO-NODE", message, "look for a panic above and report it")
 }
 
@@ -185,15 +185,15 @@ impl NodeThread {
         let (tell_started, started) = oneshot::channel();
         let (tell_ready, ready) = oneshot::channel();
         let (stop, stopped) = oneshot::channel();
-        // Not a worker of some runtime: a node is a thread with a runtime of its own, timers,
-        // network and all, like the main thread of a process.
+        // A plain thread, not a `Runtime` worker: like the main thread of a process, each node owns a runtime with its
+        // own timers and network.
         let thread = std::thread::Builder::new()
             .name(format!("node-{number}"))
             .spawn(move || {
                 let tokio = match tokio_runtime(1) {
                     Ok(tokio) => tokio,
                     Err(error) => {
-                        // Nobody listens only if the demo ends anyway.
+                        // The send fails only if the demo is already stopping.
                         let _ = tell_started.send(Err(Failure::system("runtime", &error)));
                         return;
                     }
@@ -220,9 +220,9 @@ async fn run_node(
 ) {
     let mut options = NodeOptions::new(config);
     options.on_fatal = Some(Arc::new(move |error| {
-        // At the end the directories go away under the last writes.
+        // During shutdown, the directories are removed while the last writes are in flight.
         if !ending.load(Ordering::Relaxed) {
-            let failure = Failure::new("CW-CLI-DEMO-DISK", error.to_string(), "look at the disk");
+            let failure = Failure::new("CW-CLI-DEMO-DISK", error.to_string(), "check the disk");
             failure.report(format);
             std::process::exit(1);
         }
@@ -230,7 +230,7 @@ async fn run_node(
     let node = match Node::start(options).await {
         Ok(node) => node,
         Err(error) => {
-            // As above.
+            // The send fails only if the demo is already stopping.
             let _ = tell_started.send(Err(error.into()));
             return;
         }
@@ -243,10 +243,10 @@ async fn run_node(
     tokio::select! {
         local = become_ready(&node) => {
             if let Some(local) = local {
-                // As above.
+                // The send fails only if the demo is already stopping.
                 let _ = tell_ready.send(local);
             }
-            // Ends with an error, because the sender is dropped.
+            // Completes with an error when the sender is dropped.
             let _ = stopped.await;
         }
         _ = &mut stopped => {}
@@ -259,7 +259,7 @@ async fn become_ready(node: &RunningNode) -> Option<LocalNode> {
     LocalNode::of(node)
 }
 
-/// Ports of 127.0.0.1 that nobody uses right now. Held all at once, so that they differ.
+/// Finds unused ports on 127.0.0.1. They are all bound at the same time, so they are distinct.
 fn free_ports(count: usize) -> std::io::Result<Vec<u16>> {
     let bind = |_| TcpListener::bind("127.0.0.1:0");
     let listeners = (0..count).map(bind).collect::<std::io::Result<Vec<_>>>()?;

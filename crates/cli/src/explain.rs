@@ -1,4 +1,4 @@
-//! `explain`: decisions and their reasons.
+//! `explain`: the placement driver's decisions and their reasons.
 
 use cribwork_proto::cribwork::admin;
 use cribwork_proto::cribwork::admin::explain_request::Subject;
@@ -13,7 +13,7 @@ use crate::run::Context;
 struct Candidate {
     store: u64,
     score: u64,
-    /// Null for the one that was chosen.
+    /// Null for the chosen store.
     rejected_because: Option<String>,
 }
 
@@ -21,7 +21,7 @@ struct Candidate {
 struct Decision {
     time_ms: u64,
     scheduler: String,
-    /// Null if nothing was.
+    /// Null if no store was chosen.
     chosen: Option<u64>,
     candidates: Vec<Candidate>,
     summary: String,
@@ -53,7 +53,7 @@ impl From<admin::ExplainResponse> for Explanation {
 }
 
 impl Explanation {
-    /// For people: the newest look at the end, times as seconds before it.
+    /// The text output. Times are relative to the last entry, which is the current assessment.
     fn text(&self) -> String {
         let now = self.decisions.last().map_or(0, |last| last.time_ms);
         let mut lines = Vec::new();
@@ -65,7 +65,10 @@ impl Explanation {
             lines.push(format!("{when}  {}: {}", decision.scheduler, decision.summary));
             for candidate in &decision.candidates {
                 let why = candidate.rejected_because.as_deref().unwrap_or("chosen");
-                lines.push(format!("    store {} ({}): {why}", candidate.store, candidate.score));
+                lines.push(format!(
+                    "    store {} (score {}): {why}",
+                    candidate.store, candidate.score
+                ));
             }
         }
         lines.join("\n")
@@ -122,8 +125,8 @@ mod tests {
         let text = Explanation::from(answer()).text();
         let lines: Vec<_> = text.lines().collect();
         assert_eq!(lines[0], "1.5s ago  repair: range 1: it has its 3 replicas");
-        assert_eq!(lines[1], "    store 2 (7): is down");
-        assert_eq!(lines[2], "    store 4 (7): chosen");
+        assert_eq!(lines[1], "    store 2 (score 7): is down");
+        assert_eq!(lines[2], "    store 4 (score 7): chosen");
         assert!(lines[3].starts_with("now  "));
     }
 }

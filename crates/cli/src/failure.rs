@@ -1,4 +1,4 @@
-//! Why a command failed, as a person and a script see it.
+//! The error type of all commands: a message, a hint, a stable code and an exit status.
 
 use bytes::Bytes;
 use cribwork_client::ClientError;
@@ -11,7 +11,7 @@ use crate::args::Format;
 use crate::output::escaped_lines;
 use crate::parse::hex;
 
-/// Exit statuses. 0 means done.
+/// Exit statuses other than 0.
 pub(crate) mod exit {
     pub(crate) const FAILED: u8 = 1;
     pub(crate) const VIOLATED: u8 = 2;
@@ -19,30 +19,30 @@ pub(crate) mod exit {
     pub(crate) const USAGE: u8 = 64;
 }
 
-/// A command that did not do what it was asked. In JSON all but the exit status.
+/// Why a command failed. The JSON form has every field except the exit status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Failure {
     #[serde(skip)]
     pub(crate) exit: u8,
     pub(crate) code: String,
     pub(crate) message: String,
-    /// True if the same command may succeed later without anybody changing anything.
+    /// True if retrying the same command may succeed without any intervention.
     pub(crate) retryable: bool,
     pub(crate) hint: String,
-    /// Null if no other transaction was in the way.
+    /// Null unless the command conflicted with another transaction.
     pub(crate) conflict: Option<Box<Clash>>,
 }
 
-/// Where a transaction met another one, and which. Null is what is not known.
+/// The key and the other transaction of a conflict. Unknown fields are null.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Clash {
     /// Null if it is not UTF-8.
     key: Option<String>,
     key_hex: String,
     other_start_ts: Option<u64>,
-    /// Null also if the other one is not committed.
+    /// Also null if the other transaction has not committed.
     other_commit_ts: Option<u64>,
-    /// From its beginning to its commit, or until now if it is not committed.
+    /// Time from the other transaction's start to its commit, or until now if it has not committed.
     other_age_ms: Option<u64>,
     other_primary_hex: Option<String>,
 }
@@ -100,9 +100,9 @@ impl Failure {
         Self { exit: exit::USAGE, ..Self::new("CW-CLI-USAGE", message, hint) }
     }
 
-    /// What the machine says when it gives no runtime, directory or the like.
+    /// An operating system error, such as a failure to create a thread or a directory.
     pub(crate) fn system(what: &str, error: &std::io::Error) -> Self {
-        let hint = "the system has refused: look at limits, permissions and disk space";
+        let hint = "check resource limits, permissions and disk space";
         Self::new("CW-CLI-SYSTEM", format!("{what}: {error}"), hint)
     }
 
@@ -111,7 +111,7 @@ impl Failure {
         Self { retryable, ..Self::new(error.code(), error.to_string(), error.hint()) }
     }
 
-    /// Tells it on stderr: in words, or as one JSON object on one line.
+    /// Prints the failure on stderr, as text or as a one-line JSON object.
     pub(crate) fn report(&self, format: Format) {
         if format == Format::Json
             && let Ok(json) = serde_json::to_string(self)
@@ -132,7 +132,7 @@ impl From<ClientError> for Failure {
         let conflict = Clash::of(&error).map(Box::new);
         let mut failure = Self { conflict, ..Self::coded(&error) };
         match error {
-            // What the server said about itself is more than what the client knows.
+            // The server's code and hint are more specific than the client's.
             ClientError::Refused { server_code, advice, .. } => {
                 let given =
                     |given: String, ours: String| if given.is_empty() { ours } else { given };

@@ -1,4 +1,4 @@
-//! Help texts and shell completion, both made from the declaration of the arguments.
+//! Reflows the help text, so that clap can wrap it to the width of the terminal.
 
 use clap::{Command, CommandFactory};
 use clap_complete::Shell;
@@ -7,7 +7,7 @@ use crate::args::Cli;
 use crate::failure::Failure;
 use crate::output;
 
-/// The declaration, with help texts that clap alone wraps.
+/// The clap command, with each paragraph of help text on one line.
 pub(crate) fn command() -> Command {
     unwrapped(Cli::command())
 }

@@ -1,5 +1,5 @@
-//! Commands that report the state of the cluster and its nodes. They ask the nodes themselves, so they also work
-//! without a quorum.
+//! `status`, `health`, `nodes`, `node-config` and `version`. They query the nodes directly, so they also work without a
+//! quorum.
 
 mod check;
 mod node_config;
@@ -61,7 +61,7 @@ async fn health(context: &Context, wait: bool) -> Result<(), Failure> {
 async fn nodes(context: &Context) -> Result<(), Failure> {
     let check = Check::of_cluster(context, Patience::Placement).await?;
     let survey = &check.survey;
-    // The list has no row for these endpoints.
+    // The node list has no row for these endpoints, so warn about them.
     let strangers = [ProblemKind::OtherCluster, ProblemKind::NotMember];
     for problem in check.health.problems.iter().filter(|it| strangers.contains(&it.kind)) {
         warn(&context.global, &problem.message);

@@ -1,4 +1,4 @@
-//! What the program says about itself, on stderr.
+//! Logging setup and status lines, on stderr.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::IsTerminal;
@@ -15,9 +15,9 @@ use crate::failure::Failure;
 /// these are plain text.
 const ALWAYS: &str = "cribwork::process";
 
-/// What a plain level shows of the consensus library. It reports every step of every group at `info`, and at `warn`
-/// whatever it will try again. Its API logs each error that it returns, also routine ones that the caller handles, such
-/// as a call to a replica that was just removed.
+/// The openraft filter that is added to a plain log level. openraft logs every step of every group at `info`, and
+/// everything that it will retry at `warn`. Its API also logs each error that it returns, including routine ones that
+/// the caller handles, such as a call to a replica that was just removed.
 const CONSENSUS: &str = "openraft=error,openraft::raft::=off";
 
 /// Whether this process logs JSON.
@@ -31,11 +31,11 @@ fn directives(level: &str) -> Result<String, String> {
     })
 }
 
-/// Begins to log; once a process.
+/// Starts logging. Only the first call in a process has an effect.
 pub(crate) fn start(level: &str, form: LogForm) -> Result<(), Failure> {
     let filter = directives(level).and_then(|directives| {
         EnvFilter::try_new(format!("{directives},{ALWAYS}=info"))
-            .map_err(|error| format!("{level:?} is not a log filter: {error}"))
+            .map_err(|error| format!("{level:?} is not a valid log filter: {error}"))
     });
     let filter = filter.map_err(|why| {
         let hint =
@@ -56,12 +56,12 @@ pub(crate) fn start(level: &str, form: LogForm) -> Result<(), Failure> {
             std::panic::set_hook(Box::new(log_panic));
         }
         Ok(()) => {}
-        Err(error) => tracing::debug!(%error, "logging is on already"),
+        Err(error) => tracing::debug!(%error, "logging is already initialised"),
     }
     Ok(())
 }
 
-/// Tells the user what the process is doing, whatever the log level is.
+/// Prints a status line, regardless of the log level.
 pub(crate) fn status(line: &str) {
     match IS_JSON.load(Ordering::Relaxed) {
         true => tracing::info!(target: ALWAYS, "{line}"),
@@ -69,7 +69,7 @@ pub(crate) fn status(line: &str) {
     }
 }
 
-/// Logs the error that ends the process as a JSON line, also if logging has not begun.
+/// Logs the fatal error as a JSON line, starting logging first if necessary.
 pub(crate) fn failure_as_json(failure: &Failure) {
     // The level is valid, so this cannot fail.
     let _ = start("off", LogForm::Json);
@@ -110,7 +110,7 @@ mod tests {
         }
     }
 
-    /// The hook is global, so the panic happens in a process of its own, which runs this test.
+    /// The panic hook is global, so the test panics in a child process.
     #[test]
     fn a_panic_is_one_json_line() {
         const IS_CHILD: &str = "PANIC_AS_JSON";

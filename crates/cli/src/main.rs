@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// glibc's allocator keeps what thousands of Raft instances had, long after they went cold.
+/// jemalloc, because glibc's allocator keeps the memory of thousands of Raft instances long after they have quiesced.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -1,4 +1,5 @@
-//! Commands that have data or leaderships move: begun once, then asked again until they are done.
+//! `move-replica`, `merge`, `scatter`, `drain` and `decommission`: commands that start placement operators and poll
+//! until they finish.
 
 use std::time::Duration;
 
@@ -11,16 +12,15 @@ use crate::failure::Failure;
 use crate::output::print_fields;
 use crate::run::Context;
 
-/// What to do when time is over, where the same order again goes on with what is under way.
-const AGAIN: &str = "run the same command again to go on waiting, or ask `cribwork explain`";
-/// The same for a merge: again, it would take the next neighbour.
-const LOOK: &str =
-    "look with `cribwork explain range` and the number of the right one, or `cribwork ranges`";
+/// The timeout hint for commands that resume waiting when they are repeated.
+const AGAIN: &str = "run the same command again to keep waiting, or see `cribwork explain`";
+/// The timeout hint for `merge`. Repeating it could merge the next neighbour too.
+const LOOK: &str = "check progress with `cribwork ranges`, or `cribwork explain range` and the right-hand range's ID";
 
-/// Pause between two looks at how far something is.
+/// Interval between progress polls.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// `move-replica`.
+/// The output of `move-replica`.
 #[derive(Debug, Serialize)]
 struct Moved {
     range: u64,
@@ -28,20 +28,20 @@ struct Moved {
     to: u64,
 }
 
-/// `merge`.
+/// The output of `merge`.
 #[derive(Debug, Serialize)]
 struct Merged {
     range: u64,
     absorbed: u64,
 }
 
-/// `scatter`.
+/// The output of `scatter`.
 #[derive(Debug, Serialize)]
 struct Scattered {
     ranges: Vec<u64>,
 }
 
-/// `drain` and `decommission`.
+/// The output of `drain` and `decommission`.
 #[derive(Debug, Serialize)]
 struct Told {
     store: u64,
@@ -68,7 +68,7 @@ pub(crate) async fn merge(context: &Context, range: u64) -> Result<(), Failure> 
     print_fields(context.global.output, &Merged { range, absorbed })
 }
 
-/// All ranges if none is named.
+/// Scatters all ranges if `ranges` is empty.
 pub(crate) async fn scatter(context: &Context, ranges: Vec<u64>) -> Result<(), Failure> {
     let admin = &context.admin();
     let ids: &Vec<RangeId> = &ranges.iter().copied().map(RangeId).collect();
@@ -89,7 +89,7 @@ pub(crate) async fn decommission(context: &Context, store: u64) -> Result<(), Fa
     print_fields(context.global.output, &Told { store, state: "decommissioned" })
 }
 
-/// Asks until it is done; `ask` is told whether it was asked before.
+/// Polls until the operation is done. `poll` receives `false` on the first call and `true` afterwards.
 async fn until_done<F>(
     context: &Context,
     hint: &'static str,
@@ -121,6 +121,6 @@ where
         last = Some(progress.text);
         context.runtime.sleep(PAUSE).await;
     };
-    let message = format!("not done in time, but under way: {text}");
+    let message = format!("timed out; the operation is still in progress: {text}");
     Err(Failure { retryable: true, ..Failure::new("CW-CLI-UNDER-WAY", message, hint) })
 }

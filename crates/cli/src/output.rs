@@ -1,4 +1,4 @@
-//! Data on stdout: a table for people, one JSON document on one line for scripts.
+//! Prints data on stdout, as a table or as one line of JSON, and notes and warnings on stderr.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::args::{Format, Global, LogForm};
 use crate::failure::Failure;
 
-/// Prints `value`: as JSON, or as the table that `table` makes of it.
+/// Prints `value` as JSON, or as the table that `table` builds from it.
 pub(crate) fn print<T: Serialize>(
     format: Format,
     value: &T,
@@ -25,7 +25,7 @@ pub(crate) fn print<T: Serialize>(
     line(text.as_bytes())
 }
 
-/// Prints one object: as JSON, or as a table with a row a field.
+/// Prints one object as JSON, or as a table with one row per field.
 pub(crate) fn print_fields<T: Serialize>(format: Format, value: &T) -> Result<(), Failure> {
     let json = json(value)?;
     let text = match format {
@@ -41,7 +41,7 @@ pub(crate) fn line(text: &[u8]) -> Result<(), Failure> {
     bytes(b"\n")
 }
 
-/// Prints exactly these bytes. A reader that has closed the pipe wants no more: that is no failure.
+/// Prints exactly these bytes. It is not a failure if the reader has closed the pipe.
 pub(crate) fn bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     let written = out.write_all(bytes).and_then(|()| out.flush());
@@ -53,12 +53,12 @@ pub(crate) fn bytes(bytes: &[u8]) -> Result<(), Failure> {
     }
 }
 
-/// Tells the user something on stderr that is neither data nor a failure.
+/// Prints an informational message on stderr.
 pub(crate) fn note(global: &Global, text: &str) {
     remark(global, "note", "INFO", text);
 }
 
-/// As [`note`], for something that is probably a mistake.
+/// Prints a warning on stderr, about something that is probably a mistake.
 pub(crate) fn warn(global: &Global, text: &str) {
     remark(global, "warning", "WARN", text);
 }
@@ -82,7 +82,7 @@ pub(crate) fn escaped(text: &str) -> Cow<'_, str> {
     escaped_except(text, &[])
 }
 
-/// As [`escaped`], but newlines and tabs stay.
+/// Like [`escaped`], but keeps newlines and tabs.
 pub(crate) fn escaped_lines(text: &str) -> Cow<'_, str> {
     escaped_except(text, &['\n', '\t'])
 }
@@ -102,7 +102,7 @@ fn escaped_except<'t>(text: &'t str, kept: &[char]) -> Cow<'t, str> {
     Cow::Owned(out)
 }
 
-/// The text of a table, with the control characters in its cells escaped.
+/// Renders a table, escaping the control characters in its cells.
 pub(crate) fn render(table: &Table) -> String {
     let cells = |row: &Row| -> Vec<String> {
         row.cell_iter().map(|cell| escaped(&cell.content()).into_owned()).collect()
@@ -116,7 +116,7 @@ pub(crate) fn render(table: &Table) -> String {
     safe.trim_fmt()
 }
 
-/// A table without lines.
+/// Creates a table without borders.
 pub(crate) fn table<const N: usize>(header: [&str; N]) -> Table {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header(header.map(str::to_owned).to_vec());
@@ -125,7 +125,7 @@ pub(crate) fn table<const N: usize>(header: [&str; N]) -> Table {
 
 fn json<T: Serialize>(value: &T) -> Result<String, Failure> {
     serde_json::to_string(value).map_err(|error| {
-        let hint = "this is a mistake in the program: report it";
+        let hint = "this is a bug; please report it";
         Failure::new("CW-CLI-JSON", error.to_string(), hint)
     })
 }

@@ -1,51 +1,51 @@
-//! How arguments are written: keys, durations, sizes, and which environment variables count.
+//! Parsers for keys, durations and sizes, and the handling of blank environment variables.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_server::{parse_duration, parse_size};
 
-/// A key: text, or bytes in hexadecimal after `0x`.
+/// Parses a key: text, or `0x` followed by hexadecimal digits.
 pub(crate) fn key(text: &str) -> Result<Bytes, String> {
     let key = bound(text)?;
     if key.is_empty() {
-        return Err("a key has at least one byte".to_owned());
+        return Err("a key must not be empty".to_owned());
     }
     Ok(key)
 }
 
-/// One end of an interval: like a key, but may be empty for "no bound".
+/// Parses one bound of a span. Like a key, but empty means unbounded.
 pub(crate) fn bound(text: &str) -> Result<Bytes, String> {
     let Some(digits) = text.strip_prefix("0x") else {
         return Ok(Bytes::copy_from_slice(text.as_bytes()));
     };
     if digits.len() % 2 == 1 {
-        return Err("an odd number of hexadecimal digits".to_owned());
+        return Err("odd number of hexadecimal digits".to_owned());
     }
     let digit = |c: u8| (c as char).to_digit(16).map(|value| value as u8);
     let pair = |pair: &[u8]| Some(digit(pair[0])? << 4 | digit(pair[1])?);
     let bytes: Option<Vec<u8>> = digits.as_bytes().chunks_exact(2).map(pair).collect();
-    bytes.map(Bytes::from).ok_or_else(|| "what follows 0x is not hexadecimal".to_owned())
+    bytes.map(Bytes::from).ok_or_else(|| "expected hexadecimal digits after 0x".to_owned())
 }
 
-/// A duration such as `10s` or `500ms`.
+/// Parses a duration such as `10s` or `500ms`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     parse_duration(text)
 }
 
-/// A size in bytes such as `64MiB`, `16B` or `1024`; below 4 GiB.
+/// Parses a size such as `64MiB`, `16B` or `1024`. It must be below 4 GiB.
 pub(crate) fn size(text: &str) -> Result<u32, String> {
-    u32::try_from(parse_size(text)?).map_err(|_| "no key or value is so large".to_owned())
+    u32::try_from(parse_size(text)?).map_err(|_| "too large for a key or value".to_owned())
 }
 
-/// For clap's `env`: the name of a variable, unless it is blank. Templates and service files leave variables empty
-/// that they have no value for, so a blank one counts as not set.
+/// Returns `name` for clap's `env`, or `None` if that variable is blank. Templates and service files leave a variable
+/// empty when they have no value for it, so blank counts as unset.
 pub(crate) fn variable(name: &'static str) -> Option<&'static str> {
     let is_blank = std::env::var(name).is_ok_and(|value| value.trim().is_empty());
     (!is_blank).then_some(name)
 }
 
-/// Bytes as hexadecimal digits, without `0x`.
+/// Encodes bytes as hexadecimal digits, without `0x`.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

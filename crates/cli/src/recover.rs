@@ -1,4 +1,4 @@
-//! `store recover`: goes on with the stores that are left after most nodes of a cluster were lost for good.
+//! `store recover`: loss-of-quorum recovery from the stores that survive the permanent loss of most nodes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,18 +17,18 @@ use crate::output::{print, table};
 use crate::parse::hex;
 use crate::store::{Opened, about, check_once, name};
 
-/// A store that is left.
+/// A surviving store.
 struct Left {
     dir: PathBuf,
     store: StoreId,
     snapshot: Arc<dyn EngineSnapshot>,
-    /// If it is to be written to.
+    /// Set if the store is open for writing.
     engine: Option<Arc<dyn Engine>>,
 }
 
 impl Left {
     fn open(dir: &Path, to_write: bool) -> Result<Self, Failure> {
-        // First as whoever only looks, which makes no store where there is none.
+        // Open read-only first, which does not create a store if there is none.
         let Opened { dir, identity, store: stopped } = Opened::new(dir)?;
         let store = identity.store;
         if !to_write {
@@ -59,19 +59,20 @@ pub(crate) fn recover(format: Format, dirs: &[PathBuf], yes: bool) -> Result<(),
     Ok(())
 }
 
-/// Some stores may belong to the next cluster by now, and others not. Nothing else keeps their nodes from starting.
+/// After a failed write, only some stores may belong to the new cluster. The hint tells the user to keep all nodes
+/// stopped.
 fn half_done(error: ServerError) -> Failure {
-    let hint = "start none of these nodes; mend what failed, and run the same command again";
+    let hint = "do not start any of these nodes; fix the cause and run the same command again";
     Failure { hint: hint.to_owned(), ..Failure::from(error) }
 }
 
-/// `store recover`.
+/// The output of `store recover`.
 #[derive(Debug, Serialize)]
 struct Recovered {
-    /// False if this only says what would be done.
+    /// False for a dry run.
     written: bool,
     cluster_id: u64,
-    /// What the stores belong to from now on; null if nothing is written.
+    /// The new cluster ID; null for a dry run.
     new_cluster_id: Option<u64>,
     stores: Vec<LeftStore>,
     lost_stores: Vec<u64>,
@@ -90,10 +91,10 @@ struct Range {
     start_hex: String,
     end_hex: String,
     result: &'static str,
-    /// The one that holds its only replica; null if the range is unchanged.
+    /// The store that holds the range's only replica; null if the range is unchanged.
     store: Option<u64>,
     may_be_lost: &'static str,
-    /// What is left of it.
+    /// The surviving replicas.
     replicas: Vec<Found>,
 }
 
@@ -138,27 +139,27 @@ impl Recovered {
         }
     }
 
-    /// What came of it, and what to do next.
+    /// Summarises the result and the next steps.
     fn advice(&self) -> String {
         let lossy = |it: &&Range| it.may_be_lost != Loss::Nothing.name();
         let (all, lossy) = (self.ranges.len(), self.ranges.iter().filter(lossy).count());
-        let lost = format!("{lossy} of {all} ranges may have lost something");
+        let lost = format!("{lossy} of {all} ranges may have lost data");
         match self.written {
             true => format!(
-                "{lost}. Start these nodes, then new ones with empty directories. Lost nodes still belong to \
-                 cluster {}: empty their directories before they start again",
+                "{lost}. Start these nodes, then add new ones with empty directories. The lost nodes still belong \
+                 to cluster {}: empty their directories before restarting them",
                 self.cluster_id
             ),
             false => format!(
-                "{lost}. Nothing is written yet: copy the directories if there is room, then add \
-                 --yes"
+                "{lost}. Nothing has been written: back up the directories if you have the space, then run again \
+                 with --yes"
             ),
         }
     }
 }
 
 fn recovered_table(recovered: &Recovered) -> Table {
-    let mut rows = table(["RANGE", "START", "RESULT", "STORE", "LEFT", "MAY BE LOST"]);
+    let mut rows = table(["RANGE", "START", "RESULT", "STORE", "SURVIVORS", "MAY BE LOST"]);
     for range in &recovered.ranges {
         let left = range.replicas.iter();
         let left = left.map(|it| format!("{}:{}.{}", it.store, it.last_term, it.last_index));

@@ -1,4 +1,4 @@
-//! From arguments to an exit status.
+//! The entry point: parses the arguments, dispatches the command and returns its exit status.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -18,7 +18,7 @@ use crate::{
     workload,
 };
 
-/// What a command that talks to a cluster needs.
+/// The global options and the runtime, from which a command creates its clients.
 pub(crate) struct Context {
     pub(crate) global: Global,
     pub(crate) runtime: Arc<dyn Runtime>,
@@ -48,13 +48,13 @@ impl Context {
         Ok(client)
     }
 
-    /// The time until the deadline, but no more than `most`.
+    /// The time until the deadline, capped at `max`.
     pub(crate) fn time_left(&self, most: Duration) -> Duration {
         deadline::current().map_or(most, |at| most.min(at.saturating_sub(self.runtime.now())))
     }
 }
 
-/// Runs the process's arguments.
+/// Runs the command line of this process and returns its exit status.
 pub fn main() -> ExitCode {
     match execute(std::env::args_os()) {
         Ok(()) => ExitCode::SUCCESS,
@@ -65,18 +65,18 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Why a command line came to nothing.
+/// Why a command line did not run to completion.
 enum End {
-    /// It asks for help, or is wrong.
+    /// The arguments are invalid, or ask for help or the version.
     Arguments(clap::Error),
-    /// With the form in which it is told.
+    /// The command failed. The failure is reported in this format.
     Failed(Failure, Format),
 }
 
 impl End {
     fn status(&self) -> u8 {
         match self {
-            // Help and version are answers; everything else is a mistake.
+            // Help and version requests succeed; any other parse error is a usage error.
             End::Arguments(error) if !error.use_stderr() => 0,
             End::Arguments(_) => exit::USAGE,
             End::Failed(failure, _) => failure.exit,
@@ -85,14 +85,14 @@ impl End {
 
     fn report(&self) {
         match self {
-            // Whoever closed the pipe does not want to hear of it.
+            // Printing fails if the reader has closed the pipe, which is not worth reporting.
             End::Arguments(error) => drop(error.print()),
             End::Failed(failure, format) => failure.report(*format),
         }
     }
 }
 
-/// Runs a command line, the program's name first.
+/// Runs a command line. The first word is the program name.
 fn execute(words: impl IntoIterator<Item = OsString>) -> Result<(), End> {
     let matches = help::command().try_get_matches_from(words).map_err(End::Arguments)?;
     let cli = Cli::from_arg_matches(&matches).map_err(End::Arguments)?;
@@ -116,14 +116,14 @@ fn run(Cli { global, command }: Cli) -> Result<(), Failure> {
             if let Some(why) = &global.endpoints_error
                 && !matches!(command, Command::Workload(Workload::Check(_)))
             {
-                return Err(Failure::usage(why, "give HOST:PORT of nodes, separated by commas"));
+                return Err(Failure::usage(why, "use comma-separated HOST:PORT addresses"));
             }
             log(&global, "warn")?;
             let tokio = tokio_runtime(1).map_err(|error| Failure::system("runtime", &error))?;
             let runtime = Arc::new(TokioRuntime::new(tokio.handle().clone()));
             let context = Context { global, runtime };
             let outcome = tokio.block_on(dispatch(&context, command));
-            // Dropping it would wait for a name lookup that hangs.
+            // Dropping the runtime would wait for a DNS lookup that hangs.
             tokio.shutdown_background();
             outcome
         }
@@ -137,12 +137,12 @@ fn log(global: &Global, default: &str) -> Result<(), Failure> {
 
 async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
     let kind = match command {
-        // These report on endpoints that do not answer, so they keep their own deadline.
+        // These report on unresponsive endpoints, so they manage their own deadline.
         Command::Inspect(command @ (Inspect::Status | Inspect::Nodes)) => {
             return setup::unless_no_cluster(context, inspect::inspect(context, command)).await;
         }
         Command::Inspect(command) => return inspect::inspect(context, command).await,
-        // These read their input before their deadline begins.
+        // These read their input before their deadline starts.
         Command::Kv(kv) => return data::kv(context, kv).await,
         Command::Txn(txn) => return data::txn(context, txn).await,
         Command::Workload(check @ Workload::Check(_)) => {
@@ -232,7 +232,7 @@ mod tests {
         }
     }
 
-    /// Port 1 answers nobody.
+    /// Nothing listens on port 1.
     #[test]
     fn no_cluster_is_a_failure() {
         let line = "status --endpoints 127.0.0.1:1 --timeout 200ms";

@@ -1,4 +1,5 @@
-//! Mistakes at set-up: no node at the endpoints, no cluster yet, the wrong port, nodes started without `--join`.
+//! Preflight checks that diagnose setup mistakes: no node at the endpoints, an uninitialised cluster, the wrong port,
+//! or nodes started without `--join`.
 
 use std::time::Duration;
 
@@ -19,21 +20,21 @@ use crate::run::Context;
 const START_WAIT: Duration = Duration::from_secs(1);
 /// The same for `init`, which scripts run right after `start`.
 const INIT_START_WAIT: Duration = Duration::from_secs(5);
-/// After this time a command that goes on waiting says what for.
+/// After this delay, a command that is still waiting prints what it is waiting for.
 const NOTE_AFTER: Duration = Duration::from_millis(300);
-/// How long after `init` the other endpoints get to join. A node looks for its cluster twice a second.
+/// How long the other endpoints have to join after `init`. A node tries to join twice a second.
 const JOIN_WAIT: Duration = Duration::from_secs(2);
-/// Pause between two rounds of probes.
+/// Interval between rounds of probes.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Time and bytes for the answer of a port that may speak HTTP.
+/// Time and size limits for the response of a port that may speak HTTP.
 const HTTP_TIMEOUT: Duration = Duration::from_millis(500);
 const HTTP_BYTES_MAX: u64 = 4096;
 
-/// The code of all failures to find a node.
+/// The error code for any failure to find a node.
 const CONNECT: &str = "CW-CLIENT-CONNECT";
 
-/// Returns as soon as one endpoint may be able to serve; `fresh` accepts a node that is not initialised. If every
-/// endpoint is known not to, it waits briefly, or as long as `--timeout` says, and then fails with the cause.
+/// Returns as soon as one endpoint may be able to serve; `allow_uninitialised` also accepts a node that is not
+/// initialised. If no endpoint can serve, waits briefly, or for `--timeout` if given, and then fails with the cause.
 pub(crate) async fn reach(context: &Context, fresh: bool) -> Result<(), Failure> {
     let (admin, runtime) = (context.admin(), &context.runtime);
     let begun = runtime.now();
@@ -42,7 +43,7 @@ pub(crate) async fn reach(context: &Context, fresh: bool) -> Result<(), Failure>
     let (mut noted, mut last) = (false, None);
     loop {
         let Some(found) = probe_all(&admin, &context.global.endpoints, fresh).await else {
-            // A probe that the deadline cut short says less than the one before.
+            // If the deadline cut this probe short, the previous failure is more informative.
             return last.filter(|_| context.time_left(PAUSE).is_zero()).map_or(Ok(()), Err);
         };
         let failure = diagnose(context, &found).await;
@@ -59,7 +60,7 @@ pub(crate) async fn reach(context: &Context, fresh: bool) -> Result<(), Failure>
     }
 }
 
-/// Runs `work`, but fails as [`reach`] does if that happens first. It takes none of the time of `work`.
+/// Runs `work` concurrently with [`wait_for_cluster`], and fails if that fails first. `work` is not delayed.
 pub(crate) async fn unless_no_cluster(
     context: &Context,
     work: impl Future<Output = Result<(), Failure>>,
@@ -71,7 +72,7 @@ pub(crate) async fn unless_no_cluster(
     }
 }
 
-/// Why each endpoint cannot serve, in their order; `None` as soon as one may.
+/// Returns why each endpoint cannot serve, in endpoint order, or `None` as soon as one may be able to.
 async fn probe_all<'e>(
     admin: &AdminClient,
     endpoints: &'e [String],
@@ -94,27 +95,27 @@ async fn probe_all<'e>(
     (!found.is_empty()).then_some(found)
 }
 
-/// The failure for endpoints of which none can serve. It is retryable if waiting may help.
+/// Builds the failure for when no endpoint can serve. It is retryable if waiting may help.
 async fn diagnose(context: &Context, found: &[(&str, Probed)]) -> Failure {
     let fresh = found.iter().find(|(_, probed)| matches!(probed, Probed::Uninitialised { .. }));
     if let Some((endpoint, _)) = fresh {
         let message = format!("the node at {endpoint} is not initialised");
         let hint = format!(
-            "run `cribwork init --endpoints {endpoint}` once, when all nodes are started; for a \
-             node that is starting or joining, wait with --timeout"
+            "run `cribwork init --endpoints {endpoint}` once all nodes have started; if the node \
+             is still starting or joining, wait for it with --timeout"
         );
         let failure = Failure::from(ServerError::Uninitialised);
         return Failure { message, hint, retryable: true, ..failure };
     }
-    let mut hint = "start a node with `cribwork dev` or `cribwork start`, or name a running one \
-                    with --endpoints; for a node that is starting, wait with --timeout"
-        .to_owned();
+    let mut hint =
+        "start a node with `cribwork dev` or `cribwork start`, or point --endpoints at a \
+                    running one; if the node is still starting, wait for it with --timeout"
+            .to_owned();
     let (mut causes, mut retryable) = (Vec::new(), false);
     for (endpoint, probed) in found {
         let (cause, may_pass) = match probed {
             Probed::Foreign(why) => {
-                hint = "give --endpoints the address that the node has in --listen (port 20160 \
-                        by default)"
+                hint = "set --endpoints to the node's --listen address (port 20160 by default)"
                     .to_owned();
                 let limit = context.time_left(HTTP_TIMEOUT);
                 match context.runtime.timeout(limit, http_answer(endpoint)).await.ok().flatten() {
@@ -132,7 +133,7 @@ async fn diagnose(context: &Context, found: &[(&str, Probed)]) -> Failure {
     Failure { retryable, ..Failure::new(CONNECT, causes.join("; "), &hint) }
 }
 
-/// What `endpoint` answers to `GET /`, if that is HTTP.
+/// Returns the response of `endpoint` to `GET /`, if it speaks HTTP.
 async fn http_answer(endpoint: &str) -> Option<String> {
     let address = endpoint.trim_start_matches("http://");
     let mut stream = TcpStream::connect(address).await.ok()?;
@@ -143,7 +144,7 @@ async fn http_answer(endpoint: &str) -> Option<String> {
     answer.starts_with(b"HTTP/1.").then(|| String::from_utf8_lossy(&answer).into_owned())
 }
 
-/// A node's HTTP port names its gRPC address, which makes the best hint.
+/// Describes an HTTP endpoint. A node's HTTP port reports its gRPC address, which goes into `hint`.
 fn describe_http(endpoint: &str, answer: &str, hint: &mut String) -> String {
     let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
     let index: serde_json::Value = serde_json::from_str(body).unwrap_or_default();
@@ -162,7 +163,7 @@ async fn probe_each<'c>(context: &'c Context) -> Vec<(&'c str, Probed)> {
     join_all(context.global.endpoints.iter().map(probe)).await
 }
 
-/// Refuses an `init` that would certainly leave some of the endpoints out of the new cluster.
+/// Rejects an `init` that would certainly leave some of the endpoints out of the new cluster.
 pub(crate) async fn check_before_init(context: &Context) -> Result<(), Failure> {
     match context.global.endpoints.len() {
         0 | 1 => Ok(()),
@@ -187,8 +188,8 @@ fn judge_init(found: &[(&str, Probed)]) -> Result<(), Failure> {
             }
             Probed::Member(cluster) => {
                 let message = format!(
-                    "{endpoint} belongs to cluster {cluster}, and init would make a second \
-                     cluster of {first}; nothing was initialised"
+                    "{endpoint} belongs to cluster {cluster}, and init would create a second \
+                     cluster on {first}; nothing was initialised"
                 );
                 return refuse(
                     message,
@@ -203,19 +204,19 @@ fn judge_init(found: &[(&str, Probed)]) -> Result<(), Failure> {
     }
     let all: Vec<_> = found.iter().map(|(endpoint, _)| *endpoint).collect();
     let message = format!(
-        "the nodes were started without --join, so init would make a one-node cluster of {first} \
+        "the nodes were started without --join, so init would create a one-node cluster on {first} \
          and leave out {}; nothing was initialised",
         apart.join(", ")
     );
     let hint = format!(
-        "restart every node with --join {}, then run init again; for a one-node cluster, name only \
+        "restart every node with --join {}, then run init again; for a one-node cluster, list only \
          that node in --endpoints",
         all.join(",")
     );
     refuse(message, hint)
 }
 
-/// Warns of endpoints that have not become members of the new `cluster`, after a short wait for them to join.
+/// Waits briefly for the endpoints to join the new `cluster`, and warns about those that have not.
 pub(crate) async fn check_after_init(context: &Context, cluster: ClusterId) {
     if context.global.endpoints.len() < 2 {
         return;
@@ -232,9 +233,10 @@ pub(crate) async fn check_after_init(context: &Context, cluster: ClusterId) {
         let state = match probed {
             Probed::Member(other) => format!("belongs to another cluster, {other}"),
             Probed::Uninitialised { .. } => "has not joined the new cluster".to_owned(),
-            _ => "does not answer, and may not be part of the new cluster".to_owned(),
+            _ => "is not responding, and may not be part of the new cluster".to_owned(),
         };
-        let advice = format!("a node with an empty data directory joins with --join {member}");
+        let advice =
+            format!("to add a node, start it with an empty data directory and --join {member}");
         warn(&context.global, &format!("{endpoint} {state}; {advice}"));
     }
 }

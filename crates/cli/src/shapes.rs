@@ -1,4 +1,5 @@
-//! The JSON that scripts rely on. Adding a field is fine; renaming or removing one is not.
+//! The JSON documents and tables that several commands share. Scripts rely on the JSON: fields may be added, but never
+//! renamed or removed.
 
 use bytes::Bytes;
 use comfy_table::Table;
@@ -10,7 +11,7 @@ use serde::Serialize;
 use crate::output::table;
 use crate::parse::hex;
 
-/// `init`.
+/// The output of `init`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Created {
     cluster_id: u64,
@@ -24,7 +25,7 @@ impl From<admin::InitResponse> for Created {
     }
 }
 
-/// The figures of `status`. Those that only placement knows are null while it does not answer.
+/// The figures of `status`. Those that come from the placement driver are null if it does not respond.
 #[derive(Debug, Serialize)]
 pub(crate) struct Status {
     cluster_id: Option<u64>,
@@ -82,7 +83,7 @@ pub(crate) struct Node {
     used_bytes: u64,
     capacity_bytes: u64,
     disk_full: bool,
-    /// Null if the node did not answer, or its build does not report it.
+    /// Null if the node did not respond, or its build does not report a version.
     version: Option<String>,
 }
 
@@ -112,7 +113,7 @@ struct Replica {
     role: String,
 }
 
-/// A row of `ranges`. Bounds are as stored (encoded), in hexadecimal; an empty end means "no bound".
+/// A row of `ranges`. The bounds are encoded keys, in hexadecimal; an empty end means unbounded.
 #[derive(Debug, Serialize)]
 pub(crate) struct Range {
     id: u64,
@@ -120,12 +121,12 @@ pub(crate) struct Range {
     end_hex: String,
     conf_ver: u64,
     version: u64,
-    /// 0 if there is none.
+    /// 0 if the range has no leader.
     leader_store: u64,
     replicas: Vec<Replica>,
     size_bytes: u64,
     state: String,
-    /// The bounds for people.
+    /// The decoded bounds, for the table.
     #[serde(skip)]
     plain: (String, String),
 }
@@ -162,7 +163,7 @@ fn plain_bound(bound: &[u8], empty: &str) -> String {
     }
 }
 
-/// `split`.
+/// The output of `split`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Split {
     left: Option<Range>,
@@ -181,7 +182,7 @@ impl Split {
     }
 }
 
-/// `transfer-leader`.
+/// The output of `transfer-leader`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Transferred {
     pub(crate) range: u64,
@@ -210,7 +211,7 @@ pub(crate) fn settings_table(settings: &Vec<Setting>) -> Table {
     rows
 }
 
-/// A key and its value; the texts are absent (null) if the bytes are not UTF-8.
+/// A key and its value. The text fields are null if the bytes are not UTF-8.
 #[derive(Debug, Serialize)]
 pub(crate) struct Pair {
     key: Option<String>,
@@ -235,15 +236,16 @@ impl Pair {
     }
 }
 
-/// What a write says, in JSON only.
+/// The JSON output of a write.
 #[derive(Debug, Serialize)]
 pub(crate) struct Acknowledged {
     pub(crate) acknowledged: bool,
 }
 
 pub(crate) fn nodes_table(nodes: &Vec<Node>) -> Table {
-    let mut rows =
-        table(["STORE", "ADDRESS", "HTTP", "ZONE", "STATE", "LEADERS", "REPLICAS", "USED", "OF"]);
+    let mut rows = table([
+        "STORE", "ADDRESS", "HTTP", "ZONE", "STATE", "LEADERS", "REPLICAS", "USED", "CAPACITY",
+    ]);
     for node in nodes {
         let state = match node.disk_full {
             true => format!("{}, full", node.state),
@@ -295,7 +297,7 @@ pub(crate) fn pairs_table(pairs: &Vec<Pair>) -> Table {
     rows
 }
 
-/// A size for people, in the largest unit that leaves a whole part.
+/// Formats a size in the largest unit that gives a value of at least 1.
 fn size(bytes: u64) -> String {
     let units = [(1_u64 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
     match units.into_iter().find(|(unit, _)| bytes >= *unit) {

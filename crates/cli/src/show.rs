@@ -1,4 +1,4 @@
-//! `txn show`: what became of a transaction, and what it has left behind.
+//! `txn show`: the status of a transaction, derived from its locks and its commit and rollback records.
 
 use bytes::Bytes;
 use cribwork_client::{Client, Traces};
@@ -14,12 +14,12 @@ use crate::output::{line, print_fields, render, table};
 use crate::parse::hex;
 use crate::run::Context;
 
-/// How a transaction ended, if it did.
+/// The status of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum State {
     Running,
-    /// Its client has not been heard of for as long as its locks last.
+    /// Its locks have expired without a heartbeat, and have not been resolved yet.
     Waiting,
     Committed,
     RolledBack,
@@ -38,7 +38,7 @@ struct Locked {
     for_update_ts: u64,
     min_commit_ts: u64,
     async_commit: bool,
-    /// Of the primary of an async commit.
+    /// Set only on the primary lock of an async commit.
     secondaries_hex: Vec<String>,
 }
 
@@ -57,7 +57,7 @@ struct Report {
     age_ms: u64,
     state: State,
     verdict: String,
-    /// Null unless it is committed.
+    /// Null unless the transaction is committed.
     commit_ts: Option<u64>,
     locked: u64,
     committed: u64,
@@ -66,7 +66,7 @@ struct Report {
     records: Vec<Ended>,
 }
 
-/// What was found: counts of everything, and as much of it as is to be listed.
+/// The scan results: counts of all locks and records, and up to `limit` of each.
 #[derive(Debug, Default)]
 struct Found {
     limit: usize,
@@ -76,13 +76,13 @@ struct Found {
     committed: u64,
     rolled_back: u64,
     commit_ts: u64,
-    /// The key that decides, once a lock has named it, and the lock there.
+    /// The primary key, once any lock has named it, and the lock on that key.
     primary_key: Option<Bytes>,
     primary: Option<LockInfo>,
-    /// Locks of an async commit, and the earliest commit that all of them allow.
+    /// The number of async commit locks, and the largest `min_commit_ts` of any lock.
     in_async_commit: u64,
     min_commit_ts: u64,
-    /// The longest of all locks: heartbeats prolong only one of them.
+    /// The largest TTL of any lock, because heartbeats extend only the primary lock.
     ttl_ms: u64,
 }
 
@@ -115,18 +115,18 @@ impl Found {
         }
     }
 
-    /// Where the locks alone have committed the transaction, if they have.
+    /// The commit timestamp, if this is an async commit whose keys are all prewritten.
     fn committed_by_locks(&self) -> Option<u64> {
         let primary = self.primary.as_ref().filter(|lock| lock.use_async_commit)?;
         let all = primary.secondaries.len() as u64 + 1;
         (self.in_async_commit == all && self.locked == all).then_some(self.min_commit_ts)
     }
 
-    /// `now`: after all that was found.
+    /// Returns the status and a description. `now` must be a timestamp from after the scan.
     fn judge(&self, ts: Timestamp, now: Timestamp, safe_point: Timestamp) -> (State, String) {
         let rest = match self.locked {
             0 => String::new(),
-            count => format!("; {count} of its keys are still locked until somebody needs them"),
+            count => format!("; {count} of its keys stay locked until they are next accessed"),
         };
         if self.committed > 0 {
             return (State::Committed, format!("committed at {}{rest}", self.commit_ts));
@@ -135,29 +135,33 @@ impl Found {
             return (State::RolledBack, format!("rolled back{rest}"));
         }
         if let Some(commit_ts) = self.committed_by_locks() {
-            let why = "all its keys are locked for an async commit";
+            let why = "all its keys are prewritten for async commit";
             return (State::Committed, format!("committed at {commit_ts}: {why}"));
         }
         let end_ms = ts.physical_ms().saturating_add(self.ttl_ms);
         let now_ms = now.physical_ms();
         if self.locked > 0 && end_ms >= now_ms {
             let left = seconds(end_ms - now_ms);
-            return (State::Running, format!("running: its locks hold for {left} at least"));
+            return (State::Running, format!("running: its locks are valid for at least {left}"));
         }
         if self.locked > 0 {
             let late = seconds(now_ms - end_ms);
-            let why = "whoever needs its keys ends it";
-            let verdict = format!("waits for its coordinator, overdue for {late}: {why}");
+            let why = "the next transaction to access its keys will resolve them";
+            let verdict =
+                format!("waiting for its client, but its locks expired {late} ago: {why}");
             return (State::Waiting, verdict);
         }
         let why = if ts > now {
-            "no transaction has begun there yet".to_owned()
+            "this timestamp is in the future".to_owned()
         } else if ts <= safe_point {
-            format!("what it has left may be collected as garbage, which goes up to {safe_point}")
+            format!(
+                "its records may have been garbage collected; the GC safe point is {safe_point}"
+            )
         } else {
-            "it has left nothing: it may be reading, or not have locked anything yet".to_owned()
+            "no locks or records found; it may be read-only, or may not have locked a key yet"
+                .to_owned()
         };
-        (State::Unknown, format!("not known: {why}"))
+        (State::Unknown, format!("unknown: {why}"))
     }
 
     fn report(self, ts: Timestamp, now: Timestamp, safe_point: Timestamp) -> Report {
@@ -223,7 +227,7 @@ impl Report {
     fn text(&self) -> String {
         let Self { start_ts, verdict, locked, committed, rolled_back, .. } = self;
         let mut parts = vec![
-            format!("transaction {start_ts}, begun {} ago", seconds(self.age_ms)),
+            format!("transaction {start_ts}, started {} ago", seconds(self.age_ms)),
             verdict.clone(),
             format!("keys: {locked} locked, {committed} committed, {rolled_back} rolled back"),
         ];
@@ -232,10 +236,11 @@ impl Report {
             None => format!("0x{hex}"),
         };
         if !self.locks.is_empty() {
-            let mut rows = table(["LOCKED", "RANGE", "KIND", "TTL LEFT", "NOT BELOW", "PRIMARY"]);
+            let mut rows =
+                table(["LOCKED KEY", "RANGE", "KIND", "TTL LEFT", "MIN COMMIT TS", "PRIMARY"]);
             for lock in &self.locks {
                 let primary = match (lock.primary_hex == lock.key_hex, lock.async_commit) {
-                    (true, true) => format!("this, and {} others", lock.secondaries_hex.len()),
+                    (true, true) => format!("this ({} secondaries)", lock.secondaries_hex.len()),
                     (true, false) => "this".to_owned(),
                     (false, _) => format!("0x{}", lock.primary_hex),
                 };
@@ -251,7 +256,7 @@ impl Report {
             parts.push(render(&rows));
         }
         if !self.records.is_empty() {
-            let mut rows = table(["ENDED", "RANGE", "KIND", "AT"]);
+            let mut rows = table(["KEY", "RANGE", "KIND", "COMMIT TS"]);
             for record in &self.records {
                 rows.add_row(vec![
                     name(&record.key, &record.key_hex),
@@ -370,8 +375,8 @@ mod tests {
         let plain = || lock("bb", |_| {});
         let for_ever = |lock: &mut LockInfo| lock.lock_ttl = u64::MAX;
         for (now_ms, locks, records, state, committed, words) in [
-            (2_000, vec![plain()], vec![], State::Running, None, "for 2.0s at least"),
-            (5_000, vec![plain()], vec![], State::Waiting, None, "overdue for 1.0s"),
+            (2_000, vec![plain()], vec![], State::Running, None, "for at least 2.0s"),
+            (5_000, vec![plain()], vec![], State::Waiting, None, "expired 1.0s ago"),
             (5_000, vec![lock("bb", for_ever)], vec![], State::Running, None, "running"),
             (5_000, vec![plain()], vec![put], State::Committed, Some(1), "1 of its keys"),
             (2_000, vec![], vec![gone], State::RolledBack, None, "rolled back"),
@@ -384,8 +389,8 @@ mod tests {
                 "async commit",
             ),
             (2_000, vec![lock("a", in_async)], vec![], State::Running, None, "running"),
-            (2_000, vec![], vec![], State::Unknown, None, "left nothing"),
-            (999, vec![], vec![], State::Unknown, None, "begun there yet"),
+            (2_000, vec![], vec![], State::Unknown, None, "no locks or records"),
+            (999, vec![], vec![], State::Unknown, None, "in the future"),
         ] {
             let (is, at, verdict) = at(now_ms, found(locks, records));
             let committed = committed.map(|after| START.get() + after);
@@ -404,11 +409,11 @@ mod tests {
         let report = found.report(START, Timestamp::new(1_500, 0), Timestamp::ZERO);
         assert_eq!(
             serde_json::to_string(&report).unwrap(),
-            r#"{"start_ts":262144000,"age_ms":500,"state":"committed","verdict":"committed at 9; 2 of its keys are still locked until somebody needs them","commit_ts":9,"locked":2,"committed":1,"rolled_back":0,"locks":[{"key":"a","key_hex":"61","range":7,"kind":"put","primary_hex":"61","ttl_left_ms":2500,"for_update_ts":0,"min_commit_ts":0,"async_commit":false,"secondaries_hex":[]}],"records":[{"key":"c","key_hex":"63","range":7,"kind":"delete","commit_ts":9}]}"#
+            r#"{"start_ts":262144000,"age_ms":500,"state":"committed","verdict":"committed at 9; 2 of its keys stay locked until they are next accessed","commit_ts":9,"locked":2,"committed":1,"rolled_back":0,"locks":[{"key":"a","key_hex":"61","range":7,"kind":"put","primary_hex":"61","ttl_left_ms":2500,"for_update_ts":0,"min_commit_ts":0,"async_commit":false,"secondaries_hex":[]}],"records":[{"key":"c","key_hex":"63","range":7,"kind":"delete","commit_ts":9}]}"#
         );
         let text = report.text();
         let lines: Vec<_> = text.lines().collect();
-        assert_eq!(lines[0], "transaction 262144000, begun 0.5s ago");
+        assert_eq!(lines[0], "transaction 262144000, started 0.5s ago");
         assert_eq!(lines[2], "keys: 2 locked, 1 committed, 0 rolled back");
         let cells: Vec<_> = lines[4].split_whitespace().collect();
         assert_eq!(cells, ["a", "7", "put", "2.5s", "0", "this"]);

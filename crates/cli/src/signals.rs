@@ -1,17 +1,17 @@
-//! Being asked to stop, by Ctrl-C or by a service manager.
+//! Shutdown signals, from Ctrl-C or a service manager.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::Failure;
 
-/// SIGINT and SIGTERM, which no longer end the process by themselves.
+/// Handlers for SIGINT and SIGTERM. Once they are installed, these signals no longer terminate the process.
 pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
 }
 
 impl Signals {
-    /// Takes both over. Must be called on a tokio runtime.
+    /// Installs both handlers. Must be called on a tokio runtime.
     pub(crate) fn take() -> Result<Self, Failure> {
         let take = |kind| signal(kind).map_err(|error| Failure::system("signals", &error));
         Ok(Self {
@@ -20,7 +20,7 @@ impl Signals {
         })
     }
 
-    /// Completes at the next of either.
+    /// Waits for the next SIGINT or SIGTERM.
     pub(crate) async fn next(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}

@@ -1,4 +1,4 @@
-//! One node in the foreground: `start` and `dev`.
+//! `start` and `dev`: run one node in the foreground.
 
 mod dev;
 mod settings;
@@ -17,18 +17,18 @@ use crate::failure::Failure;
 use crate::logging;
 use crate::signals::Signals;
 
-/// What a shell reports for a process ended by Ctrl-C.
+/// The exit status that a shell reports for a process killed by SIGINT.
 const INTERRUPTED: i32 = 130;
 
-/// How long threads of a node that has stopped may take to end: one may still be compacting.
+/// How long to wait for a stopped node's threads to exit; one may still be compacting.
 const WORKERS_END_MAX: Duration = Duration::from_secs(10);
 
 /// How a node with an empty store gets into a cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Bootstrap {
-    /// It joins one, or waits for `cribwork init`.
+    /// It joins an existing cluster, or waits for `cribwork init`.
     Wait,
-    /// It makes one of itself.
+    /// It initialises a single-node cluster.
     Alone,
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn run(global: &Global, command: Serve) -> Result<(), Failure> {
         Err(failure) => (global.log_format.or_else(in_file), Err(failure)),
     };
     match ended {
-        // The caller would report it in words. With `--output json` it prints a JSON object itself.
+        // The caller would print plain text into a JSON log. With `--output json` it prints a JSON object itself.
         Err(failure) if form == Some(LogForm::Json) && global.output != Format::Json => {
             logging::failure_as_json(&failure);
             std::process::exit(failure.exit.into())
@@ -72,7 +72,7 @@ fn print(config: &Config, format: Format) -> Result<(), Failure> {
     std::io::stdout().write_all(text.as_bytes()).map_err(|error| Failure::system("stdout", &error))
 }
 
-/// Runs a node until it is told to stop.
+/// Runs a node until it receives a shutdown signal.
 fn start(global: &Global, settings: Settings, bootstrap: Bootstrap) -> Result<(), Failure> {
     let Settings { config, memory } = settings;
     if bootstrap == Bootstrap::Alone {
@@ -85,10 +85,10 @@ fn start(global: &Global, settings: Settings, bootstrap: Bootstrap) -> Result<()
         tokio_runtime(config.workers).map_err(|error| Failure::system("runtime", &error))?;
     let runtime = TokioRuntime::new(tokio.handle().clone());
     let served = tokio.block_on(serve(global, config, bootstrap, &runtime));
-    // Its tasks and threads use the store, which is closed with the last of them.
+    // The runtime's tasks and threads hold the store, which closes when the last of them ends.
     drop(tokio);
     if !runtime.join_workers(WORKERS_END_MAX) {
-        tracing::warn!("ending although a thread is still at work");
+        tracing::warn!("exiting while a worker thread is still running");
     }
     served
 }
@@ -107,17 +107,17 @@ fn log_settings(config: &Config, memory: Option<u64>) {
     if memory.is_some_and(|memory| config.memory_budget() > memory) {
         tracing::warn!(
             budget_mib = config.memory_budget() >> 20,
-            "caches and budgets exceed the memory: a heavy load can get the node killed"
+            "caches and budgets exceed the available memory; the node may be killed under heavy load"
         );
     }
 }
 
-/// Raises the soft limit of open files to the hard one. The usual 1,024 are too few for table files and connections.
+/// Raises the soft open-file limit to the hard limit. The usual 1,024 is too low for table files and connections.
 fn raise_open_file_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let maximum = getrlimit(Resource::Nofile).maximum;
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-        tracing::warn!(%error, "cannot raise the limit of open files");
+        tracing::warn!(%error, "cannot raise the open-file limit");
     }
 }
 
@@ -144,7 +144,7 @@ async fn serve(
         Err(failure) = prepare => Err(failure),
         () = signals.next() => Ok(()),
     };
-    logging::status("stopping: leaderships move to other nodes; Ctrl-C again stops at once");
+    logging::status("stopping: transferring leaderships; press Ctrl-C again to exit immediately");
     tokio::select! {
         stopped = node.shutdown() => served.and(stopped.map_err(Failure::from)),
         () = signals.next() => std::process::exit(INTERRUPTED),
@@ -159,8 +159,8 @@ fn announce(node: &RunningNode, bootstrap: Bootstrap) {
         }
         (None, Bootstrap::Alone) => {}
         (None, Bootstrap::Wait) => logging::status(&format!(
-            "not in a cluster yet: `cribwork init --endpoints {}` makes one, once all its nodes are \
-             started",
+            "not in a cluster yet: to create one, start all nodes and run \
+             `cribwork init --endpoints {}`",
             node.advertised()
         )),
     }

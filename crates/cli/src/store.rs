@@ -1,4 +1,4 @@
-//! `store`: looks at what stopped nodes have left on disk. Only [`recover`] changes it.
+//! `store`: offline commands for the data directories of stopped nodes. Only `recover` modifies them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use crate::output::{print, table};
 use crate::parse::hex;
 use crate::recover::recover;
 
-/// Most differences that a message on stderr repeats; stdout has all.
+/// Maximum number of differences in the error message. stdout lists all of them.
 const EVIDENCE_MAX: usize = 3;
 
 pub(crate) fn store(global: &Global, asked: &Store) -> Result<(), Failure> {
@@ -28,7 +28,7 @@ pub(crate) fn store(global: &Global, asked: &Store) -> Result<(), Failure> {
     }
 }
 
-/// A store, open.
+/// A stopped node's store, opened read-only.
 pub(crate) struct Opened {
     pub(crate) dir: PathBuf,
     pub(crate) identity: StoreIdentity,
@@ -40,14 +40,14 @@ impl Opened {
         let store = StoppedStore::open(dir).map_err(|error| about(dir, &error))?;
         let identity = store.identity().map_err(|error| about(dir, &error))?;
         let identity = identity.ok_or_else(|| {
-            let message = format!("{}: this store belongs to no cluster yet", dir.display());
-            Failure::new("CW-CLI-STORES", message, "give the directory of a member of a cluster")
+            let message = format!("{}: this store has not joined a cluster yet", dir.display());
+            Failure::new("CW-CLI-STORES", message, "pass the data directory of a cluster member")
         })?;
         Ok(Self { dir: dir.to_owned(), identity, store })
     }
 }
 
-/// An error with the directory that it is about.
+/// Converts an error to a failure whose message names the directory.
 pub(crate) fn about(dir: &Path, error: &impl CodedError) -> Failure {
     let mut message = error.to_string();
     if !message.contains(&dir.display().to_string()) {
@@ -56,7 +56,7 @@ pub(crate) fn about(dir: &Path, error: &impl CodedError) -> Failure {
     Failure::new(error.code(), message, error.hint())
 }
 
-/// `store show`.
+/// The output of `store show`.
 #[derive(Debug, Serialize)]
 struct Shown {
     store: u64,
@@ -140,11 +140,11 @@ fn show(format: Format, dir: &Path) -> Result<(), Failure> {
         ranges: prints.into_iter().map(ShownRange::from).collect(),
     };
     let (store, cluster) = (identity.store, identity.cluster);
-    eprintln!("store {store} of cluster {cluster}, every row read and every checksum right");
+    eprintln!("store {store} of cluster {cluster}: all rows read, all checksums valid");
     print(format, &shown, shown_table)
 }
 
-/// Reads a whole family: rows, and bytes of keys and values.
+/// Reads a whole column family. Returns the number of rows and the total bytes of keys and values.
 fn count(view: &dyn EngineSnapshot, cf: Cf) -> Result<(u64, u64), EngineError> {
     let mut cursor = view.cursor(cf, &KeyRange::all());
     let (mut rows, mut bytes) = (0, 0);
@@ -158,7 +158,7 @@ fn count(view: &dyn EngineSnapshot, cf: Cf) -> Result<(u64, u64), EngineError> {
 }
 
 fn shown_table(shown: &Shown) -> Table {
-    let mut rows = table(["WHAT", "APPLIED", "TERM", "ROWS", "BYTES", "FILES", "FINGERPRINT"]);
+    let mut rows = table(["NAME", "APPLIED", "TERM", "ROWS", "BYTES", "FILES", "FINGERPRINT"]);
     for family in &shown.families {
         rows.add_row(vec![
             family.name.to_owned(),
@@ -190,7 +190,7 @@ pub(crate) fn name(range: RangeId) -> String {
     }
 }
 
-/// `store compare`.
+/// The output of `store compare`.
 #[derive(Debug, Serialize)]
 struct Compared {
     verdict: &'static str,
@@ -210,10 +210,10 @@ struct ComparedStore {
 #[derive(Debug, Serialize)]
 struct ComparedRange {
     id: u64,
-    /// At which its replicas are compared.
+    /// The log index at which the replicas are compared.
     index: u64,
     result: &'static str,
-    /// What differs, or why it is not compared; null if all is equal.
+    /// What differs, or why the range was not compared; null if the replicas are equal.
     why: Option<String>,
     replicas: Vec<ComparedReplica>,
 }
@@ -221,7 +221,7 @@ struct ComparedRange {
 #[derive(Debug, Serialize)]
 struct ComparedReplica {
     store: u64,
-    /// On disk; null if the split that makes the replica is not applied there.
+    /// The applied index on disk; null if this store has not applied the split that creates the replica.
     applied_index: Option<u64>,
     /// Log entries that were applied in memory.
     replayed: u64,
@@ -262,7 +262,7 @@ impl Compared {
         Self { verdict, equal, different, not_compared, stores, ranges }
     }
 
-    /// What is wrong, in words.
+    /// Describes the first few ranges that have this result.
     fn evidence(&self, result: &str) -> String {
         let wrong = self.ranges.iter().filter(|range| range.result == result);
         let told = wrong.take(EVIDENCE_MAX).map(|range| {
@@ -285,18 +285,18 @@ impl Compared {
                         self.different,
                         self.evidence("different")
                     ),
-                    "start none of these nodes; keep their directories and logs, and report this",
+                    "do not start these nodes; keep their directories and logs, and report this",
                 )
             }),
             _ => Err(Failure::new(
                 "CW-CLI-UNCHECKED",
                 format!(
-                    "{} of {all} ranges are not compared, the others are equal: {}",
+                    "{} of {all} ranges could not be compared; the others are equal: {}",
                     self.not_compared,
                     self.evidence("not compared")
                 ),
-                "give the directories of all nodes; or start them, wait until they have caught up, \
-                 and stop them again",
+                "pass the directories of all nodes; or start the nodes, wait until they have caught \
+                 up, and stop them again",
             )),
         }
     }
@@ -312,7 +312,7 @@ fn compare_all(format: Format, dirs: &[PathBuf]) -> Result<(), Failure> {
         .map(|(it, view)| StoreView { store: it.identity.store, snapshot: &**view })
         .collect();
     let comparison = compare(&stores).map_err(|error| {
-        Failure::new(error.code(), error.to_string(), "find the store: cribwork store show DIR")
+        Failure::new(error.code(), error.to_string(), "run `cribwork store show` on each directory")
     })?;
     let stores = opened
         .iter()
@@ -330,11 +330,11 @@ fn compare_all(format: Format, dirs: &[PathBuf]) -> Result<(), Failure> {
 }
 
 fn mixed(message: String) -> Failure {
-    let hint = "give the directory of each node of one cluster, once";
+    let hint = "pass each node's directory once; all must belong to the same cluster";
     Failure::new("CW-CLI-STORES", message, hint)
 }
 
-/// Different stores of one cluster.
+/// Checks that the stores are distinct and belong to the same cluster.
 fn check_mix(opened: &[Opened]) -> Result<(), Failure> {
     for it in opened {
         let (first, dir) = (&opened[0], it.dir.display());
@@ -349,7 +349,7 @@ fn check_mix(opened: &[Opened]) -> Result<(), Failure> {
     check_once(opened.iter().map(|it| (it.identity.store, &*it.dir)))
 }
 
-/// No store twice.
+/// Checks that no store appears twice.
 pub(crate) fn check_once<'a>(
     stores: impl IntoIterator<Item = (StoreId, &'a Path)>,
 ) -> Result<(), Failure> {
@@ -364,7 +364,7 @@ pub(crate) fn check_once<'a>(
 }
 
 fn compared_table(compared: &Compared) -> Table {
-    let mut rows = table(["RANGE", "INDEX", "ON DISK", "ROWS", "FINGERPRINT", "RESULT", "WHY"]);
+    let mut rows = table(["RANGE", "INDEX", "ON DISK", "ROWS", "FINGERPRINT", "RESULT", "REASON"]);
     for range in &compared.ranges {
         let replicas = range.replicas.iter().map(|replica| {
             let on_disk = replica.applied_index.map_or("-".to_owned(), |index| index.to_string());

@@ -1,4 +1,4 @@
-//! `verify`: the replicas of every range, compared at one entry of its log.
+//! `verify`: a consistency check. The replicas of each range checksum their data at the same log index.
 
 use std::time::Duration;
 
@@ -13,15 +13,15 @@ use crate::failure::{Failure, exit};
 use crate::output::{print, table};
 use crate::run::Context;
 
-/// Ranges compared at once.
+/// Number of ranges checked concurrently.
 const AT_ONCE: usize = 4;
-/// Times that a range is compared until all its replicas have taken part: one may be on its way to another
-/// store, or come from a snapshot.
+/// Maximum attempts to get a checksum from every replica of a range. A replica may be moving to another store, or may
+/// have been restored from a snapshot.
 const ATTEMPTS: u32 = 5;
-/// Pause between two of them.
+/// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// A range whose replicas are not equal.
+/// A range with inconsistent replicas.
 #[derive(Debug, Serialize)]
 struct Differing {
     range: u64,
@@ -33,12 +33,12 @@ struct Differing {
 #[derive(Debug, Serialize)]
 struct Missing {
     range: u64,
-    /// 0 if it is the whole range.
+    /// 0 if the whole range could not be checked.
     store: u64,
     why: String,
 }
 
-/// `verify`.
+/// The output of `verify`.
 #[derive(Debug, Default, Serialize)]
 struct Verdict {
     ranges: u64,
@@ -71,8 +71,9 @@ impl Verdict {
 
     fn end(&self) -> Result<(), Failure> {
         if !self.differing.is_empty() {
-            let message = format!("the replicas of {} ranges differ", self.differing.len());
-            let hint = "stop the nodes and look closer: cribwork store compare DIR...";
+            let message = format!("{} ranges have inconsistent replicas", self.differing.len());
+            let hint =
+                "to find the differing keys, stop the nodes and run `cribwork store compare`";
             return Err(Failure {
                 exit: exit::VIOLATED,
                 ..Failure::new("CW-CLI-DIFFERENT", message, hint)
@@ -82,7 +83,7 @@ impl Verdict {
             0 => Ok(()),
             count => {
                 let message = format!("{count} replicas could not be compared");
-                let hint = "see `missing` in what was printed; are all nodes up?";
+                let hint = "check that all nodes are up; the output lists the missing replicas";
                 Err(Failure::new("CW-CLI-NOT-COMPARED", message, hint))
             }
         }
@@ -96,7 +97,7 @@ pub(crate) async fn verify(context: &Context, only: Option<u64>) -> Result<(), F
     let wanted: Vec<RangeId> = wanted.map(RangeId).collect();
     if wanted.is_empty() {
         let message = format!("range {} does not exist", only.unwrap_or_default());
-        let hint = "list what there is: cribwork ranges";
+        let hint = "list the ranges with `cribwork ranges`";
         return Err(Failure::new("CW-CLI-NOT-FOUND", message, hint));
     }
     let bar = ProgressBar::new(wanted.len() as u64).with_style(
@@ -109,7 +110,7 @@ pub(crate) async fn verify(context: &Context, only: Option<u64>) -> Result<(), F
     while let Some((id, found)) = compared.next().await {
         bar.inc(1);
         match found {
-            // Gone since the list was made.
+            // The range was merged away after it was listed.
             Ok(None) => {}
             Ok(Some(found)) => verdict.take(id, Ok(found)),
             Err(why) => verdict.take(id, Err(why)),
@@ -120,7 +121,7 @@ pub(crate) async fn verify(context: &Context, only: Option<u64>) -> Result<(), F
     verdict.differing.sort_by_key(|it| it.range);
     verdict.missing.sort_by_key(|it| (it.range, it.store));
     print(context.global.output, &verdict, |verdict| {
-        let mut rows = table(["RANGES", "COMPARED", "DIFFERING", "NOT COMPARED"]);
+        let mut rows = table(["RANGES", "COMPARED", "INCONSISTENT", "NOT COMPARED"]);
         let counts = [verdict.differing.len(), verdict.missing.len()];
         rows.add_row([
             verdict.ranges.to_string(),
@@ -131,7 +132,10 @@ pub(crate) async fn verify(context: &Context, only: Option<u64>) -> Result<(), F
         rows
     })?;
     for it in &verdict.differing {
-        eprintln!("range {} differs on stores {:?} at index {}", it.range, it.stores, it.index);
+        eprintln!(
+            "range {} is inconsistent on stores {:?} at index {}",
+            it.range, it.stores, it.index
+        );
     }
     for it in &verdict.missing {
         eprintln!("range {}, store {}: not compared: {}", it.range, it.store, it.why);
@@ -139,7 +143,7 @@ pub(crate) async fn verify(context: &Context, only: Option<u64>) -> Result<(), F
     verdict.end()
 }
 
-/// Compares one range, again while replicas are missing; `None` if it has gone.
+/// Checks one range, retrying while replicas are missing. Returns `None` if the range no longer exists.
 async fn one(
     context: &Context,
     admin: &AdminClient,

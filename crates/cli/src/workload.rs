@@ -1,4 +1,4 @@
-//! Runs workloads and turns their reports into output and an exit status.
+//! `workload`: runs a workload, prints its report and derives the exit status from it.
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -63,7 +63,7 @@ pub(crate) async fn workload(context: &Context, workload: Workload) -> Result<()
     }
 }
 
-/// Runs bank and prints its report.
+/// Runs the bank workload and prints its report.
 pub(crate) async fn bank(
     client: &Client,
     runtime: &Arc<dyn Runtime>,
@@ -75,7 +75,7 @@ pub(crate) async fn bank(
     judge(report.verdict, &report.evidence)
 }
 
-/// Runs a workload that writes a history, keeps that if asked for, and prints the report.
+/// Runs a workload that records a history, saves the history to `path` if given, and prints the report.
 async fn recorded(
     run: impl Future<Output = Result<(HistoryReport, History), WorkloadError>>,
     path: Option<&Path>,
@@ -90,14 +90,14 @@ async fn recorded(
     judge(report.verdict, &report.evidence)
 }
 
-/// The file of a history. Made before the load: nobody wants to hear of a typing error after it.
+/// Creates the history file. This happens before the load, so that a mistyped path fails immediately.
 fn create(path: &Path) -> Result<File, Failure> {
     File::create(path).map_err(|error| Failure::system(&path.display().to_string(), &error))
 }
 
 fn save(file: File, history: &History) -> Result<(), Failure> {
     let mut file = BufWriter::new(file);
-    let hint = "look at the disk; the run itself is not affected";
+    let hint = "check the disk; the run itself was not affected";
     let failed = |why: String| Failure::new("CW-CLI-SYSTEM", format!("history: {why}"), hint);
     history.write(&mut file).map_err(|error| failed(error.to_string()))?;
     file.flush().map_err(|error| failed(error.to_string()))
@@ -117,8 +117,8 @@ fn judge(verdict: Verdict, evidence: &[String]) -> Result<(), Failure> {
         }),
         Verdict::Unchecked => Err(Failure::new(
             "CW-CLI-UNCHECKED",
-            format!("nothing is proved: {evidence}"),
-            "see `cribwork status` for ranges without a leader, then run it again",
+            format!("the result is inconclusive: {evidence}"),
+            "check `cribwork status` for ranges without a leader, then run the workload again",
         )),
     }
 }
@@ -128,7 +128,7 @@ fn judge_kv(summary: &Summary) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!("no operation succeeded, {} failed", summary.errors);
-    let hint = "see `cribwork status` for ranges without a leader";
+    let hint = "check `cribwork status` for ranges without a leader";
     Err(Failure::new("CW-CLI-NO-OPERATION", message, hint))
 }
 

@@ -72,7 +72,7 @@ fn a_script_that_reads_too_much_writes_nothing() {
     let cluster = Cluster::with_ranges(1, 1);
     let script = format!("put k {}\n{}", "v".repeat(1 << 20), "get k\n".repeat(64));
     let refused = cluster.pipe(&["txn", "apply"], script.as_bytes());
-    refused.fails(1, &["the gets read more than", "CW-CLI-INPUT"]);
+    refused.fails(1, &["the get operations read more than", "CW-CLI-INPUT"]);
     assert_eq!(ask(&cluster, "txn scan --count").ok(), "0\n");
 }
 

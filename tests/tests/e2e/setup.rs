@@ -61,7 +61,7 @@ fn separate_nodes_are_not_taken_for_one_cluster() {
     let absent = free_address();
     let made = at(&format!("{a},{absent}"), &["init"]);
     made.ok();
-    assert!(made.stderr.contains(&format!("warning: {absent} does not answer")), "{made:?}");
+    assert!(made.stderr.contains(&format!("warning: {absent} is not responding")), "{made:?}");
     at(&format!("{b},{a}"), &["init"]).fails(1, &["second cluster", "CW-CLI-NOT-JOINED"]);
 
     at(b, &["init"]).ok();

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::parse;
 
 pub(super) const KV_HELP: &str = "\
-A KEY is text, or bytes as 0x and hexadecimal digits. `kv` and `txn` keep separate keys.
+A KEY is text, or 0x followed by hexadecimal digits. `kv` and `txn` use separate key spaces.
 
 Examples:
   cribwork kv put user/1 Ada
@@ -22,7 +22,7 @@ Examples:
   cribwork kv export > backup.jsonl";
 
 pub(super) const TXN_HELP: &str = "\
-A KEY is text, or bytes as 0x and hexadecimal digits. `kv` and `txn` keep separate keys.
+A KEY is text, or 0x followed by hexadecimal digits. `kv` and `txn` use separate key spaces.
 
 Examples:
   cribwork txn put user/1 Ada
@@ -32,8 +32,8 @@ Examples:
   cribwork txn show 462872921866502146";
 
 const SHOW_HELP: &str = "\
-Messages name transactions by their start timestamps. Nothing leads from there to the keys, so all ranges are
-read, one after the other; --key looks at one key, and at the one that decides about it.
+Error messages identify a transaction by its start timestamp. There is no index from timestamps to keys, so this
+command scans all ranges in turn. With --key it reads only that key and the transaction's primary key.
 
 Examples:
   cribwork txn show 462872921866502146
@@ -42,27 +42,27 @@ Examples:
 const APPLY_HELP: &str = "\
 Operations:
   put KEY VALUE      write a key
-  delete KEY         remove a key
+  delete KEY         delete a key
   get KEY            print a key's value
   expect KEY VALUE   write nothing and exit 1 unless the key has this value
   absent KEY         write nothing and exit 1 if the key exists
 
-They run in order, in one serializable transaction that is retried after a conflict. Without arguments they are
-read from stdin or --file: one on each line, quoted as in a shell, with # for comments.
+The operations run in order, in one serializable transaction that is retried after a conflict. Without arguments, they
+are read from stdin or --file: one per line, with shell-style quoting and # for comments.
 
 Examples:
   cribwork txn apply expect a 10 put a 7 put b 3
   cribwork txn apply --file transfer.txt";
 
 const EXPORT_HELP: &str = "\
-Prints one JSON object for each key: {\"key\":\"a\",\"value\":\"1\"}. Binary data is in key_hex and value_hex
-instead. `txn export` reads one snapshot. `kv export` is no snapshot; it covers all column families unless --cf
-names one, and adds cf and ttl (seconds left) where they apply. --timeout bounds each request.";
+Prints one JSON object per key: {\"key\":\"a\",\"value\":\"1\"}. Binary data uses key_hex and value_hex
+instead. `txn export` reads a consistent snapshot. `kv export` does not; it covers all column families unless --cf
+selects one, and adds cf and ttl (remaining seconds) where they apply. --timeout applies to each request.";
 
 const IMPORT_HELP: &str = "\
-Reads what `export` prints, in lines of at most 32 MiB. Existing keys are overwritten. The import is not atomic:
-it stops at the first bad line, after it has written all rows before it, and can be repeated. --timeout bounds each
-batch of rows.";
+Reads the output of `export`; a line can be at most 32 MiB. Existing keys are overwritten. The import is not atomic:
+it stops at the first invalid line, after writing all rows before it, and is safe to run again. --timeout applies to
+each batch of rows.";
 
 #[derive(Debug, Args)]
 pub(crate) struct Kv {
@@ -95,14 +95,14 @@ impl Family {
     }
 }
 
-/// Commands of `kv`.
+/// Subcommands of `kv`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum KvCommand {
     /// Write a key; exit 0 only if the cluster has acknowledged it
     Put {
         #[command(flatten)]
         put: Put,
-        /// Remove the key after this time, such as 30s or 12h; rounded up to seconds
+        /// Expire the key after this time, such as 30s or 12h; rounded up to whole seconds
         #[arg(long, value_parser = ttl)]
         ttl: Option<Duration>,
     },
@@ -110,7 +110,7 @@ pub(crate) enum KvCommand {
     Data(Data),
     /// Compare and swap: write a key only if it has the expected value; exit 1 if not
     Cas(Cas),
-    /// Print the seconds until a key expires, 0 if it never does
+    /// Print the seconds until a key expires, or 0 if it has no TTL
     Ttl {
         /// The key
         #[arg(value_parser = parse::key)]
@@ -118,7 +118,7 @@ pub(crate) enum KvCommand {
     },
 }
 
-/// Commands of `txn`.
+/// Subcommands of `txn`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Txn {
     /// Write a key; exit 0 only if the cluster has acknowledged it
@@ -128,20 +128,20 @@ pub(crate) enum Txn {
     /// Run several operations in one transaction
     #[command(after_help = APPLY_HELP)]
     Apply(Apply),
-    /// Say what became of a transaction, and list what it has left behind
+    /// Show the status of a transaction, with its locks and its commit and rollback records
     #[command(after_help = SHOW_HELP)]
     Show(Show),
 }
 
-/// Commands that `kv` and `txn` share.
+/// Subcommands that `kv` and `txn` share.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Data {
-    /// Print the value of a key and a newline; exit 1 if there is none
+    /// Print the value of a key, followed by a newline; exit 1 if the key does not exist
     Get(Get),
-    /// Remove a key, present or not, or all keys of a prefix or span
+    /// Delete a key (no error if it does not exist), or all keys with a prefix or in a span
     #[command(alias = "del")]
     Delete(Delete),
-    /// List or count the keys from START up to and without END, or with a prefix
+    /// List or count the keys from START (inclusive) to END (exclusive), or those with a prefix
     Scan {
         #[command(flatten)]
         span: Span,
@@ -154,16 +154,16 @@ pub(crate) enum Data {
         #[arg(value_parser = parse::key)]
         key: Bytes,
     },
-    /// Print all keys, or those of a prefix or span, as JSON lines
+    /// Export all keys, or those with a prefix or in a span, as JSON lines
     #[command(after_help = EXPORT_HELP)]
     Export {
         #[command(flatten)]
         span: Span,
     },
-    /// Write keys from JSON lines
+    /// Import keys from JSON lines
     #[command(after_help = IMPORT_HELP)]
     Import {
-        /// The file; - for stdin
+        /// The file to read, or - for stdin
         #[arg(default_value = "-")]
         file: PathBuf,
     },
@@ -176,30 +176,30 @@ pub(crate) struct Get {
     /// The key
     #[arg(value_parser = parse::key)]
     pub(crate) key: Bytes,
-    /// Print exactly the bytes of the value, without a newline
+    /// Print the exact bytes of the value, without a newline
     #[arg(long, conflicts_with_all = ["prefix", "hex"])]
     pub(crate) raw: bool,
-    /// List all keys that begin with KEY, as `scan --prefix` does
+    /// List all keys that start with KEY, like `scan --prefix`
     #[arg(long)]
     pub(crate) prefix: bool,
     #[command(flatten)]
     pub(crate) listing: Listing,
 }
 
-/// A key and where its value comes from.
+/// A key and the source of its value.
 #[derive(Debug, Args)]
 #[group(skip)]
 pub(crate) struct Put {
     /// The key
     #[arg(value_parser = parse::key)]
     pub(crate) key: Bytes,
-    /// The value; read from stdin if it is left out
+    /// The value; read from stdin if omitted
     #[arg(allow_negative_numbers = true)]
     pub(crate) value: Option<OsString>,
-    /// Take the value from this file, byte for byte; - for stdin
+    /// Read the value from this file, byte for byte; - for stdin
     #[arg(long, conflicts_with = "value")]
     pub(crate) file: Option<PathBuf>,
-    /// Values are given as hexadecimal digits
+    /// Interpret values as hexadecimal
     #[arg(long)]
     pub(crate) hex: bool,
 }
@@ -208,47 +208,47 @@ pub(crate) struct Put {
 pub(crate) struct Cas {
     #[command(flatten)]
     pub(crate) put: Put,
-    /// The value that the key must have
+    /// Write only if the key has this value
     #[arg(long, value_name = "OLD", required_unless_present = "absent")]
     #[arg(allow_negative_numbers = true)]
     pub(crate) expect: Option<OsString>,
-    /// The key must not exist
+    /// Write only if the key does not exist
     #[arg(long, conflicts_with = "expect")]
     pub(crate) absent: bool,
-    /// Remove the key after this time, such as 30s or 12h; rounded up to seconds
+    /// Expire the key after this time, such as 30s or 12h; rounded up to whole seconds
     #[arg(long, value_parser = ttl)]
     pub(crate) ttl: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Delete {
-    /// The key; with --prefix the prefix; with --end or --from-key the first key
+    /// The key. With --prefix, the prefix; with --end or --from-key, the first key to delete
     #[arg(value_parser = parse::bound, required_unless_present = "all")]
     pub(crate) key: Option<Bytes>,
-    /// Remove all keys that begin with KEY
+    /// Delete all keys that start with KEY
     #[arg(long)]
     pub(crate) prefix: bool,
-    /// Remove all keys from KEY up to and without this one
+    /// Delete all keys from KEY (inclusive) to this key (exclusive)
     #[arg(long, value_parser = parse::bound, conflicts_with = "prefix")]
     pub(crate) end: Option<Bytes>,
-    /// Remove KEY and all keys above it
+    /// Delete KEY and all keys after it
     #[arg(long, conflicts_with_all = ["prefix", "end"])]
     pub(crate) from_key: bool,
-    /// Remove all keys
+    /// Delete all keys
     #[arg(long, conflicts_with_all = ["key", "prefix", "end", "from_key"])]
     pub(crate) all: bool,
 }
 
-/// Which keys a command reads; all if nothing is given.
+/// The keys that a command reads; all keys by default.
 #[derive(Debug, Args)]
 pub(crate) struct Span {
-    /// First key; "" begins at the first one. With --prefix, the prefix
+    /// First key (inclusive), or "" for no lower bound. With --prefix, the prefix
     #[arg(value_parser = parse::bound)]
     pub(crate) start: Option<Bytes>,
-    /// Where to stop; "" goes on to the last one
+    /// End key (exclusive), or "" for no upper bound
     #[arg(value_parser = parse::bound)]
     pub(crate) end: Option<Bytes>,
-    /// Take all keys that begin with START
+    /// Select all keys that start with START
     #[arg(long, requires = "start", conflicts_with = "end")]
     pub(crate) prefix: bool,
 }
@@ -256,7 +256,7 @@ pub(crate) struct Span {
 /// How the keys of a span are printed.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Listing {
-    /// Most keys to list [default: 100]
+    /// Maximum number of keys to list [default: 100]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_240))]
     pub(crate) limit: Option<u32>,
     /// List in descending order
@@ -268,20 +268,20 @@ pub(crate) struct Listing {
     /// Print only the number of keys
     #[arg(long, conflicts_with = "limit")]
     pub(crate) count: bool,
-    /// Print hexadecimal digits instead of text
+    /// Print hexadecimal instead of text
     #[arg(long)]
     pub(crate) hex: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Apply {
-    /// The operations, one after the other; put -- before them if a value begins with -
+    /// The operations, in order; put -- before them if a value starts with -
     #[arg(value_name = "OPERATION", allow_negative_numbers = true)]
     pub(crate) words: Vec<String>,
     /// Read the operations from this file; - for stdin
     #[arg(long, conflicts_with = "words")]
     pub(crate) file: Option<PathBuf>,
-    /// Values are given and printed as hexadecimal digits
+    /// Interpret and print values as hexadecimal
     #[arg(long)]
     pub(crate) hex: bool,
 }
@@ -290,18 +290,18 @@ pub(crate) struct Apply {
 pub(crate) struct Show {
     /// Start timestamp of the transaction
     pub(crate) ts: u64,
-    /// Look at this key only
+    /// Read only this key and the transaction's primary key
     #[arg(long, value_parser = parse::key)]
     pub(crate) key: Option<Bytes>,
-    /// Most locks and most records to list; all are counted
+    /// Maximum number of locks, and of records, to list; the counts include all of them
     #[arg(long, default_value_t = 100)]
     pub(crate) limit: usize,
 }
 
-/// A duration, or seconds as `kv ttl` and `export` print them.
+/// Parses a duration, or a number of seconds as printed by `kv ttl` and `export`.
 fn ttl(text: &str) -> Result<Duration, String> {
     if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
-        return Err("the unit M is ambiguous; write m for minutes, or months".to_owned());
+        return Err("the unit M is ambiguous; use \"m\" for minutes, or \"months\"".to_owned());
     }
     text.parse().map(Duration::from_secs).or_else(|_| parse::duration(text))
 }

@@ -7,19 +7,19 @@ use cribwork_server::{Config, LogFormat};
 
 use crate::parse;
 
-/// How long a command may take if nobody says otherwise.
+/// The default of `--timeout`.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
-/// `init` waits up to 30 s for all nodes before it writes anything.
+/// The default for `init`, which waits up to 30 s for all nodes before it writes anything.
 pub(super) const INIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait until data has moved.
+/// The default for commands that wait for data to move.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// What every command takes.
+/// The parsed global options.
 #[derive(Clone, Debug)]
 pub(crate) struct Global {
-    /// `HOST:PORT` each; at least one, unless `endpoints_error` is set.
+    /// `HOST:PORT` addresses. Not empty, unless `endpoints_error` is set.
     pub(crate) endpoints: Vec<String>,
-    /// Why the endpoints cannot be read. Only commands that use them fail because of it.
+    /// Why the endpoints could not be parsed. Only commands that use them fail with this error.
     pub(crate) endpoints_error: Option<String>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) output: Format,
@@ -27,35 +27,34 @@ pub(crate) struct Global {
     pub(crate) log_format: Option<LogForm>,
 }
 
-// `Global` as clap reads it. It differs in `endpoints`: the flag may be repeated, and each value is a list.
+// `Global` as clap parses it. Here `endpoints` holds one comma-separated list for each use of the flag.
 #[derive(Args)]
 #[command(next_help_heading = "Global options")]
 struct Flags {
-    /// gRPC addresses of any nodes of the cluster
+    /// gRPC addresses of one or more nodes of the cluster
     #[arg(long, global = true, env = parse::variable("CRIBWORK_ENDPOINTS"))]
     #[arg(value_name = "HOST:PORT,...", default_value = "127.0.0.1:20160")]
     endpoints: Vec<String>,
-    /// How long the command may wait, retries included [default: 10s; init: 60s; verify and what
-    /// moves data: 5m]
+    /// Deadline for the command, including retries [default: 10s; init: 60s; verify and commands that move data: 5m]
     #[arg(long, global = true, value_parser = parse::duration)]
     timeout: Option<Duration>,
-    /// How data is printed on stdout; json is one document on one line
+    /// Output format on stdout; json prints one document on one line
     #[arg(long, global = true, value_enum, ignore_case = true, default_value_t = Format::Table)]
     output: Format,
-    /// Least severe message on stderr: error, warn, info, debug, trace, or a filter such as
-    /// info,cribwork_client=debug [default: warn, for start info]
+    /// Log level on stderr: error, warn, info, debug, trace, or a filter such as info,cribwork_client=debug [default:
+    /// warn; start and dev: info]
     #[arg(long, global = true, env = parse::variable("CRIBWORK_LOG_LEVEL"), value_name = "LEVEL")]
     log_level: Option<String>,
-    /// Form of the messages on stderr: human or json [default: human]
+    /// Log format on stderr: human or json [default: human]
     #[arg(long, global = true, env = parse::variable("CRIBWORK_LOG_FORMAT"), value_name = "FORM")]
     log_format: Option<LogFormat>,
 }
 
-/// Reads one value of `--endpoints`.
+/// Parses one value of `--endpoints`.
 fn addresses(text: &str) -> Result<Vec<String>, String> {
     match Config::parse_endpoints(text) {
         Ok(addresses) if !addresses.is_empty() => Ok(addresses),
-        Ok(_) => Err("the list has no address (--endpoints, CRIBWORK_ENDPOINTS)".to_owned()),
+        Ok(_) => Err("the address list is empty (--endpoints, CRIBWORK_ENDPOINTS)".to_owned()),
         Err(why) => Err(format!("{why} (--endpoints, CRIBWORK_ENDPOINTS)")),
     }
 }
@@ -99,7 +98,7 @@ impl Global {
         self.timeout.unwrap_or(TIMEOUT)
     }
 
-    /// For what takes as long as data takes to move.
+    /// The timeout of a command that waits for data to move.
     pub(crate) fn move_timeout(&self) -> Duration {
         self.timeout.unwrap_or(MOVE_TIMEOUT)
     }

@@ -4,20 +4,20 @@ use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Inspect {
-    /// Say whether the cluster can serve, list its problems, and show it in numbers
+    /// Show the cluster's health, problems and key figures
     Status,
-    /// Exit 0 if the cluster is healthy, and 1 with its problems if it is not
+    /// Exit 0 if the cluster is healthy; otherwise list its problems and exit 1
     #[command(after_help = HEALTH_HELP)]
     Health {
-        /// Check again and again until it is healthy or --timeout has passed
+        /// Keep checking until the cluster is healthy or --timeout expires
         #[arg(long)]
         wait: bool,
     },
     /// List the nodes
     Nodes,
-    /// Show the settings that a running node uses, from its flags, environment, file and defaults
+    /// Show the effective configuration of a running node
     NodeConfig {
-        /// Number of the node's store, as in `cribwork nodes` [default: the first endpoint that answers]
+        /// The node's store ID, as listed by `cribwork nodes` [default: the first endpoint that responds]
         node: Option<u64>,
     },
     /// Show the version of this program and of each node
@@ -27,4 +27,4 @@ pub(crate) enum Inspect {
 const HEALTH_HELP: &str = "\
 Examples:
   cribwork health
-  cribwork health --wait --timeout 2m    after a restart, before the next one";
+  cribwork health --wait --timeout 2m    between the steps of a rolling restart";

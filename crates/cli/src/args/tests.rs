@@ -1,4 +1,4 @@
-//! Arguments as a shell gives them.
+//! Tests of argument parsing.
 
 use clap::CommandFactory;
 use clap::error::ErrorKind;

@@ -1,4 +1,4 @@
-//! Workloads and their options.
+//! The arguments of `workload`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,82 +15,82 @@ use crate::parse;
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Workload {
-    /// Move money between accounts in transactions and check every cent
+    /// Transfer money between accounts in transactions, and check that none is lost or created
     #[command(after_help = "\
-Every transfer writes a receipt in its own transaction. At the end each acknowledged transfer must have
-its receipt, no failed one may have one, and all receipts together must make the balances.
+Each transfer writes a receipt in the same transaction. At the end, every acknowledged transfer must have a receipt,
+no failed transfer may have one, and replaying all receipts must reproduce the balances.
 
-Exit status 0 only if `ok`; 2, with the evidence, if a check fails.
+The exit status is 0 only if the report says `ok`. If a check fails, it is 2 and the evidence is printed.
 
 Examples:
   cribwork workload bank --duration 30s
   cribwork workload bank --mode pessimistic --isolation serializable")]
     Bank(Bank),
-    /// Read, write, delete and swap few keys and prove that each is linearizable
+    /// Read, write, delete and compare-and-swap a few keys, and check linearizability
     #[command(after_help = "\
-The raw API; all writes ask to wait for swaps. At the end every key is read once more, then a checker
-looks for an order of all operations that fits their answers and real time, and another one for
-acknowledged writes that are gone.
+Uses the raw API, with all writes in atomic mode. At the end, every key is read once more. One checker then searches
+for an order of the operations that is consistent with their results and with real time, and another looks for lost
+acknowledged writes.
 
-Exit status 0 only if `ok`; 2, with the evidence, if a check fails.
+The exit status is 0 only if the report says `ok`. If a check fails, it is 2 and the evidence is printed.
 
 Examples:
   cribwork workload register --duration 30s
   cribwork workload register --keys 4 --workers 32 --history register.jsonl")]
     Register(History),
-    /// Append to few lists in transactions and prove that these are isolated from each other
+    /// Append to a few lists in transactions, and check their isolation
     #[command(after_help = "\
-Transactions of one to five steps: a list is read, or read and appended to. At the end every list is read
-once more, then a checker looks for cycles of dependencies that --isolation forbids, in real time, and
-another one for acknowledged elements that are gone.
+Each transaction has one to five steps; a step reads a list, or reads it and appends to it. At the end, every list is
+read once more. One checker then searches for dependency cycles that --isolation forbids, including real-time
+dependencies, and another looks for lost acknowledged elements.
 
-Exit status 0 only if `ok`; 2, with the evidence, if a check fails.
+The exit status is 0 only if the report says `ok`. If a check fails, it is 2 and the evidence is printed.
 
 Examples:
   cribwork workload append --duration 30s
   cribwork workload append --isolation serializable --mode pessimistic
   cribwork workload append --keys 4 --workers 32 --history append.jsonl")]
     Append(Append),
-    /// Have transactions decide by what others are changing, which only serializability forbids
+    /// Provoke the anomalies that snapshot isolation allows and serializability forbids
     #[command(after_help = "\
-Each of these may happen with snapshot isolation, is counted, and must not happen with serializability: two
-transactions that each read what the other writes (write skew), two that each find a span empty and write a
-key into it (phantom), a reader that sees a state that never was. Beside that, reads that disagree about the
-order of two writes, and acknowledged writes that are gone, are violations in any case.
+Three anomalies are counted under snapshot isolation and are violations under serializable isolation: write skew (two
+transactions each read what the other writes), phantoms (two transactions each find a span empty and insert a key), and
+the read-only anomaly (a reader sees a state that no serial order produces). Reads that disagree on the order of two
+writes, and lost acknowledged writes, are violations at either level.
 
-Exit status 0 only if `ok`; 2, with the evidence, if a check fails.
+The exit status is 0 only if the report says `ok`. If a check fails, it is 2 and the evidence is printed.
 
 Examples:
-  cribwork workload skew        shows what snapshot isolation allows
+  cribwork workload skew        show what snapshot isolation allows
   cribwork workload skew --isolation serializable --workers 32")]
     Skew(Skew),
-    /// Read and write single keys as fast as possible
+    /// Benchmark single-key reads and writes
     #[command(after_help = "\
 Examples:
   cribwork workload kv --workers 64 --duration 30s
   cribwork workload kv --read-percent 95 --distribution zipfian --keys 1000000")]
     Kv(Kv),
-    /// Measure with one of the six core workloads of YCSB
+    /// Run one of the six YCSB core workloads
     #[command(after_help = "\
 Workloads:
   a  half reads, half updates
   b  95 % reads, 5 % updates
   c  reads only
-  d  95 % reads of what is newest, 5 % inserts
+  d  95 % reads of recent keys, 5 % inserts
   e  95 % scans of 1 to 100 keys, 5 % inserts
   f  half reads, half read-modify-writes
 
-All keys are written first. Few keys are hot (zipfian); in d those that were inserted last.
+All keys are loaded first. Access is zipfian, so a few keys are hot; in d, the hot keys are the latest inserts.
 
 Examples:
   cribwork workload ycsb --workload a --workers 64 --duration 30s
   cribwork workload ycsb --workload f --api txn --keys 10000")]
     Ycsb(Ycsb),
-    /// Judge a recorded history; needs no cluster
+    /// Check a recorded history; needs no cluster
     #[command(after_help = "\
-FILE holds JSON lines, one an operation, as `--history` writes them. Every checker that applies is run.
+FILE holds one operation per line in JSON, as written by `--history`. Every applicable checker is run.
 
-Exit status 2, with the evidence, if a check fails; 1 if nothing is proved.
+If a check fails, the exit status is 2 and the evidence is printed. It is 1 if the result is inconclusive.
 
 Examples:
   cribwork workload check append.jsonl --require append,acknowledged
@@ -99,7 +99,7 @@ Examples:
 }
 
 impl Workload {
-    /// Whether its client is to leave out what makes transactions serializable.
+    /// Whether the client should skip the read refresh that makes transactions serializable.
     pub(crate) fn without_refresh(&self) -> bool {
         match self {
             Workload::Bank(Bank { terms, .. })
@@ -115,16 +115,16 @@ impl Workload {
 /// Options of all workloads.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Load {
-    /// Operations under way at the same time
+    /// Number of concurrent operations
     #[arg(long, default_value_t = 16)]
     workers: u32,
-    /// Load time, without set-up and check
+    /// How long to run the load, excluding setup and checking
     #[arg(long, default_value = "10s", value_parser = parse::duration)]
     duration: Duration,
-    /// Makes the same choices again [default: random]
+    /// Random seed, to repeat the same choices [default: random]
     #[arg(long)]
     seed: Option<u64>,
-    /// Ranges that the workload's own keys are split into; 1 splits nothing
+    /// Number of ranges to split the workload's keys into; 1 means no splitting
     #[arg(long, default_value_t = 16)]
     ranges: u32,
 }
@@ -136,16 +136,16 @@ impl From<Load> for CommonOptions {
     }
 }
 
-/// Options of workloads with transactions.
+/// Options of transactional workloads.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Terms {
-    /// How transactions meet conflicts
+    /// Concurrency control mode
     #[arg(long, value_enum, default_value_t = ModeName::Optimistic)]
     mode: ModeName,
-    /// What transactions see of each other
+    /// Isolation level
     #[arg(long, value_enum, default_value_t = IsolationName::Snapshot)]
     isolation: IsolationName,
-    /// Leave out what makes transactions serializable, to see that the checkers notice
+    /// Skip the read refresh that makes transactions serializable, to test the checkers
     #[arg(long, hide = true)]
     without_refresh: bool,
 }
@@ -168,17 +168,17 @@ impl From<Terms> for TransactionOptions {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum ModeName {
-    /// Conflicts show at commit; the loser runs again
+    /// Detect conflicts at commit, and retry the losing transaction
     Optimistic,
-    /// Keys are locked as they are read for a write; others wait
+    /// Lock keys when they are read for update; other transactions wait
     Pessimistic,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum IsolationName {
-    /// A transaction reads what was committed before it began
+    /// A transaction reads the data that was committed before it started
     Snapshot,
-    /// Transactions have the effect of one running after the other
+    /// Transactions behave as if they ran one at a time
     Serializable,
 }
 
@@ -213,13 +213,13 @@ enum Switch {
     Off,
 }
 
-/// Options of workloads on few keys that write a history.
+/// Options of the workloads that record a history on a few keys.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct History {
-    /// Number of keys; fewer make more contention
+    /// Number of keys; fewer keys mean more contention
     #[arg(long, default_value_t = 32)]
     keys: u32,
-    /// Where the history goes: JSON lines, one an operation
+    /// Write the history to this file, as one JSON line per operation
     #[arg(long = "history", value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
     #[command(flatten)]
@@ -251,7 +251,7 @@ impl From<&Append> for AppendOptions {
 pub(crate) struct Skew {
     #[command(flatten)]
     terms: Terms,
-    /// Where the history goes: JSON lines, one an operation
+    /// Write the history to this file, as one JSON line per operation
     #[arg(long, value_name = "FILE")]
     pub(crate) history: Option<PathBuf>,
     #[command(flatten)]
@@ -266,10 +266,10 @@ impl From<&Skew> for SkewOptions {
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Kv {
-    /// Single keys without transactions, or one transaction an operation
+    /// Use the raw API, or one transaction per operation
     #[arg(long, value_enum, default_value_t = ApiName::Raw)]
     api: ApiName,
-    /// Operations that read, of 100; over 0, all keys are written first
+    /// Percentage of operations that are reads; if above 0, all keys are loaded first
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=100))]
     read_percent: u32,
     /// Size of a key, at least 16B
@@ -328,16 +328,16 @@ enum DistributionName {
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Ycsb {
-    /// Which of the six
+    /// The core workload to run
     #[arg(long, value_enum)]
     workload: CoreName,
-    /// Single keys without transactions, or one transaction an operation
+    /// Use the raw API, or one transaction per operation
     #[arg(long, value_enum, default_value_t = ApiName::Raw)]
     api: ApiName,
     /// Size of a value
     #[arg(long, default_value = "1000B", value_parser = parse::size)]
     value_size: u32,
-    /// Number of keys before the load
+    /// Number of keys to load first
     #[arg(long, default_value_t = 100_000)]
     keys: u32,
     #[command(flatten)]
@@ -376,15 +376,15 @@ enum CoreName {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Check {
-    /// The history
+    /// The history file
     pub(crate) file: PathBuf,
-    /// Checkers that must have judged something
+    /// Checkers that must find something to check
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     require: Vec<String>,
-    /// What all balances add up to [default: the sum in the first read]
+    /// Expected sum of all balances [default: the sum in the first read]
     #[arg(long, value_name = "N")]
     bank_total: Option<i64>,
-    /// Search steps after which a checker gives up
+    /// Maximum number of search steps before a checker gives up
     #[arg(long, value_name = "N", default_value_t = CheckOptions::default().steps_max)]
     steps: u64,
 }

@@ -17,10 +17,10 @@ use crate::output::{print, table};
 use crate::parse;
 use crate::run::Context;
 
-/// Most operations in one transaction, and most bytes of their lines.
+/// Limits on the number of operations in one transaction, and on the total size of their lines.
 const OPERATIONS_MAX: usize = 100_000;
 const SCRIPT_BYTES_MAX: usize = 64 << 20;
-/// Most bytes of keys and values that the `get`s return. They are kept until the commit.
+/// Limit on the bytes of keys and values that the `get`s return. They are buffered until the commit.
 const READ_BYTES_MAX: usize = 64 << 20;
 const SYNTAX: &str = "nothing was written; the operations are: put KEY VALUE, delete KEY, \
                       get KEY, expect KEY VALUE, absent KEY";
@@ -44,7 +44,7 @@ struct Applied {
     reads: Vec<Got>,
 }
 
-/// The result of a `get`. The texts are null if they are not UTF-8; `value_hex` is null if the key is absent.
+/// The result of a `get`. The text fields are null if they are not UTF-8; `value_hex` is null if the key is absent.
 #[derive(Serialize)]
 struct Got {
     key: Option<String>,
@@ -74,7 +74,7 @@ pub(super) async fn apply(context: &Context, apply: Apply) -> Result<(), Failure
         None => parse_words(&apply.words, apply.hex).map_err(|why| Failure::usage(why, SYNTAX))?,
     };
     if operations.is_empty() {
-        return Err(Failure::usage("there are no operations", SYNTAX));
+        return Err(Failure::usage("no operations were given", SYNTAX));
     }
     within(context, Kind::Write, async {
         let client = context.connect().await?;
@@ -102,8 +102,8 @@ pub(super) async fn apply(context: &Context, apply: Apply) -> Result<(), Failure
     .await
 }
 
-/// Gives what the `get`s found. A condition that does not hold, or too much to read, is put in `failed`, and ends the
-/// transaction with an error that is not retried.
+/// Runs the operations and returns the results of the `get`s. If a condition fails or the read limit is exceeded,
+/// stores the failure in `failed` and aborts the transaction with an error that is not retried.
 async fn run(
     transaction: Transaction,
     operations: &[Operation],
@@ -118,7 +118,8 @@ async fn run(
                 let found = transaction.get(key.clone()).await?;
                 bytes += key.len() + found.as_ref().map_or(0, Bytes::len);
                 if bytes > READ_BYTES_MAX {
-                    let message = format!("the gets read more than {READ_BYTES_MAX} bytes");
+                    let message =
+                        format!("the get operations read more than {READ_BYTES_MAX} bytes");
                     let hint = "nothing was written; read fewer keys, or use `txn export`";
                     failed.set(Some(Failure::new(BAD_INPUT, message, hint)));
                     return Err(ClientError::Finished);
@@ -148,11 +149,11 @@ fn parse_script(source: impl Read, hex: bool) -> Result<Vec<Operation>, Failure>
         };
         bytes += line.len();
         let Some(words) = shlex::split(line) else {
-            break "a quote is not closed".to_owned();
+            break "unclosed quote".to_owned();
         };
         match parse_words(&words, hex) {
-            // `put k a delete b` is more likely a value that lacks its quotes.
-            Ok(parsed) if parsed.len() > 1 => break "it has more than one operation".to_owned(),
+            // `put k a delete b` is more likely an unquoted value than two operations.
+            Ok(parsed) if parsed.len() > 1 => break "more than one operation".to_owned(),
             Ok(parsed) => operations.extend(parsed),
             Err(why) => break why,
         }
@@ -164,7 +165,7 @@ fn parse_script(source: impl Read, hex: bool) -> Result<Vec<Operation>, Failure>
 }
 
 fn parse_words(mut words: &[String], hex: bool) -> Result<Vec<Operation>, String> {
-    let key = |word: &String| parse::key(word).map_err(|why| format!("bad key: {why}"));
+    let key = |word: &String| parse::key(word).map_err(|why| format!("invalid key: {why}"));
     let value = |word: &String| match hex {
         true => input::from_hex(word.as_bytes()).map_err(|why| format!("the value {why}")),
         false => Ok(Bytes::from(word.clone())),
@@ -211,9 +212,9 @@ mod tests {
     fn a_bad_line_is_named() {
         for (script, message) in [
             ("get a\nput b", "line 2: put takes a key and a value"),
-            ("\n\nput b 'c", "line 3: a quote is not closed"),
+            ("\n\nput b 'c", "line 3: unclosed quote"),
             ("put b two words", "line 1: \"words\" is not an operation"),
-            ("put b please delete c", "line 1: it has more than one operation"),
+            ("put b please delete c", "line 1: more than one operation"),
         ] {
             let failure = parse_script(script.as_bytes(), false).unwrap_err();
             assert!(failure.message.starts_with(message), "{failure:?}");

@@ -1,7 +1,7 @@
-//! `export`: keys as JSON lines on stdout.
+//! `export`: writes keys to stdout as JSON lines.
 //!
-//! A thread of its own encodes and writes, so that a slow reader of stdout stops neither the connections nor the
-//! renewal of the snapshot. At most three pages are in memory: one being read, one queued, one being written.
+//! A dedicated thread encodes and writes, so that a slow reader of stdout stalls neither the connections nor the
+//! renewal of the service safe point. At most three pages are in memory: one being read, one queued, one being written.
 
 use std::io::{BufWriter, ErrorKind, Write};
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub(super) async fn export(context: &Context, api: Api, span: KeyRange) -> Resul
         };
         let rows = match written.await.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
             Ok(rows) => rows,
-            // The reader wants no more, as in `export | head`.
+            // The reader has closed the pipe, as in `export | head`.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
             Err(error) => return Err(Failure::system("the export is incomplete: stdout", &error)),
         };
@@ -81,12 +81,12 @@ async fn read_txn(
             break;
         }
     }
-    // A cluster takes a limited number of these, and would keep this one for another minute.
+    // The cluster allows a limited number of service safe points, and would keep this one for another minute.
     kept.release().await;
     Ok(())
 }
 
-/// Writes pages until the queue is closed, and gives the number of rows. It blocks its thread.
+/// Writes pages until the queue is closed, and returns the number of rows. Blocks its thread.
 async fn write_pages(mut queue: mpsc::Receiver<Vec<Row>>) -> std::io::Result<u64> {
     let (mut out, mut rows) = (BufWriter::with_capacity(BUFFER_BYTES, std::io::stdout()), 0);
     while let Some(page) = queue.recv().await {

@@ -1,7 +1,7 @@
-//! `import`: keys from JSON lines.
+//! `import`: reads keys from JSON lines.
 //!
-//! A thread of its own reads and parses the next batch while one is written. Batches are written one after the other,
-//! so the last line for a key wins, and after a failure the rows that were written are a prefix of the input.
+//! A dedicated thread reads and parses the next batch while the current one is written. Batches are written in order,
+//! so the last line for a key wins, and after a failure the written rows are a prefix of the input.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Read};
@@ -26,7 +26,7 @@ use crate::run::Context;
 const BATCH_ROWS_MAX: u64 = 8192;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 const QUEUED_BATCHES_MAX: usize = 1;
-/// Attempts to commit a batch whose outcome is unknown, as after a change of leader.
+/// Maximum attempts to commit a batch whose outcome is unknown, for example after a leader change.
 const ATTEMPTS: u32 = 5;
 
 #[derive(Serialize)]
@@ -38,11 +38,11 @@ struct Imported {
 struct Batch {
     /// The last row for each key.
     latest: BTreeMap<(Family, Bytes), Row>,
-    /// Rows that were read, repeated keys included.
+    /// Number of rows read, including repeated keys.
     rows: u64,
     bytes: usize,
     first_line: u64,
-    /// Set in the last batch: the end of the input, or what is wrong with the next line.
+    /// Set in the last batch: `Ok` at the end of the input, or the error in the next line.
     end: Option<Result<(), String>>,
 }
 
@@ -99,7 +99,7 @@ fn read_batch(lines: &mut Lines<impl Read>, api: Api) -> Batch {
     batch
 }
 
-/// A row and the family that it goes to.
+/// Parses a row and determines its column family.
 fn parse(line: &str, api: Api) -> Result<(Family, Row), String> {
     let row = Row::parse(line)?;
     match api {
@@ -107,11 +107,11 @@ fn parse(line: &str, api: Api) -> Result<(Family, Row), String> {
         Api::Txn if row.ttl.is_zero() && row.family.unwrap_or_default() == Family::Default => {
             Ok((Family::Default, row))
         }
-        Api::Txn => Err("it has a ttl or cf, which only `kv import` can store".to_owned()),
+        Api::Txn => Err("the row has a ttl or cf, which only `kv import` supports".to_owned()),
     }
 }
 
-/// Gives the number of rows.
+/// Writes all batches and returns the number of rows.
 async fn write_all(
     context: &Context,
     client: &Client,
@@ -126,10 +126,10 @@ async fn write_all(
         if let Err(error) = write_batch(context, client, api, &batch).await {
             let (first, count, written) = (batch.first_line, batch.rows, written(rows));
             let message = format!(
-                "{error}; {written} before line {first}, and the next {count} may be written in part"
+                "{error}; {written} before line {first}, and the next {count} may be partly written"
             );
             let failure = Failure::from(error);
-            let hint = format!("{}; the import can be repeated", failure.hint);
+            let hint = format!("{}; it is safe to run the import again", failure.hint);
             return Err(Failure { message, hint, ..failure });
         }
         rows += batch.rows;
@@ -140,7 +140,7 @@ async fn write_all(
         }
     };
     let hint =
-        r#"each line is an object like {"key":"a","value":"1"}; correct it and import again"#;
+        r#"each line must be an object like {"key":"a","value":"1"}; fix it and import again"#;
     Err(Failure::new(BAD_INPUT, format!("{why}; {}", written(rows)), hint))
 }
 

@@ -1,4 +1,4 @@
-//! What commands read from arguments, files and stdin. Everything has a limit.
+//! Reads values and lines from arguments, files and stdin. Every read has a size limit.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -12,13 +12,13 @@ use cribwork_types::limits::VALUE_BYTES_MAX;
 use crate::args::Put;
 use crate::failure::Failure;
 
-/// Longest line, without its line end. The largest value fits, also as text and in hexadecimal together.
+/// Maximum line length, excluding the line ending. The largest value fits even as both text and hexadecimal.
 pub(super) const LINE_BYTES_MAX: usize = 32 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
 const BOM: &[u8] = b"\xEF\xBB\xBF";
-/// What a line may have beside its content: a byte order mark and CRLF.
+/// Extra bytes that a line may have: a byte order mark and CRLF.
 const FRAME_BYTES: usize = BOM.len() + 2;
-/// The code of every failure in what a command reads.
+/// The error code for invalid or unreadable input.
 pub(super) const BAD_INPUT: &str = "CW-CLI-INPUT";
 
 pub(super) type Source = Box<dyn Read + Send>;
@@ -42,10 +42,10 @@ fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
 /// The value of a `put` or `cas`.
 pub(super) fn value(put: &Put) -> Result<Bytes, Failure> {
     let missing = || {
-        let hint = "give it as an argument (\"\" for an empty one), with --file, or on stdin";
+        let hint = "pass it as an argument (\"\" for an empty value), with --file, or on stdin";
         Failure::usage("the value is missing", hint)
     };
-    // Two digits a byte, and room for line ends between them.
+    // Two digits per byte, plus room for line endings between them.
     let limit = if put.hex { 3 * VALUE_BYTES_MAX } else { VALUE_BYTES_MAX };
     let bytes = match (&put.value, &put.file) {
         (Some(value), _) => return argument(value.clone(), put.hex),
@@ -59,17 +59,17 @@ pub(super) fn value(put: &Put) -> Result<Bytes, Failure> {
     argument(OsString::from_vec(bytes), put.hex)
 }
 
-/// A value as it was given, or decoded if `hex` is set.
+/// Returns a value as given, or decoded if `hex` is set.
 pub(super) fn argument(value: OsString, hex: bool) -> Result<Bytes, Failure> {
     match hex {
         false => Ok(value.into_vec().into()),
         true => from_hex(&value.into_vec()).map_err(|why| {
-            Failure::usage(format!("the value {why}"), "with --hex, give two digits for each byte")
+            Failure::usage(format!("the value {why}"), "with --hex, use two digits per byte")
         }),
     }
 }
 
-/// Hexadecimal digits, with or without `0x`; white space between them is ignored.
+/// Decodes hexadecimal digits, with or without `0x`, ignoring whitespace.
 pub(super) fn from_hex(text: &[u8]) -> Result<Bytes, String> {
     let text = text.trim_ascii();
     let digits = text.strip_prefix(b"0x").unwrap_or(text);
@@ -86,7 +86,7 @@ fn read_all(path: &Path, limit: usize) -> Result<Vec<u8>, Failure> {
     let read = open(path)?.take(limit as u64 + 1).read_to_end(&mut bytes);
     if read.map_err(|error| unreadable(path, &error))? > limit {
         let message = format!("the value is larger than the limit of {VALUE_BYTES_MAX} bytes");
-        return Err(Failure::usage(message, "store it in parts under several keys"));
+        return Err(Failure::usage(message, "split it across several keys"));
     }
     Ok(bytes)
 }
@@ -102,23 +102,23 @@ pub(super) struct Lines<R> {
 impl<R: Read> Lines<R> {
     pub(super) fn new(source: R, limit: usize) -> Self {
         let reader = BufReader::with_capacity(BUFFER_BYTES, source);
-        // Memory that is never written costs nothing, whereas growing would copy the line and double its room.
+        // Untouched capacity uses no physical memory, whereas growing would copy the line and double the buffer.
         Self { reader, limit, line: Vec::with_capacity(limit + FRAME_BYTES), number: 0 }
     }
 
-    /// The number of the line that was read last, from 1.
+    /// The 1-based number of the last line read.
     pub(super) fn number(&self) -> u64 {
         self.number
     }
 
-    /// The next line that is not blank, trimmed. Of a line over the limit, no more than the limit is read.
+    /// Returns the next non-blank line, trimmed. Stops reading an overlong line at the limit.
     pub(super) fn next(&mut self) -> Result<Option<&str>, String> {
         loop {
             self.line.clear();
             self.number += 1;
             let most = self.limit + FRAME_BYTES;
             let read = (&mut self.reader).take(most as u64).read_until(b'\n', &mut self.line);
-            let read = read.map_err(|error| format!("cannot read it: {error}"))?;
+            let read = read.map_err(|error| format!("read failed: {error}"))?;
             if read == 0 {
                 return Ok(None);
             }
@@ -128,17 +128,17 @@ impl<R: Read> Lines<R> {
             let is_cut = read == most && !self.line.ends_with(b"\n");
             let length = content(&self.line).len();
             if is_cut || length > self.limit {
-                return Err(format!("it is longer than the limit of {} bytes", self.limit));
+                return Err(format!("longer than the limit of {} bytes", self.limit));
             }
             if length > 0 {
                 let text = std::str::from_utf8(content(&self.line));
-                return text.map(Some).map_err(|error| format!("it is not UTF-8: {error}"));
+                return text.map(Some).map_err(|error| format!("not UTF-8: {error}"));
             }
         }
     }
 }
 
-/// Files that were concatenated have a byte order mark on later lines, too.
+/// Strips whitespace and a byte order mark, which concatenated files also have on later lines.
 fn content(line: &[u8]) -> &[u8] {
     line.strip_prefix(BOM).unwrap_or(line).trim_ascii()
 }

@@ -16,9 +16,9 @@ use crate::output::{self, escaped, escaped_lines, line, note, print, print_field
 use crate::run::Context;
 use crate::shapes::{Pair, Range, pairs_table, ranges_table};
 
-/// Keys that a scan lists without `--limit`.
+/// The default of `--limit`.
 const LIMIT: u32 = 100;
-/// Pause before `locate` asks again for a range that is being split.
+/// Delay before `locate` retries while the key's range is being split.
 const SPLIT_PAUSE: Duration = Duration::from_millis(50);
 
 /// A row of `scan --keys-only`.
@@ -39,7 +39,7 @@ struct Ttl {
     ttl: u64,
 }
 
-/// A walk over the keys of either API.
+/// A paged scan over either API.
 enum Walk {
     Raw(RawWalk),
     Txn(RowsWalk),
@@ -78,8 +78,8 @@ impl Walk {
 
 pub(super) async fn get(context: &Context, api: Api, get: Get) -> Result<(), Failure> {
     if get.raw && context.global.output == Format::Json {
-        let hint = "leave one out; the JSON has the bytes in value_hex";
-        return Err(Failure::usage("--raw and --output json exclude each other", hint));
+        let hint = "omit one of them; the JSON output has the exact bytes in value_hex";
+        return Err(Failure::usage("--raw cannot be used with --output json", hint));
     }
     within(context, Kind::Read, async {
         let client = context.connect().await?;
@@ -126,7 +126,7 @@ pub(super) async fn scan(
             return count(context, walk).await;
         }
         let (limit, mut rows) = (listing.limit.unwrap_or(LIMIT) as usize, Vec::new());
-        // One more than the limit shows whether the scan is complete.
+        // Read one row past the limit to learn whether more keys follow.
         while rows.len() <= limit
             && let Some(page) = walk.next().await?
         {
@@ -137,7 +137,7 @@ pub(super) async fn scan(
         print_rows(context.global.output, rows, listing)?;
         if let Some(next) = next {
             let text = format!(
-                "the scan stopped at its limit of {limit}, and more keys follow, from {next}; \
+                "the scan stopped at the limit of {limit}; the next key is {next}; \
                  raise --limit, or use --count or export"
             );
             note(&context.global, &text);
@@ -168,7 +168,7 @@ fn print_rows(format: Format, rows: Vec<KvPair>, listing: Listing) -> Result<(),
             });
             print_fields(Format::Json, &keys.collect::<Vec<_>>())
         }
-        // One key on each line, in the form that other commands take.
+        // One key per line, in the form that other commands accept.
         Format::Table if listing.keys_only => rows.iter().try_for_each(|(key, _)| {
             line(if listing.hex { hex_key(key) } else { as_argument(key) }.as_bytes())
         }),
@@ -201,12 +201,12 @@ pub(super) async fn locate(context: &Context, api: Api, key: Bytes) -> Result<()
     .await
 }
 
-/// UTF-8 as it is, other bytes escaped.
+/// Returns valid UTF-8 unchanged, and escapes anything else.
 pub(super) fn text(bytes: &[u8]) -> String {
     std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
 }
 
-/// A key as a command line takes it.
+/// Formats a key so that it can be passed as an argument.
 fn as_argument(key: &[u8]) -> String {
     match std::str::from_utf8(key) {
         Ok(text) if !text.starts_with("0x") && escaped(text) == text => text.to_owned(),
@@ -216,6 +216,6 @@ fn as_argument(key: &[u8]) -> String {
 
 fn absent(key: &[u8]) -> Failure {
     let message = format!("key {} does not exist", key.escape_ascii());
-    let hint = "kv and txn keep separate keys: was it written by the other one?";
+    let hint = "`kv` and `txn` use separate key spaces; check which one wrote the key";
     Failure::new("CW-CLI-ABSENT", message, hint)
 }

@@ -12,7 +12,7 @@ use super::input::from_hex;
 use crate::args::Family;
 use crate::output::is_control;
 
-/// Most characters of a parser's message, which may quote the input.
+/// Maximum length of a parser error, which may quote the input.
 const MESSAGE_CHARS_MAX: usize = 200;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,11 +21,11 @@ pub(super) struct Row {
     pub(super) value: Bytes,
     /// Zero if the key does not expire.
     pub(super) ttl: Duration,
-    /// Left out for the default family.
+    /// Omitted from the JSON for the default column family.
     pub(super) family: Option<Family>,
 }
 
-/// Unknown fields are refused: a misspelt `ttl` must not make a key permanent.
+/// Unknown fields are rejected: a misspelt `ttl` must not make a key permanent.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line<'r> {
@@ -55,24 +55,30 @@ impl Row {
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        // serde would also take an array as the fields in their order.
+        // serde would also accept an array of the fields in order.
         if !text.starts_with('{') {
-            return Err("it is not a JSON object".to_owned());
+            return Err("not a JSON object".to_owned());
         }
         let line: Line<'_> = serde_json::from_str(text).map_err(|error| describe(&error))?;
         let key = decode("key", line.key, line.key_hex)?;
         let value = decode("value", line.value, line.value_hex)?;
         if key.is_empty() || key.len() > KEY_BYTES_MAX {
-            return Err(format!("the key has {} bytes, not 1 to {KEY_BYTES_MAX}", key.len()));
+            return Err(format!(
+                "the key has {} bytes; it must have 1 to {KEY_BYTES_MAX}",
+                key.len()
+            ));
         }
         if value.len() > VALUE_BYTES_MAX {
-            return Err(format!("the value has {} bytes, over {VALUE_BYTES_MAX}", value.len()));
+            return Err(format!(
+                "the value has {} bytes; the limit is {VALUE_BYTES_MAX}",
+                value.len()
+            ));
         }
         Ok(Self { key, value, ttl: Duration::from_secs(line.ttl.unwrap_or(0)), family: line.cf })
     }
 }
 
-/// As text if it is printable, else in hexadecimal. Either takes at most two bytes for each byte.
+/// Encodes as text if printable, otherwise as hexadecimal. Both take at most two bytes per input byte.
 fn encode(bytes: &[u8]) -> (Option<Cow<'_, str>>, Option<String>) {
     let is_binary = |c: char| is_control(c) && !matches!(c, '\n' | '\r' | '\t');
     match std::str::from_utf8(bytes) {
@@ -81,7 +87,7 @@ fn encode(bytes: &[u8]) -> (Option<Cow<'_, str>>, Option<String>) {
     }
 }
 
-/// As `hex::encode`, but it does not append character by character: values may have several MiB.
+/// Like `hex::encode`, but does not append one character at a time, as values can be several MiB.
 fn to_hex(bytes: &[u8]) -> String {
     let mut digits = vec![0; 2 * bytes.len()];
     hex::encode_to_slice(bytes, &mut digits).expect("there are two digits for each byte");
@@ -92,7 +98,7 @@ fn to_hex(bytes: &[u8]) -> String {
 fn decode(name: &str, text: Option<Cow<'_, str>>, hex: Option<&str>) -> Result<Bytes, String> {
     let decoded = hex.map(|hex| from_hex(hex.as_bytes())).transpose();
     match (text, decoded.map_err(|why| format!("{name}_hex {why}"))?) {
-        (None, None) => Err(format!("it has neither {name} nor {name}_hex")),
+        (None, None) => Err(format!("the row has neither {name} nor {name}_hex")),
         (Some(text), Some(bytes)) if text.as_bytes() != bytes => {
             Err(format!("{name} and {name}_hex differ"))
         }

@@ -1,4 +1,4 @@
-//! From arguments to the keys that they name.
+//! Converts arguments to key spans.
 
 use bytes::Bytes;
 use cribwork_types::KeyRange;
@@ -30,13 +30,13 @@ pub(super) fn to_read(Span { start, end, prefix }: Span) -> Result<KeyRange, Fai
         (Some(start), None) if prefix => Ok(with_prefix(start)),
         (Some(start), Some(end)) => Ok(KeyRange { start, end }),
         (Some(_), None) => Err(Failure::usage(
-            "START is given without END",
-            "add --prefix for the keys that begin with it, or \"\" as END for all keys from it on",
+            "START was given without END",
+            "add --prefix to select the keys that start with it, or pass \"\" as END for no upper bound",
         )),
     }
 }
 
-/// No bound may be empty: an empty argument is more often an unset shell variable than a wish for an open end.
+/// Rejects empty bounds: an empty argument is more likely an unset shell variable than an intended open bound.
 pub(super) fn to_delete(delete: Delete) -> Result<Target, Failure> {
     let Delete { key, prefix, end, from_key, all } = delete;
     if all {
@@ -44,12 +44,12 @@ pub(super) fn to_delete(delete: Delete) -> Result<Target, Failure> {
     }
     let key = key.unwrap_or_default();
     if key.is_empty() {
-        let hint = "name a key (the lowest is 0x00); to remove all keys, use --all";
+        let hint = "specify a key (the lowest is 0x00); to delete all keys, use --all";
         return Err(Failure::usage("KEY is empty", hint));
     }
     let span = match end {
         Some(end) if end.is_empty() => {
-            let hint = "name a key; to remove all keys from KEY on, use --from-key";
+            let hint = "specify a key; to delete KEY and all keys after it, use --from-key";
             return Err(Failure::usage("--end is empty", hint));
         }
         Some(end) => KeyRange { start: key, end },
@@ -58,7 +58,7 @@ pub(super) fn to_delete(delete: Delete) -> Result<Target, Failure> {
         None => return Ok(Target::Key(key)),
     };
     if span.is_empty() {
-        return Err(Failure::usage("--end is not above KEY", "give the lower bound first"));
+        return Err(Failure::usage("--end must be greater than KEY", "put the lower bound first"));
     }
     Ok(Target::Span(span))
 }

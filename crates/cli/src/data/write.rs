@@ -18,9 +18,9 @@ use crate::output::print_fields;
 use crate::run::Context;
 use crate::shapes::Acknowledged;
 
-/// Most bytes of a value that a message shows.
+/// Longer values are not quoted in error messages.
 const SHOWN_BYTES_MAX: usize = 100;
-/// Without `--timeout`, how long the commit may take that removes a span: it may have a million keys.
+/// The default commit timeout for deleting a span, which can have a million keys.
 const SPAN_COMMIT_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) async fn put(
@@ -33,7 +33,7 @@ pub(super) async fn put(
     within(context, Kind::Write, async {
         let client = context.connect().await?;
         match api {
-            // Atomic, so that it cannot slip between the read and the write of a `cas`.
+            // Atomic mode, so that the put cannot land between the read and the write of a `cas`.
             Api::Raw(family) => {
                 let raw = raw(&client, family).atomic();
                 raw.put_with_ttl(key, value, ttl.unwrap_or_default()).await?;
@@ -77,8 +77,8 @@ pub(super) async fn delete(context: &Context, api: Api, target: Target) -> Resul
 }
 
 fn partly_removed(failure: Failure) -> Failure {
-    let message = format!("{}; the span may be partly removed", failure.message);
-    let hint = format!("{}; the command can be repeated", failure.hint);
+    let message = format!("{}; the span may be partly deleted", failure.message);
+    let hint = format!("{}; it is safe to run the command again", failure.hint);
     Failure { message, hint, ..failure }
 }
 
@@ -108,7 +108,7 @@ async fn delete_in_transaction(
     match transact_with(context, client, options, delete).await {
         Ok(_) => Ok(()),
         Err(error @ ClientError::Invalid { what: "transaction", .. }) => Err(Failure {
-            hint: "nothing was removed; remove smaller spans, one by one".to_owned(),
+            hint: "nothing was deleted; delete smaller spans, one at a time".to_owned(),
             ..error.into()
         }),
         Err(error) => Err(error.into()),
@@ -138,7 +138,7 @@ pub(super) async fn cas(context: &Context, cf: Option<Family>, cas: Cas) -> Resu
     .await
 }
 
-/// The failure of a condition on `key`, whose value is `found`.
+/// The error for a failed condition on `key`, whose current value is `found`.
 pub(super) fn mismatch(key: &[u8], found: Option<&Bytes>) -> Failure {
     let state = match found {
         None => "does not exist".to_owned(),
@@ -148,11 +148,11 @@ pub(super) fn mismatch(key: &[u8], found: Option<&Bytes>) -> Failure {
         Some(value) => format!("has the value \"{}\"", value.escape_ascii()),
     };
     let message = format!("comparison failed: key {} {state}", key.escape_ascii());
-    Failure::new("CW-CLI-MISMATCH", message, "nothing was written; read the key and decide again")
+    Failure::new("CW-CLI-MISMATCH", message, "nothing was written; check the key's current value")
 }
 
-/// Runs `body` in a transaction, again after a conflict. Then waits until its locks are gone, because the process is
-/// about to end and other clients would have to wait for them to expire.
+/// Runs `body` in a transaction, retrying after conflicts. Then waits for its locks to be released: the process is
+/// about to exit, and other clients would otherwise have to wait for them to expire.
 pub(super) async fn transact<T, F>(
     context: &Context,
     client: &Client,
@@ -178,12 +178,12 @@ where
     let left = || context.time_left(context.global.timeout());
     let options = TransactOptions { timeout: left(), transaction, ..Default::default() };
     let outcome = client.transact(options, body).await;
-    // The outcome stands, whether or not this finishes.
+    // The outcome is final even if this times out.
     let _ = context.runtime.timeout(left(), client.settled()).await;
     outcome
 }
 
-/// A write has no data to print, except for a script that expects a document.
+/// Prints an acknowledgement in JSON mode, where scripts expect a document, and nothing otherwise.
 fn acknowledge(context: &Context) -> Result<(), Failure> {
     match context.global.output {
         Format::Table => Ok(()),

@@ -10,25 +10,25 @@ use crate::deadline::{Kind, within};
 use crate::failure::Failure;
 use crate::run::Context;
 
-/// Time for a node to answer. It doubles for a second try if the first one found no placement leader.
+/// Time limit for a node's response. It is doubled for a second attempt if the first found no placement leader.
 pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(1);
-/// Pause between two surveys.
+/// Interval between surveys.
 const PAUSE: Duration = Duration::from_millis(100);
-/// For how long problems are checked again that routine work causes too.
+/// How long to recheck problems that routine operations also cause briefly.
 const CONFIRM_FOR: Duration = Duration::from_secs(1);
-/// How long an election of placement is awaited, unless `--timeout` is given.
+/// How long to wait for a placement leader election, unless `--timeout` is given.
 const ELECTION_WITHIN: Duration = Duration::from_secs(5);
 
 /// What a command waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Patience {
-    /// Nothing: one survey.
+    /// Nothing; survey once.
     None,
-    /// A placement leader, while one may be elected.
+    /// A placement leader, while an election may still succeed.
     Placement,
-    /// That, and the end of brief problems.
+    /// A placement leader, and for transient problems to clear.
     Status,
-    /// Only the end of brief problems, so that a fault is reported soon.
+    /// Only for transient problems to clear, so that a real fault is reported quickly.
     Health,
     /// A healthy cluster.
     UntilHealthy,
@@ -41,7 +41,7 @@ pub(super) struct Check {
 }
 
 impl Check {
-    /// Ends within `--timeout`, with the last survey that was completed.
+    /// Returns the last completed survey, within `--timeout`.
     pub(super) async fn run(context: &Context, patience: Patience) -> Self {
         let (runtime, timeout) = (&context.runtime, context.global.timeout());
         let (prober, endpoints) = (Prober::new(runtime.clone()), context.options().endpoints);
@@ -59,7 +59,7 @@ impl Check {
             if second_try {
                 limit *= 2;
             }
-            // Its steps get their full limits: one that is cut short would show running nodes as timed out.
+            // Give every probe its full time limit: a shortened one would report running nodes as timed out.
             let again = async {
                 runtime.sleep(PAUSE).await;
                 prober.survey(&endpoints, limit, Duration::MAX).await
@@ -71,14 +71,14 @@ impl Check {
         }
     }
 
-    /// As [`Check::run`], but if no member of a cluster answers, fails as every other command does.
+    /// Like [`Check::run`], but fails like any other command if no cluster member responds.
     pub(super) async fn of_cluster(context: &Context, patience: Patience) -> Result<Self, Failure> {
         let begun = context.runtime.now();
         let check = Self::run(context, patience).await;
         if check.survey.cluster().is_some() {
             return Ok(check);
         }
-        // `within` would wait for silent endpoints again, and it does not know why a node cannot join.
+        // `within` would wait for unresponsive endpoints again, and does not know why a node cannot join.
         if check.may_be_slow_network() || check.health.problems.len() > 1 {
             return Err(check.failure());
         }
@@ -87,7 +87,7 @@ impl Check {
         let global = Global { timeout: context.global.timeout.map(left), ..context.global.clone() };
         let rest = Context { global, runtime: runtime.clone() };
         within(&rest, Kind::Read, async { Ok(()) }).await?;
-        // A node has come up meanwhile.
+        // A node has started in the meantime.
         match runtime.timeout(left(context.global.timeout()), Self::run(context, patience)).await {
             Ok(again) if again.survey.cluster().is_some() => Ok(again),
             _ => Err(check.failure()),
@@ -103,7 +103,7 @@ impl Check {
         self.survey.placement.is_none() && answers.any(|it| *it == Err(NoAnswer::TimedOut))
     }
 
-    /// For how long since the start of the command this result is a reason to ask again.
+    /// How long after the start of the command this result still justifies another survey.
     fn worth_waiting(
         &self,
         patience: Patience,
@@ -124,12 +124,12 @@ impl Check {
         }
     }
 
-    /// Fails if placement has not answered: the figures that only it has are missing then.
+    /// Fails if the placement driver did not respond, as its figures are then missing.
     pub(super) fn require_placement(&self) -> Result<(), Failure> {
         self.survey.placement.as_ref().map(drop).ok_or_else(|| self.failure())
     }
 
-    /// The most serious problem as the failure of a command.
+    /// Converts the most serious problem into the command's failure.
     pub(super) fn failure(&self) -> Failure {
         let Health { verdict, problems, .. } = &self.health;
         let messages: Vec<&str> = match self.survey.cluster() {

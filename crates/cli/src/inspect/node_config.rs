@@ -11,14 +11,14 @@ use crate::run::Context;
 
 #[derive(Serialize)]
 struct NodeConfig<'c> {
-    /// Where the node was asked.
+    /// The address that was queried.
     address: &'c str,
-    /// Null if it is no member of a cluster.
+    /// Null if the node is not a member of a cluster.
     store: Option<u64>,
     settings: Vec<Setting>,
 }
 
-/// The key and the value as a configuration file would have them.
+/// A key and its value, in configuration file syntax.
 #[derive(Serialize)]
 struct Setting {
     key: String,
@@ -36,10 +36,10 @@ pub(super) async fn node_config(context: &Context, store: Option<u64>) -> Result
     });
     let contact = found.ok_or_else(|| match store.filter(|_| survey.cluster().is_some()) {
         Some(store) if survey.nodes().iter().any(|node| node.store == store) => {
-            no_answer(format!("store {store} does not answer"))
+            no_answer(format!("store {store} is not responding"))
         }
         Some(store) => {
-            let hint = "list what there is: cribwork nodes";
+            let hint = "list the stores with `cribwork nodes`";
             Failure::new("CW-CLI-NOT-FOUND", format!("store {store} does not exist"), hint)
         }
         None => check.failure(),
@@ -47,7 +47,7 @@ pub(super) async fn node_config(context: &Context, store: Option<u64>) -> Result
     let address = &contact.address;
     let limit = ANSWER_LIMIT.min(deadline.saturating_sub(context.runtime.now()));
     let report = Prober::new(context.runtime.clone()).settings(address, limit).await;
-    let report = report.map_err(|why| no_answer(format!("{address} does not answer: {why}")))?;
+    let report = report.map_err(|why| no_answer(format!("{address} is not responding: {why}")))?;
     if report.settings.is_empty() {
         let message =
             format!("the node at {address} runs a build that does not report its settings");
@@ -60,7 +60,7 @@ pub(super) async fn node_config(context: &Context, store: Option<u64>) -> Result
 }
 
 fn no_answer(message: String) -> Failure {
-    let hint = "start the node, or give the address that it listens on with --endpoints";
+    let hint = "start the node, or pass its listen address in --endpoints";
     Failure { retryable: true, ..Failure::new("CW-CLI-UNHEALTHY", message, hint) }
 }
 

@@ -1,4 +1,5 @@
-//! What `health` prints, and `status` begins with. Scripts rely on the JSON: add fields, but rename none.
+//! The output of `health`, and the first part of that of `status`. Scripts rely on the JSON: fields may be added, but
+//! never renamed.
 
 use comfy_table::Table;
 use cribwork_server::health::{Contact, Problem};
@@ -18,7 +19,7 @@ pub(super) struct Report<'c> {
     endpoints: Vec<Endpoint<'c>>,
 }
 
-/// A report with more fields behind its own.
+/// A report followed by additional fields.
 #[derive(Serialize)]
 pub(super) struct Extended<'c, T> {
     #[serde(flatten)]
@@ -35,14 +36,14 @@ struct ProblemRow<'c> {
     hint: &'c str,
 }
 
-/// One of `--endpoints`. What it has not said is null.
+/// One of `--endpoints`. Fields that the node did not report are null.
 #[derive(Debug, Serialize)]
 pub(super) struct Endpoint<'c> {
     endpoint: &'c str,
     pub(super) store: Option<u64>,
     pub(super) version: Option<&'c str>,
     ready: Option<bool>,
-    /// Why it is not ready, or did not answer.
+    /// Why the node is not ready or did not respond.
     reason: Option<String>,
 }
 
@@ -67,7 +68,7 @@ impl<'c> Endpoint<'c> {
             (Some(_), None) => "ready".to_owned(),
             (Some(_), Some(why)) => format!("not ready: {why}"),
             (None, Some(why)) => why.clone(),
-            (None, None) => "answers (an older build)".to_owned(),
+            (None, None) => "responding (older build)".to_owned(),
         }
     }
 }
@@ -94,7 +95,7 @@ impl<'c> Report<'c> {
         Extended { report: self, more }
     }
 
-    /// The verdict in one line, then each problem with its hint, then the notes.
+    /// Prints the verdict on one line, then each problem with its hint, then the notes.
     pub(super) fn print_verdict(&self) -> Result<(), Failure> {
         let mut lines = vec![format!("{}: {}", self.verdict, self.summary)];
         for ProblemRow { message, hint, .. } in &self.problems {

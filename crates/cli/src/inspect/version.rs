@@ -19,14 +19,14 @@ struct Versions<'c> {
     nodes: Vec<NodeVersion<'c>>,
 }
 
-/// Version and level are null for a node that did not answer, or whose build does not report them.
+/// The version and feature level are null if the node did not respond or its build does not report them.
 #[derive(Serialize)]
 struct NodeVersion<'c> {
     address: &'c str,
     store: Option<u64>,
     version: Option<&'c str>,
     feature_level: Option<u32>,
-    /// Why it did not answer.
+    /// Why the node did not respond.
     error: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! What `cribwork dev` adds to `start`: the node makes a cluster of itself.
+//! What `dev` adds to `start`: the node initialises a single-node cluster.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use cribwork_server::{Config, RunningNode};
 use crate::failure::Failure;
 use crate::logging;
 
-/// Refuses a join list, with which the node would initialise other nodes too.
+/// Rejects a join list, which would make the node initialise other nodes too.
 pub(super) fn check(config: &Config) -> Result<(), Failure> {
     if config.join.is_empty() {
         return Ok(());
@@ -17,12 +17,12 @@ pub(super) fn check(config: &Config) -> Result<(), Failure> {
     Err(Failure::usage("dev runs a single node, but the configuration file sets join", hint))
 }
 
-/// Initialises the node if its store is empty, and says when it serves.
+/// Initialises the node if its store is empty, and prints a status line once it is ready.
 pub(super) async fn prepare(node: &RunningNode, timeout: Duration) -> Result<(), Failure> {
     if node.identity().is_none() {
         node.init(1).await?;
         node.wait_ready().await;
-        // With the default factor, every range would count as under-replicated.
+        // With the default replication factor, every range would count as under-replicated.
         let options = ClientOptions::new([node.grpc_addr().to_string()]);
         let admin = AdminClient::new(options, node.runtime()).with_timeout(timeout);
         admin.config("replication_factor", Some("1")).await?;

@@ -1,21 +1,21 @@
-//! A node's settings: flags over environment variables over the file over the defaults.
+//! Resolves a node's settings. In order of precedence: flags, environment variables, the file, the defaults.
 
 use cribwork_server::{Config, LogFormat, ServerError, parse_size};
 
 use crate::args::{Global, LogForm, Start};
 use crate::failure::Failure;
 
-/// The least that `--memory` may be. A smaller number probably lacks its unit.
+/// The minimum for `--memory`. A smaller number probably lacks its unit.
 const MEMORY_MIN: u64 = 128 << 20;
 
-/// What a node runs with.
+/// A node's resolved settings.
 pub(super) struct Settings {
     pub(super) config: Config,
-    /// The bytes that caches and budgets are sized for; `None` if the system does not say.
+    /// The bytes that caches and budgets are sized for; `None` if the system does not report its memory.
     pub(super) memory: Option<u64>,
 }
 
-/// Merges and checks the settings. clap has taken flags that were not given from the environment.
+/// Merges and validates the settings. clap has already filled in missing flags from the environment.
 pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failure> {
     fn set<T>(setting: &mut T, flag: Option<T>) {
         if let Some(flag) = flag {
@@ -66,7 +66,7 @@ fn parse_count(text: &str) -> Result<usize, String> {
 fn parse_memory(text: &str) -> Result<u64, String> {
     match (parse_size(text)?, Config::available_memory()) {
         (..MEMORY_MIN, _) => Err(format!("{text:?} is less than 128MiB")),
-        // "4GiB" names a machine of which the kernel keeps a part, so the limit is lowered rather than refused.
+        // The kernel reserves part of a nominal "4GiB" machine, so clamp the value instead of rejecting it.
         (bytes, available) => Ok(bytes.min(available.unwrap_or(bytes))),
     }
 }
@@ -100,10 +100,10 @@ mod tests {
         ("log.format", ["human", "json", "human"]),
     ];
 
-    /// Tells a process of the test below up to which of the three its settings are given.
+    /// Tells a child process of the precedence test which source should win: 0 file, 1 environment, 2 flags.
     const UP_TO: &str = "SETTINGS_UP_TO";
 
-    /// A file with one of the values of each setting.
+    /// A configuration file with each setting's value for `source`.
     fn file_of(source: usize) -> String {
         let line = |(key, values): &(&str, [&str; 3])| {
             let value = values[source];
@@ -117,7 +117,7 @@ mod tests {
         SETTINGS.iter().map(line).collect()
     }
 
-    /// Reads the settings in an environment that goes with `source`: its values must have won.
+    /// Asserts that the values of `source` win. The environment must already be set up for it.
     fn check_winner(source: usize) {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("cribwork.toml");
@@ -131,7 +131,7 @@ mod tests {
         assert_eq!(config, Config::load(Some(&path), Config::available_memory()).unwrap());
     }
 
-    /// Each environment is that of a process of its own, which runs this very test.
+    /// Each environment gets its own child process, which runs this same test.
     #[test]
     fn flags_go_over_the_environment_and_that_over_the_file() {
         if let Ok(source) = std::env::var(UP_TO) {
@@ -161,7 +161,7 @@ mod tests {
     fn what_is_given_nowhere_has_its_default() {
         let config = settings_of("--join a:1,b:2 --rebuild-damaged").unwrap();
         assert_eq!(config.join, ["a:1", "b:2"]);
-        assert!(config.rebuild_damaged, "the bare flag says yes");
+        assert!(config.rebuild_damaged, "the bare flag means true");
         assert_eq!(config.http, Config::default().http);
     }
 
