@@ -8,7 +8,7 @@
 //!
 //! Modules, lowest first. Each imports only from those before it:
 //!
-//! * `error`, `options`, `keyspace`, `zipfian`, `retry`: what all workloads share.
+//! * `error`, `options`, `keyspace`, `zipfian`, `retry`, `report`: what all workloads share.
 //! * `setup`: splits a workload's keys into ranges before the load.
 //! * `drive/`: runs the workers for a fixed time and produces a [`Summary`].
 //! * `history/`: records operations and turns the checkers' verdicts into a report.
@@ -19,33 +19,25 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]
 
-mod append;
-mod bank;
 mod drive;
 mod error;
-mod gaps;
-mod judgement;
+mod history;
 mod keyspace;
-mod kv;
-mod meter;
 mod options;
-mod progress;
-mod recorded;
-mod register;
+mod report;
+mod retry;
 mod setup;
-mod skew;
-mod terms;
-mod ycsb;
+mod workloads;
 mod zipfian;
 
-pub use append::{AppendOptions, run_append};
-pub use bank::{BankOptions, BankReport, Verdict, run_bank};
+pub use drive::Summary;
 pub use error::WorkloadError;
-pub use judgement::{CheckerVerdict, HistoryReport};
-pub use kv::{Api, Distribution, KvOptions, KvReport, run_kv};
-pub use meter::Summary;
+pub use history::report::{CheckerVerdict, HistoryReport};
 pub use options::CommonOptions;
-pub use register::{RegisterOptions, run_register};
-pub use skew::{Anomalies, SkewOptions, run_skew};
-pub use terms::Terms;
-pub use ycsb::{CoreWorkload, YcsbOptions, YcsbReport, run_ycsb};
+pub use report::{Anomalies, Terms, Verdict};
+pub use workloads::append::{AppendOptions, run_append};
+pub use workloads::bank::{BankOptions, BankReport, run_bank};
+pub use workloads::kv::{Api, Distribution, KvOptions, KvReport, run_kv};
+pub use workloads::register::{RegisterOptions, run_register};
+pub use workloads::skew::{SkewOptions, run_skew};
+pub use workloads::ycsb::{CoreWorkload, YcsbOptions, YcsbReport, run_ycsb};

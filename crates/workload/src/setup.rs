@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_client::{Client, ClientError, Placed};
-use cribwork_types::{CodedError, Runtime, StoreId, Timestamp};
+use cribwork_types::{Runtime, StoreId, Timestamp};
 
 use crate::WorkloadError;
-use crate::drive::Pauses;
 use crate::keyspace::KeySpace;
 use crate::options::OPERATION_LIMIT;
+use crate::retry::retry;
 
 /// Time limit for all splits.
 const SPLIT_LIMIT: Duration = Duration::from_secs(60);
@@ -42,35 +42,6 @@ pub(crate) async fn prepare(
         .map_err(|source| WorkloadError::Setup { stage: "split", source })?;
     settle(client, runtime, space).await;
     Ok(())
-}
-
-/// True if a retry may succeed. This includes an unknown outcome, so callers must either be idempotent or handle that
-/// case first.
-pub(crate) fn passes(error: &ClientError) -> bool {
-    error.is_retryable() || matches!(error, ClientError::Unknown { .. })
-}
-
-/// Retries `work` until it succeeds, fails permanently or `deadline` passes. `work` must be idempotent.
-pub(crate) async fn retry<T, F>(
-    runtime: &Arc<dyn Runtime>,
-    deadline: Duration,
-    mut work: impl FnMut() -> F,
-) -> Result<T, ClientError>
-where
-    F: Future<Output = Result<T, ClientError>>,
-{
-    let mut pauses = Pauses::default();
-    loop {
-        let error = match work().await {
-            Ok(value) => return Ok(value),
-            Err(error) => error,
-        };
-        if !passes(&error) || runtime.now() >= deadline {
-            return Err(error);
-        }
-        tracing::debug!(%error, "retrying");
-        pauses.wait(&**runtime).await;
-    }
 }
 
 /// Gets a cluster timestamp to identify this run. Keys that contain it start absent.

@@ -19,7 +19,7 @@
 //! (`long-fork`), and lost acknowledged writes (`acknowledged`).
 
 mod anomalies;
-mod visitor;
+mod worker;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,13 +29,12 @@ use cribwork_checker::{History, acknowledged, long_fork};
 use cribwork_client::{Client, Isolation, TransactionOptions};
 use cribwork_types::{KeyRange, Runtime, Timestamp};
 
-pub use self::anomalies::Anomalies;
 use self::anomalies::find;
-use self::visitor::{Visit, Visitor};
+use self::worker::{Visit, Visitor};
 use crate::drive::drive;
-use crate::judgement::{HistoryReport, checker_options, clock_zero_unix_ms, history_of};
+use crate::history::recorder::read_finally;
+use crate::history::report::{HistoryReport, checker_options, clock_zero_unix_ms, history_of};
 use crate::keyspace::{KeySpace, scramble};
-use crate::recorded::read_finally;
 use crate::setup::{prepare, run_number};
 use crate::{CommonOptions, WorkloadError};
 

@@ -8,7 +8,7 @@
 //! After the load, every list is read once more. The `append` checker (the requested isolation level, with real-time
 //! order) and the `acknowledged` checker of [`cribwork_checker`] then check the whole history.
 
-mod scribe;
+mod worker;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -18,12 +18,12 @@ use cribwork_checker::{History, acknowledged, append};
 use cribwork_client::{Client, TransactionOptions};
 use cribwork_types::{Runtime, Timestamp};
 
-use self::scribe::{Reading, Scribe};
+use self::worker::{Reading, Scribe};
 use crate::drive::drive;
-use crate::judgement::{HistoryReport, checker_options, clock_zero_unix_ms, history_of};
+use crate::history::recorder::read_finally;
+use crate::history::report::{HistoryReport, checker_options, clock_zero_unix_ms, history_of};
 use crate::keyspace::{KeySpace, spread_evenly};
 use crate::options::within;
-use crate::recorded::read_finally;
 use crate::setup::{prepare, run_number};
 use crate::zipfian::Zipfian;
 use crate::{CommonOptions, WorkloadError};

@@ -3,20 +3,9 @@
 use std::collections::BTreeMap;
 
 use cribwork_checker::{History, Step, Txn, VIOLATIONS_MAX, Verdict, Violation};
-use serde::Serialize;
 
 use super::{Kind, item_of};
-
-/// Counts of the anomalies that the skew workload found. Serializability forbids all of them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Anomalies {
-    /// Pairs of keys that were both written, each by a transaction that saw the other absent.
-    pub write_skews: u64,
-    /// Pairs of keys that a reader saw in a state that no serial order produces.
-    pub read_only_anomalies: u64,
-    /// Spans with several keys, each inserted by a transaction that saw the span empty.
-    pub phantoms: u64,
-}
+use crate::Anomalies;
 
 /// The items of its case that one acknowledged transaction read and wrote.
 #[derive(Debug, Default)]

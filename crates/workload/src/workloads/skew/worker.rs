@@ -10,10 +10,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::{Kind, Places, VISITS};
+use crate::drive::gaps::Touched;
 use crate::drive::{Outcome, Worker};
-use crate::gaps::Touched;
+use crate::history::recorder::{Program, Recorder};
 use crate::keyspace::scramble;
-use crate::recorded::{Program, Recorder};
 
 /// Percentage of read-only transactions.
 const LOOKS: u32 = 35;

@@ -6,19 +6,8 @@ use serde::Serialize;
 use super::audit::SnapshotTotals;
 use super::checker::Findings;
 use super::ledger::Ledger;
-use super::transfer::{Known, Record};
-use crate::{Summary, Terms};
-
-/// The overall result of a run's checks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// All checks passed.
-    Holds,
-    /// An invariant is violated; the evidence has the details.
-    Violated,
-    /// Inconclusive: for example, no operation succeeded, or the final state could not be read.
-    Unchecked,
-}
+use super::worker::{Known, Record};
+use crate::{Summary, Terms, Verdict};
 
 /// The result of a bank run. The JSON form omits `evidence` if it is empty.
 #[derive(Clone, Debug, Serialize)]

@@ -13,11 +13,11 @@ use rand::{RngExt, SeedableRng};
 
 use super::BankOptions;
 use super::ledger::{AttemptId, Ledger, Transfer, balance_value, receipt_value};
-use crate::drive::{Outcome, Pauses, Worker};
-use crate::gaps::Touched;
+use crate::drive::gaps::Touched;
+use crate::drive::{Outcome, Worker};
 use crate::keyspace::scramble;
 use crate::options::OPERATION_LIMIT;
-use crate::setup::passes;
+use crate::retry::{Pauses, passes};
 
 /// Maximum amount of one transfer.
 const AMOUNT_MAX: i64 = 100;

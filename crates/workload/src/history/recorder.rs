@@ -3,16 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_checker::{Op, Operation, Outcome as Recorded, Step, Txn};
-use cribwork_client::{Client, ClientError, Mode, Transaction, TransactionOptions};
+use cribwork_checker::{self as checker, Op, Operation, Outcome as Recorded, Step, Txn};
+use cribwork_client::{Client, ClientError, Isolation, Mode, Transaction, TransactionOptions};
 use cribwork_types::{Runtime, Timestamp};
 use futures::{StreamExt, stream};
 
-use crate::drive::{Outcome, Pauses};
-use crate::judgement::nanos;
+use crate::drive::Outcome;
+use crate::history::report::nanos;
 use crate::options::OPERATION_LIMIT;
-use crate::setup::passes;
-use crate::terms::promised;
+use crate::retry::{Pauses, passes};
 
 /// How long the final reads are retried. The cluster may only just have recovered from a fault.
 const FINAL_LIMIT: Duration = Duration::from_secs(60);
@@ -132,4 +131,12 @@ pub(crate) async fn read_finally<P: Program>(
     });
     let records: Vec<_> = stream::iter(reads).buffer_unordered(FINAL_CONCURRENCY).collect().await;
     records.into_iter().flatten().collect()
+}
+
+/// The isolation level that the checkers hold a recorded transaction to.
+fn promised(options: TransactionOptions) -> checker::Isolation {
+    match options.isolation {
+        Isolation::Snapshot => checker::Isolation::Snapshot,
+        Isolation::Serializable => checker::Isolation::Serializable,
+    }
 }

@@ -9,7 +9,7 @@ use cribwork_client::Client;
 use cribwork_types::Runtime;
 use serde::Serialize;
 
-use crate::kv::{Mix, load_table};
+use super::kv::{Mix, load_table};
 use crate::{Api, CommonOptions, Distribution, KvOptions, Summary, WorkloadError};
 
 const NAME: &str = "ycsb";

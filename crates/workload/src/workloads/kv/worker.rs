@@ -13,12 +13,12 @@ use rand::{Rng, RngExt, SeedableRng};
 
 use super::{Api, Distribution, KvOptions, Table};
 use crate::WorkloadError;
-use crate::drive::{Outcome, Pauses, Worker};
-use crate::gaps::Touched;
+use crate::drive::gaps::Touched;
+use crate::drive::progress::keys_bar;
+use crate::drive::{Outcome, Worker};
 use crate::keyspace::scramble;
 use crate::options::OPERATION_LIMIT;
-use crate::progress::keys_bar;
-use crate::setup::{passes, retry};
+use crate::retry::{Pauses, passes, retry};
 use crate::zipfian::Zipfian;
 
 /// Maximum number of keys per preload request.

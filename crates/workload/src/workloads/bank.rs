@@ -13,7 +13,7 @@ mod audit;
 mod checker;
 mod ledger;
 mod report;
-mod transfer;
+mod worker;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -25,12 +25,13 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use self::audit::{SnapshotTotals, audit, watch_totals};
 use self::ledger::{Ledger, OPENING_BALANCE};
-pub use self::report::{BankReport, Verdict};
-use self::transfer::Teller;
+pub use self::report::BankReport;
+use self::worker::Teller;
 use crate::drive::drive;
 use crate::keyspace::KeySpace;
 use crate::options::{OPERATION_LIMIT, within};
-use crate::setup::{prepare, retry, run_number};
+use crate::retry::retry;
+use crate::setup::{prepare, run_number};
 use crate::{CommonOptions, WorkloadError};
 
 const NAME: &str = "bank";

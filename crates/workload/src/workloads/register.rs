@@ -9,7 +9,7 @@
 //! After the load, every key is read once more. The `linearizable` and `acknowledged` checkers of [`cribwork_checker`]
 //! then check the whole history.
 
-mod clerk;
+mod worker;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,12 +20,15 @@ use cribwork_client::Client;
 use cribwork_types::{Runtime, Timestamp};
 use futures::{StreamExt, stream};
 
-use self::clerk::Clerk;
+use self::worker::Clerk;
 use crate::drive::drive;
-use crate::judgement::{HistoryReport, checker_options, clock_zero_unix_ms, history_of, nanos};
+use crate::history::report::{
+    HistoryReport, checker_options, clock_zero_unix_ms, history_of, nanos,
+};
 use crate::keyspace::{KeySpace, spread_evenly};
 use crate::options::within;
-use crate::setup::{prepare, retry, run_number};
+use crate::retry::retry;
+use crate::setup::{prepare, run_number};
 use crate::{CommonOptions, WorkloadError};
 
 const NAME: &str = "register";

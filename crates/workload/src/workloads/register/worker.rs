@@ -10,9 +10,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::Registers;
+use crate::drive::gaps::Touched;
 use crate::drive::{Outcome, Worker};
-use crate::gaps::Touched;
-use crate::judgement::nanos;
+use crate::history::report::nanos;
 use crate::keyspace::scramble;
 
 /// Percentages of reads, puts and deletes. The remainder is compare-and-swaps.

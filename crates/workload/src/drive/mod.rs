@@ -6,6 +6,10 @@
 //! - `meter`: counts and latencies, and the [`Summary`] built from them.
 //! - `progress`: the live display on stderr.
 
+pub(crate) mod gaps;
+mod meter;
+pub(crate) mod progress;
+
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,9 +20,10 @@ use cribwork_types::Runtime;
 use futures::future::{Either, select, try_join_all};
 use tokio::sync::oneshot;
 
-use crate::gaps::{Gaps, Touched};
-use crate::meter::{Meter, Summary};
-use crate::progress::{Live, PERIOD, Progress};
+use self::gaps::{Gaps, Touched};
+use self::meter::Meter;
+pub use self::meter::Summary;
+use self::progress::{Live, PERIOD, Progress};
 use crate::{CommonOptions, WorkloadError};
 
 /// Delay after a failed operation, so that immediate errors do not cause a busy loop.
@@ -132,22 +137,6 @@ impl Lane {
                 }
             }
         }
-    }
-}
-
-/// Exponential backoff with jitter between the attempts of one operation, up to 64 ms.
-#[derive(Debug, Default)]
-pub(crate) struct Pauses {
-    count: u32,
-}
-
-impl Pauses {
-    /// Sleeps for the next backoff interval.
-    pub(crate) async fn wait(&mut self, runtime: &dyn Runtime) {
-        let full_us = 1000_u64 << self.count.min(6);
-        self.count += 1;
-        let us = full_us / 2 + runtime.random_u64() % (full_us / 2 + 1);
-        runtime.sleep(Duration::from_micros(us)).await;
     }
 }
 

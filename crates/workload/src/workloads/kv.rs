@@ -6,7 +6,7 @@
 //! Nothing is checked here, so a write whose response was lost is simply retried. [`super::ycsb`] uses the same code
 //! with other operation mixes.
 
-mod load;
+mod worker;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -17,8 +17,8 @@ use cribwork_types::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use cribwork_types::{KeyRange, Runtime};
 use serde::Serialize;
 
-pub(crate) use self::load::Mix;
-use self::load::{Hand, preload};
+pub(crate) use self::worker::Mix;
+use self::worker::{Hand, preload};
 use crate::drive::drive;
 use crate::keyspace::{KeySpace, scramble};
 use crate::options::within;

@@ -10,10 +10,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::Lists;
+use crate::drive::gaps::Touched;
 use crate::drive::{Outcome, Worker};
-use crate::gaps::Touched;
+use crate::history::recorder::{Program, Recorder};
 use crate::keyspace::scramble;
-use crate::recorded::{Program, Recorder};
 
 /// Maximum number of steps in a transaction. The minimum is one.
 const STEPS_MAX: u32 = 5;

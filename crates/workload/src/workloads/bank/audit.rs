@@ -10,8 +10,8 @@ use futures::{StreamExt, stream};
 
 use super::checker::{Checker, Findings};
 use super::ledger::{Ledger, Row};
-use super::transfer::Record;
-use crate::setup::retry;
+use super::worker::Record;
+use crate::retry::retry;
 
 /// Delay between snapshots.
 const SNAPSHOT_PERIOD: Duration = Duration::from_millis(500);

@@ -2,7 +2,7 @@
 //! time. It needs one byte per attempt and a few machine words per account.
 
 use super::ledger::{AttemptId, Ledger, OPENING_BALANCE, Row, Transfer};
-use super::transfer::{Known, Record};
+use super::worker::{Known, Record};
 
 /// Maximum number of evidence lines to keep. The counts are not limited.
 const EVIDENCE_MAX: usize = 20;
