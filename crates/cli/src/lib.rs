@@ -1,35 +1,22 @@
-//! The command line of Cribwork, as a library so that it can be tested without a process.
+//! The `cribwork` command line, as a library so that it can be tested without starting a process.
 //!
-//! Data goes to stdout and everything else to stderr, so that output can be piped. `args` says what
-//! there is, `run` dispatches it, `shapes` holds the JSON that scripts rely on, and `failure` turns
-//! every error into a message, a hint, a code and an exit status.
+//! Data goes to stdout and everything else to stderr, so that output can be piped.
+//!
+//! Modules, lowest first. Each imports only from those before it:
+//!
+//! - `args/`: the grammar and the help text.
+//! - `output/`: tables, JSON, logging, and the error type with its code and exit status.
+//! - `context/`: what a running command needs: clients, its deadline, preflight checks and signals.
+//! - `commands/`: one file or folder for each command or group of commands.
+//! - `run`: parses the arguments and dispatches the command.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]
 
-mod admin;
 mod args;
-mod check;
-mod data;
-mod deadline;
-mod demo;
-mod explain;
-mod failure;
-mod help;
-mod inspect;
-mod logging;
-mod moves;
+mod commands;
+mod context;
 mod output;
-mod parse;
-mod recover;
 mod run;
-mod setup;
-mod shapes;
-mod show;
-mod signals;
-mod start;
-mod store;
-mod verify;
-mod workload;
 
 pub use run::main;

@@ -3,56 +3,19 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::FromArgMatches;
-use cribwork_client::{AdminClient, Client, ClientOptions};
 use cribwork_server::{TokioRuntime, tokio_runtime};
-use cribwork_types::Runtime;
 
-use crate::args::{Cli, Command, ConfigCommand, Format, Global, Inspect, LogForm, Workload};
-use crate::deadline::{self, Kind, within};
-use crate::failure::{Failure, exit};
-use crate::{
-    admin, data, demo, explain, help, inspect, logging, moves, setup, start, store, verify,
-    workload,
+use crate::args::{Cli, Command, ConfigCommand, Format, Global, Inspect, LogForm, Workload, help};
+use crate::commands::{
+    completion, config, data, demo, explain, init, inspect, operators, ranges, start, store,
+    verify, workload,
 };
-
-/// The global options and the runtime, from which a command creates its clients.
-pub(crate) struct Context {
-    pub(crate) global: Global,
-    pub(crate) runtime: Arc<dyn Runtime>,
-}
-
-impl Context {
-    pub(crate) fn options(&self) -> ClientOptions {
-        let defaults = ClientOptions::new(&self.global.endpoints);
-        let timeout = self.global.timeout();
-        ClientOptions {
-            timeout,
-            attempt_timeout: defaults.attempt_timeout.min(timeout),
-            connect_timeout: defaults.connect_timeout.min(timeout),
-            ..defaults
-        }
-    }
-
-    pub(crate) fn admin(&self) -> AdminClient {
-        AdminClient::new(self.options(), self.runtime.clone()).with_deadline(deadline::current())
-    }
-
-    pub(crate) async fn connect(&self) -> Result<Client, Failure> {
-        let timeout = self.time_left(self.global.timeout());
-        let options = ClientOptions { timeout, ..self.options() };
-        let client = Client::connect(options, self.runtime.clone()).await?;
-        client.set_deadline(deadline::current());
-        Ok(client)
-    }
-
-    /// The time until the deadline, capped at `max`.
-    pub(crate) fn time_left(&self, most: Duration) -> Duration {
-        deadline::current().map_or(most, |at| most.min(at.saturating_sub(self.runtime.now())))
-    }
-}
+use crate::context::deadline::{Kind, within};
+use crate::context::{Context, preflight};
+use crate::output::failure::{Failure, exit};
+use crate::output::logging;
 
 /// Runs the command line of this process and returns its exit status.
 pub fn main() -> ExitCode {
@@ -111,7 +74,7 @@ fn run(Cli { global, command }: Cli) -> Result<(), Failure> {
             log(&global, "warn")?;
             store::store(&global, &asked)
         }
-        Command::Completion { shell } => help::completion(shell),
+        Command::Completion { shell } => completion::completion(shell),
         command => {
             if let Some(why) = &global.endpoints_error
                 && !matches!(command, Command::Workload(Workload::Check(_)))
@@ -139,7 +102,7 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
     let kind = match command {
         // These report on unresponsive endpoints, so they manage their own deadline.
         Command::Inspect(command @ (Inspect::Status | Inspect::Nodes)) => {
-            return setup::unless_no_cluster(context, inspect::inspect(context, command)).await;
+            return preflight::unless_no_cluster(context, inspect::inspect(context, command)).await;
         }
         Command::Inspect(command) => return inspect::inspect(context, command).await,
         // These read their input before their deadline starts.
@@ -166,18 +129,18 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
 
 async fn ask_cluster(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
-        Command::Init(init) => admin::init(context, init).await,
-        Command::Ranges => admin::ranges(context).await,
-        Command::Range { id } => admin::range(context, id).await,
-        Command::Split { key } => admin::split(context, key).await,
-        Command::TransferLeader { id, store } => admin::transfer_leader(context, id, store).await,
-        Command::MoveReplica { id, from, to } => moves::replica(context, id, from, to).await,
-        Command::Merge { id } => moves::merge(context, id).await,
-        Command::Scatter { ids, all: _ } => moves::scatter(context, ids).await,
-        Command::Drain { node, undo } => moves::drain(context, node, undo).await,
-        Command::Decommission { node } => moves::decommission(context, node).await,
+        Command::Init(init) => init::init(context, init).await,
+        Command::Ranges => ranges::ranges(context).await,
+        Command::Range { id } => ranges::range(context, id).await,
+        Command::Split { key } => ranges::split(context, key).await,
+        Command::TransferLeader { id, store } => ranges::transfer_leader(context, id, store).await,
+        Command::MoveReplica { id, from, to } => operators::replica(context, id, from, to).await,
+        Command::Merge { id } => operators::merge(context, id).await,
+        Command::Scatter { ids, all: _ } => operators::scatter(context, ids).await,
+        Command::Drain { node, undo } => operators::drain(context, node, undo).await,
+        Command::Decommission { node } => operators::decommission(context, node).await,
         Command::Explain(subject) => explain::explain(context, subject).await,
-        Command::Config(command) => admin::config(context, command).await,
+        Command::Config(command) => config::config(context, command).await,
         Command::Verify { range } => verify::verify(context, range).await,
         Command::Workload(workload) => workload::workload(context, workload).await,
         Command::Demo(_)

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use serde::{Deserialize, Serialize};
 
-use crate::parse;
+use crate::args::parse;
 
 pub(super) const KV_HELP: &str = "\
 A KEY is text, or 0x followed by hexadecimal digits. `kv` and `txn` use separate key spaces.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{ArgMatches, Args, FromArgMatches, ValueEnum};
 use cribwork_server::{Config, LogFormat};
 
-use crate::parse;
+use crate::args::parse;
 
 /// The default of `--timeout`.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);

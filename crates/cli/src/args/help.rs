@@ -1,22 +1,12 @@
 //! Reflows the help text, so that clap can wrap it to the width of the terminal.
 
 use clap::{Command, CommandFactory};
-use clap_complete::Shell;
 
 use crate::args::Cli;
-use crate::failure::Failure;
-use crate::output;
 
 /// The clap command, with each paragraph of help text on one line.
 pub(crate) fn command() -> Command {
     unwrapped(Cli::command())
-}
-
-/// Prints the completion script for `shell`.
-pub(crate) fn completion(shell: Shell) -> Result<(), Failure> {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut command(), "cribwork", &mut script);
-    output::bytes(&script)
 }
 
 fn unwrapped(command: Command) -> Command {

@@ -8,7 +8,9 @@
 
 mod data;
 mod global;
+pub(crate) mod help;
 mod inspect;
+pub(crate) mod parse;
 mod start;
 mod workload;
 
@@ -25,7 +27,6 @@ pub(crate) use self::global::{Format, Global, LogForm};
 pub(crate) use self::inspect::Inspect;
 pub(crate) use self::start::{Serve, Start};
 pub(crate) use self::workload::Workload;
-use crate::parse;
 
 const NODES_MAX: i64 = 16;
 

@@ -45,11 +45,6 @@ pub(crate) fn variable(name: &'static str) -> Option<&'static str> {
     (!is_blank).then_some(name)
 }
 
-/// Encodes bytes as hexadecimal digits, without `0x`.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -65,7 +60,6 @@ mod tests {
             assert!(key(text).is_err(), "{text}");
         }
         assert_eq!(bound("").as_deref(), Ok(&b""[..]));
-        assert_eq!(hex(&[0, 0xAB]), "00ab");
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::parse::variable;
+use crate::args::parse::variable;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Serve {

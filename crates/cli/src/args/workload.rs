@@ -11,7 +11,7 @@ use cribwork_workload::{
     RegisterOptions, SkewOptions, YcsbOptions,
 };
 
-use crate::parse;
+use crate::args::parse;
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Workload {

@@ -7,15 +7,15 @@ mod input;
 mod read;
 mod row;
 mod span;
+mod txn_show;
 mod write;
 
 use cribwork_client::{Client, RawClient};
 
 use crate::args::{Data, Family, Kv, KvCommand, Txn};
-use crate::deadline::{Kind, within};
-use crate::failure::Failure;
-use crate::run::Context;
-use crate::show;
+use crate::context::Context;
+use crate::context::deadline::{Kind, within};
+use crate::output::failure::Failure;
 
 /// The API, and thus the key space, that a command uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub(crate) async fn txn(context: &Context, command: Txn) -> Result<(), Failure> 
     match command {
         Txn::Put(put) => write::put(context, Api::Txn, put, None).await,
         Txn::Apply(apply) => apply::apply(context, apply).await,
-        Txn::Show(asked) => within(context, Kind::BulkRead, show::show(context, asked)).await,
+        Txn::Show(asked) => within(context, Kind::BulkRead, txn_show::show(context, asked)).await,
         Txn::Data(data) => shared(context, Api::Txn, data).await,
     }
 }

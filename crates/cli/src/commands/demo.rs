@@ -15,11 +15,12 @@ use cribwork_workload::{BankOptions, CommonOptions};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
+use super::workload;
 use crate::args::{Demo, Format, Global};
-use crate::failure::Failure;
-use crate::run::Context;
-use crate::signals::Signals;
-use crate::{logging, workload};
+use crate::context::Context;
+use crate::context::signals::Signals;
+use crate::output::failure::Failure;
+use crate::output::logging;
 
 /// Time limit for the nodes to start and elect leaders.
 const START_LIMIT: Duration = Duration::from_secs(60);

@@ -5,9 +5,9 @@ use cribwork_proto::cribwork::admin::explain_request::Subject;
 use serde::Serialize;
 
 use crate::args::{Explain, Format};
-use crate::failure::Failure;
+use crate::context::Context;
+use crate::output::failure::Failure;
 use crate::output::{escaped_lines, line, print_fields};
-use crate::run::Context;
 
 #[derive(Debug, Serialize)]
 struct Candidate {

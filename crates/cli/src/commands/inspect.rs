@@ -11,10 +11,10 @@ use cribwork_server::health::{ProblemKind, Verdict};
 use self::check::{Check, Patience};
 use self::report::Report;
 use crate::args::{Format, Inspect};
-use crate::failure::Failure;
+use crate::context::Context;
+use crate::output::failure::Failure;
+use crate::output::shapes::{Node, Status, nodes_table};
 use crate::output::{line, print, print_fields, warn};
-use crate::run::Context;
-use crate::shapes::{Node, Status, nodes_table};
 
 pub(crate) async fn inspect(context: &Context, command: Inspect) -> Result<(), Failure> {
     match command {

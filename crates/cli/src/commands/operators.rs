@@ -8,9 +8,9 @@ use cribwork_proto::cribwork::admin::Progress;
 use cribwork_types::{RangeId, StoreId};
 use serde::Serialize;
 
-use crate::failure::Failure;
+use crate::context::Context;
+use crate::output::failure::Failure;
 use crate::output::print_fields;
-use crate::run::Context;
 
 /// The timeout hint for commands that resume waiting when they are repeated.
 const AGAIN: &str = "run the same command again to keep waiting, or see `cribwork explain`";

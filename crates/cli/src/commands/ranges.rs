@@ -1,24 +1,12 @@
-//! Commands that ask about the cluster or change its shape.
+//! `ranges`, `range`, `split` and `transfer-leader`.
 
 use bytes::Bytes;
-use cribwork_types::{ClusterId, RangeId, StoreId};
+use cribwork_types::{RangeId, StoreId};
 
-use crate::args::{ConfigCommand, Init};
-use crate::failure::Failure;
+use crate::context::Context;
+use crate::output::failure::Failure;
+use crate::output::shapes::{Range, Split, Transferred, ranges_table};
 use crate::output::{print, print_fields};
-use crate::run::Context;
-use crate::setup;
-use crate::shapes::{Created, Range, Setting, Split, Transferred, ranges_table, settings_table};
-
-pub(crate) async fn init(context: &Context, init: Init) -> Result<(), Failure> {
-    let admin = context.admin().with_timeout(context.global.init_timeout());
-    setup::check_before_init(context).await?;
-    let made = admin.init(init.ranges).await?;
-    let cluster = ClusterId(made.cluster_id);
-    print_fields(context.global.output, &Created::from(made))?;
-    setup::check_after_init(context, cluster).await;
-    Ok(())
-}
 
 pub(crate) async fn ranges(context: &Context) -> Result<(), Failure> {
     let ranges = context.admin().ranges().await?;
@@ -43,14 +31,4 @@ pub(crate) async fn split(context: &Context, key: Bytes) -> Result<(), Failure> 
 pub(crate) async fn transfer_leader(context: &Context, id: u64, store: u64) -> Result<(), Failure> {
     context.admin().transfer_leader(RangeId(id), StoreId(store)).await?;
     print_fields(context.global.output, &Transferred { range: id, store })
-}
-
-pub(crate) async fn config(context: &Context, command: ConfigCommand) -> Result<(), Failure> {
-    let (key, value) = match &command {
-        ConfigCommand::Get { key } => (key.as_deref().unwrap_or_default(), None),
-        ConfigCommand::Set { key, value } => (key.as_str(), Some(value.as_str())),
-    };
-    let settings = context.admin().config(key, value).await?;
-    let settings: Vec<_> = settings.into_iter().map(Setting::from).collect();
-    print(context.global.output, &settings, settings_table)
 }

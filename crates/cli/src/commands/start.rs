@@ -13,9 +13,9 @@ use cribwork_types::FeatureLevel;
 
 use self::settings::{Settings, settings};
 use crate::args::{Format, Global, LogForm, Serve, Start};
-use crate::failure::Failure;
-use crate::logging;
-use crate::signals::Signals;
+use crate::context::signals::Signals;
+use crate::output::failure::Failure;
+use crate::output::logging;
 
 /// The exit status that a shell reports for a process killed by SIGINT.
 const INTERRUPTED: i32 = 130;

@@ -9,9 +9,9 @@ use futures::StreamExt;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
-use crate::failure::{Failure, exit};
+use crate::context::Context;
+use crate::output::failure::{Failure, exit};
 use crate::output::{print, table};
-use crate::run::Context;
 
 /// Number of ranges checked concurrently.
 const AT_ONCE: usize = 4;

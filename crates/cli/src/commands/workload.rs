@@ -1,5 +1,7 @@
 //! `workload`: runs a workload, prints its report and derives the exit status from it.
 
+mod check;
+
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
@@ -14,11 +16,11 @@ use cribwork_workload::{
     run_skew, run_ycsb,
 };
 
+use self::check::check;
 use crate::args::{Format, Workload};
-use crate::check::check;
-use crate::failure::{Failure, exit};
+use crate::context::Context;
+use crate::output::failure::{Failure, exit};
 use crate::output::print_fields;
-use crate::run::Context;
 
 pub(crate) async fn workload(context: &Context, workload: Workload) -> Result<(), Failure> {
     let format = context.global.output;

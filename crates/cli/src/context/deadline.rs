@@ -9,22 +9,11 @@ use std::time::Duration;
 use cribwork_client::ClientError;
 use futures::future::{Either, select};
 
-use crate::failure::Failure;
-use crate::run::Context;
-use crate::setup;
+use super::{Context, DEADLINE, preflight};
+use crate::output::failure::Failure;
 
 /// Requests end up to this much earlier, so that the command can report and exit before the deadline.
 const RESERVE_MAX: Duration = Duration::from_millis(50);
-
-tokio::task_local! {
-    /// Set while [`within`] runs a command.
-    static DEADLINE: Option<Duration>;
-}
-
-/// The deadline for the requests of the running command, on the clock of its runtime.
-pub(crate) fn current() -> Option<Duration> {
-    DEADLINE.try_get().ok().flatten()
-}
 
 /// What a command does to the cluster, which decides its default limit and how it reports a cancellation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +48,7 @@ pub(crate) async fn within(
     let for_requests = |limit: Duration| limit - RESERVE_MAX.min(limit / 10);
     let deadline = limit.map(|limit| runtime.now().saturating_add(for_requests(limit)));
     let work = pin!(DEADLINE.scope(deadline, async {
-        setup::reach(context, kind == Kind::Init).await?;
+        preflight::reach(context, kind == Kind::Init).await?;
         work.await
     }));
     let Some(limit) = limit else {

@@ -12,9 +12,9 @@ use futures::stream::FuturesUnordered;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::failure::Failure;
+use crate::context::Context;
+use crate::output::failure::Failure;
 use crate::output::{note, warn};
-use crate::run::Context;
 
 /// How long a command without `--timeout` waits for a node that may be starting.
 const START_WAIT: Duration = Duration::from_secs(1);

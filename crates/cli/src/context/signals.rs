@@ -2,7 +2,7 @@
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::failure::Failure;
+use crate::output::failure::Failure;
 
 /// Handlers for SIGINT and SIGTERM. Once they are installed, these signals no longer terminate the process.
 pub(crate) struct Signals {

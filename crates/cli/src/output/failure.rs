@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::args::Format;
 use crate::output::escaped_lines;
-use crate::parse::hex;
+use crate::output::hex;
 
 /// Exit statuses other than 0.
 pub(crate) mod exit {

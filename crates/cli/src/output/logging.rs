@@ -9,7 +9,7 @@ use cribwork_server::Config;
 use tracing_subscriber::EnvFilter;
 
 use crate::args::LogForm;
-use crate::failure::Failure;
+use crate::output::failure::Failure;
 
 /// The target of JSON lines that no level filters out: status lines, panics and the final error. In the human format
 /// these are plain text.

@@ -1,6 +1,5 @@
 //! Prints data on stdout, as a table or as one line of JSON, and notes and warnings on stderr.
 
-use std::borrow::Cow;
 use std::fmt;
 use std::io::{ErrorKind, Write};
 
@@ -9,8 +8,9 @@ use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
+use super::escape::escaped;
 use crate::args::{Format, Global, LogForm};
-use crate::failure::Failure;
+use crate::output::failure::Failure;
 
 /// Prints `value` as JSON, or as the table that `table` builds from it.
 pub(crate) fn print<T: Serialize>(
@@ -70,36 +70,6 @@ fn remark(global: &Global, label: &str, level: &str, text: &str) {
     };
     // A closed stderr must not fail the command.
     let _ = writeln!(std::io::stderr(), "{line}");
-}
-
-/// True for characters that a terminal acts on, or that reorder the text around them.
-pub(crate) fn is_control(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{2028}'..='\u{202E}' | '\u{2066}'..='\u{2069}')
-}
-
-/// `text` on one line, with control characters written as `\n`, `\x1b` or `\u{202e}`.
-pub(crate) fn escaped(text: &str) -> Cow<'_, str> {
-    escaped_except(text, &[])
-}
-
-/// Like [`escaped`], but keeps newlines and tabs.
-pub(crate) fn escaped_lines(text: &str) -> Cow<'_, str> {
-    escaped_except(text, &['\n', '\t'])
-}
-
-fn escaped_except<'t>(text: &'t str, kept: &[char]) -> Cow<'t, str> {
-    if !text.contains(is_control) {
-        return Cow::Borrowed(text);
-    }
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            c if !is_control(c) || kept.contains(&c) => out.push(c),
-            c if c.is_ascii() => out.extend((c as u8).escape_ascii().map(char::from)),
-            c => out.extend(c.escape_unicode()),
-        }
-    }
-    Cow::Owned(out)
 }
 
 /// Renders a table, escaping the control characters in its cells.
@@ -180,6 +150,7 @@ fn fields(json: &str) -> Result<Table, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::output::escaped_lines;
 
     #[test]
     fn fields_keep_their_order() {

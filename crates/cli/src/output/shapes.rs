@@ -8,8 +8,8 @@ use cribwork_server::health::Survey;
 use cribwork_types::key;
 use serde::Serialize;
 
+use crate::output::hex;
 use crate::output::table;
-use crate::parse::hex;
 
 /// The output of `init`.
 #[derive(Debug, Serialize)]

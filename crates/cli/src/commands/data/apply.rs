@@ -10,12 +10,12 @@ use serde::Serialize;
 use super::input::{self, BAD_INPUT, LINE_BYTES_MAX, Lines};
 use super::read::text;
 use super::write::{mismatch, transact};
+use crate::args::parse;
 use crate::args::{Apply, Format};
-use crate::deadline::{Kind, within};
-use crate::failure::Failure;
+use crate::context::Context;
+use crate::context::deadline::{Kind, within};
+use crate::output::failure::Failure;
 use crate::output::{print, table};
-use crate::parse;
-use crate::run::Context;
 
 /// Limits on the number of operations in one transaction, and on the total size of their lines.
 const OPERATIONS_MAX: usize = 100_000;

@@ -14,10 +14,10 @@ use tokio::sync::{mpsc, oneshot};
 use super::row::Row;
 use super::{Api, raw};
 use crate::args::Family;
-use crate::deadline::{Kind, within};
-use crate::failure::Failure;
+use crate::context::Context;
+use crate::context::deadline::{Kind, within};
+use crate::output::failure::Failure;
 use crate::output::note;
-use crate::run::Context;
 
 const QUEUED_PAGES_MAX: usize = 1;
 const BUFFER_BYTES: usize = 256 << 10;

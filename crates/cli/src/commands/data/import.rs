@@ -17,10 +17,10 @@ use super::row::Row;
 use super::write::transact;
 use super::{Api, raw};
 use crate::args::{Family, Format};
-use crate::deadline::{Kind, within};
-use crate::failure::Failure;
+use crate::context::Context;
+use crate::context::deadline::{Kind, within};
+use crate::output::failure::Failure;
 use crate::output::{line, note, print_fields};
-use crate::run::Context;
 
 /// A batch is full at either limit.
 const BATCH_ROWS_MAX: u64 = 8192;

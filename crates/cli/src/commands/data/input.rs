@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cribwork_types::limits::VALUE_BYTES_MAX;
 
 use crate::args::Put;
-use crate::failure::Failure;
+use crate::output::failure::Failure;
 
 /// Maximum line length, excluding the line ending. The largest value fits even as both text and hexadecimal.
 pub(super) const LINE_BYTES_MAX: usize = 32 << 20;

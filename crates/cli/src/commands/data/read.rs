@@ -10,11 +10,11 @@ use serde::Serialize;
 
 use super::{Api, raw};
 use crate::args::{Family, Format, Get, Listing};
-use crate::deadline::{Kind, within};
-use crate::failure::Failure;
+use crate::context::Context;
+use crate::context::deadline::{Kind, within};
+use crate::output::failure::Failure;
+use crate::output::shapes::{Pair, Range, pairs_table, ranges_table};
 use crate::output::{self, escaped, escaped_lines, line, note, print, print_fields, table};
-use crate::run::Context;
-use crate::shapes::{Pair, Range, pairs_table, ranges_table};
 
 /// The default of `--limit`.
 const LIMIT: u32 = 100;

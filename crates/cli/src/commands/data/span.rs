@@ -4,7 +4,7 @@ use bytes::Bytes;
 use cribwork_types::KeyRange;
 
 use crate::args::{Delete, Span};
-use crate::failure::Failure;
+use crate::output::failure::Failure;
 
 /// What `delete` removes.
 #[derive(Debug, PartialEq, Eq)]

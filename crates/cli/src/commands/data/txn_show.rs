@@ -9,10 +9,10 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
 use crate::args::{Format, Show};
-use crate::failure::Failure;
+use crate::context::Context;
+use crate::output::failure::Failure;
+use crate::output::hex;
 use crate::output::{line, print_fields, render, table};
-use crate::parse::hex;
-use crate::run::Context;
 
 /// The status of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

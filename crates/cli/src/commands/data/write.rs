@@ -12,11 +12,11 @@ use cribwork_types::{KeyRange, RuntimeExt};
 use super::span::Target;
 use super::{Api, input, raw};
 use crate::args::{Cas, Family, Format, Put};
-use crate::deadline::{Kind, within};
-use crate::failure::Failure;
+use crate::context::Context;
+use crate::context::deadline::{Kind, within};
+use crate::output::failure::Failure;
 use crate::output::print_fields;
-use crate::run::Context;
-use crate::shapes::Acknowledged;
+use crate::output::shapes::Acknowledged;
 
 /// Longer values are not quoted in error messages.
 const SHOWN_BYTES_MAX: usize = 100;

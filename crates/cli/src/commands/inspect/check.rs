@@ -6,9 +6,9 @@ use cribwork_server::health::{Health, NoAnswer, Prober, ProblemKind, Survey, jud
 use cribwork_types::RuntimeExt;
 
 use crate::args::Global;
-use crate::deadline::{Kind, within};
-use crate::failure::Failure;
-use crate::run::Context;
+use crate::context::Context;
+use crate::context::deadline::{Kind, within};
+use crate::output::failure::Failure;
 
 /// Time limit for a node's response. It is doubled for a second attempt if the first found no placement leader.
 pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(1);

@@ -5,9 +5,9 @@ use cribwork_server::health::Prober;
 use serde::Serialize;
 
 use super::check::{ANSWER_LIMIT, Check, Patience};
-use crate::failure::Failure;
+use crate::context::Context;
+use crate::output::failure::Failure;
 use crate::output::{print, table};
-use crate::run::Context;
 
 #[derive(Serialize)]
 struct NodeConfig<'c> {

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::check::Check;
 use crate::args::Format;
-use crate::failure::Failure;
+use crate::output::failure::Failure;
 use crate::output::{escaped, line, print, table};
 
 #[derive(Debug, Serialize)]

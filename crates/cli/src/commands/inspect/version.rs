@@ -8,9 +8,9 @@ use serde::Serialize;
 use super::check::{Check, Patience};
 use super::report::Endpoint;
 use crate::args::Format;
-use crate::failure::Failure;
+use crate::context::Context;
+use crate::output::failure::Failure;
 use crate::output::{line, print, table};
-use crate::run::Context;
 
 #[derive(Serialize)]
 struct Versions<'c> {

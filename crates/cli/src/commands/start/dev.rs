@@ -5,8 +5,8 @@ use std::time::Duration;
 use cribwork_client::{AdminClient, ClientOptions};
 use cribwork_server::{Config, RunningNode};
 
-use crate::failure::Failure;
-use crate::logging;
+use crate::output::failure::Failure;
+use crate::output::logging;
 
 /// Rejects a join list, which would make the node initialise other nodes too.
 pub(super) fn check(config: &Config) -> Result<(), Failure> {

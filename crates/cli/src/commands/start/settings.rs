@@ -3,7 +3,7 @@
 use cribwork_server::{Config, LogFormat, ServerError, parse_size};
 
 use crate::args::{Global, LogForm, Start};
-use crate::failure::Failure;
+use crate::output::failure::Failure;
 
 /// The minimum for `--memory`. A smaller number probably lacks its unit.
 const MEMORY_MIN: u64 = 128 << 20;
@@ -77,7 +77,7 @@ mod tests {
 
     use super::*;
     use crate::args::{Cli, Command, Serve};
-    use crate::failure::exit;
+    use crate::output::failure::exit;
 
     fn settings_of(line: &str) -> Result<Config, Failure> {
         let words = ["cribwork", "start"].into_iter().chain(line.split_whitespace());

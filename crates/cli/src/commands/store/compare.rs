@@ -1,194 +1,19 @@
-//! `store`: offline commands for the data directories of stopped nodes. Only `recover` modifies them.
+//! `store compare`: an offline consistency check of the replicas on several stores.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use comfy_table::Table;
-use cribwork_engine::{EngineError, EngineSnapshot, StoppedStore, StoreIdentity, TableFile};
-use cribwork_multiraft::{
-    Comparison, Fingerprint, Outcome, RangeComparison, StoreView, compare, fingerprints,
-};
-use cribwork_types::{Cf, CodedError, KeyRange, RangeId, StoreId};
+use cribwork_multiraft::{Comparison, Outcome, RangeComparison, StoreView, compare};
+use cribwork_types::{CodedError, RangeId};
 use serde::Serialize;
 
-use crate::args::{Format, Global, Store};
-use crate::failure::{Failure, exit};
+use super::open::{Opened, check_mix, name};
+use crate::args::Format;
+use crate::output::failure::{Failure, exit};
 use crate::output::{print, table};
-use crate::parse::hex;
-use crate::recover::recover;
 
 /// Maximum number of differences in the error message. stdout lists all of them.
 const EVIDENCE_MAX: usize = 3;
-
-pub(crate) fn store(global: &Global, asked: &Store) -> Result<(), Failure> {
-    match asked {
-        Store::Show { dir } => show(global.output, dir),
-        Store::Compare { dirs } => compare_all(global.output, dirs),
-        Store::Recover { dirs, yes } => recover(global.output, dirs, *yes),
-    }
-}
-
-/// A stopped node's store, opened read-only.
-pub(crate) struct Opened {
-    pub(crate) dir: PathBuf,
-    pub(crate) identity: StoreIdentity,
-    pub(crate) store: StoppedStore,
-}
-
-impl Opened {
-    pub(crate) fn new(dir: &Path) -> Result<Self, Failure> {
-        let store = StoppedStore::open(dir).map_err(|error| about(dir, &error))?;
-        let identity = store.identity().map_err(|error| about(dir, &error))?;
-        let identity = identity.ok_or_else(|| {
-            let message = format!("{}: this store has not joined a cluster yet", dir.display());
-            Failure::new("CW-CLI-STORES", message, "pass the data directory of a cluster member")
-        })?;
-        Ok(Self { dir: dir.to_owned(), identity, store })
-    }
-}
-
-/// Converts an error to a failure whose message names the directory.
-pub(crate) fn about(dir: &Path, error: &impl CodedError) -> Failure {
-    let mut message = error.to_string();
-    if !message.contains(&dir.display().to_string()) {
-        message = format!("{}: {message}", dir.display());
-    }
-    Failure::new(error.code(), message, error.hint())
-}
-
-/// The output of `store show`.
-#[derive(Debug, Serialize)]
-struct Shown {
-    store: u64,
-    cluster_id: u64,
-    boot_count: u64,
-    log_bytes: u64,
-    families: Vec<Family>,
-    ranges: Vec<ShownRange>,
-}
-
-#[derive(Debug, Serialize)]
-struct Family {
-    name: &'static str,
-    rows: u64,
-    bytes: u64,
-    files: Vec<File>,
-}
-
-#[derive(Debug, Serialize)]
-struct File {
-    name: String,
-    bytes: u64,
-}
-
-#[derive(Debug, Serialize)]
-struct ShownRange {
-    id: u64,
-    replica: u64,
-    start_hex: String,
-    end_hex: String,
-    conf_ver: u64,
-    version: u64,
-    applied_index: u64,
-    applied_term: u64,
-    rows: u32,
-    fingerprint: String,
-}
-
-impl From<Fingerprint> for ShownRange {
-    fn from(print: Fingerprint) -> Self {
-        Self {
-            id: print.range().get(),
-            replica: print.replica.get(),
-            start_hex: hex(&print.descriptor.span.start),
-            end_hex: hex(&print.descriptor.span.end),
-            conf_ver: print.descriptor.epoch.conf_ver,
-            version: print.descriptor.epoch.version,
-            applied_index: print.applied_index,
-            applied_term: print.applied_term,
-            rows: print.rows(),
-            fingerprint: format!("{:016x}", print.hash),
-        }
-    }
-}
-
-fn show(format: Format, dir: &Path) -> Result<(), Failure> {
-    let Opened { identity, store, .. } = Opened::new(dir)?;
-    let view = store.view();
-    let mut files: BTreeMap<Cf, Vec<TableFile>> = BTreeMap::new();
-    for file in store.table_files().map_err(|error| about(dir, &error))? {
-        files.entry(file.cf).or_default().push(file);
-    }
-    let mut families = Vec::new();
-    for cf in Cf::ALL {
-        let files = files.remove(&cf).unwrap_or_default().into_iter();
-        let (rows, bytes) = count(&*view, cf).map_err(|error| about(dir, &error))?;
-        families.push(Family {
-            name: cf.name(),
-            rows,
-            bytes,
-            files: files.map(|file| File { name: file.name, bytes: file.bytes }).collect(),
-        });
-    }
-    let prints = fingerprints(&*view).map_err(|error| about(dir, &error))?;
-    let shown = Shown {
-        store: identity.store.get(),
-        cluster_id: identity.cluster.get(),
-        boot_count: identity.boot_count,
-        log_bytes: store.log_bytes(),
-        families,
-        ranges: prints.into_iter().map(ShownRange::from).collect(),
-    };
-    let (store, cluster) = (identity.store, identity.cluster);
-    eprintln!("store {store} of cluster {cluster}: all rows read, all checksums valid");
-    print(format, &shown, shown_table)
-}
-
-/// Reads a whole column family. Returns the number of rows and the total bytes of keys and values.
-fn count(view: &dyn EngineSnapshot, cf: Cf) -> Result<(u64, u64), EngineError> {
-    let mut cursor = view.cursor(cf, &KeyRange::all());
-    let (mut rows, mut bytes) = (0, 0);
-    let mut found = cursor.seek_to_first()?;
-    while found {
-        rows += 1;
-        bytes += (cursor.key().len() + cursor.value().len()) as u64;
-        found = cursor.next()?;
-    }
-    Ok((rows, bytes))
-}
-
-fn shown_table(shown: &Shown) -> Table {
-    let mut rows = table(["NAME", "APPLIED", "TERM", "ROWS", "BYTES", "FILES", "FINGERPRINT"]);
-    for family in &shown.families {
-        rows.add_row(vec![
-            family.name.to_owned(),
-            String::new(),
-            String::new(),
-            family.rows.to_string(),
-            family.bytes.to_string(),
-            family.files.len().to_string(),
-        ]);
-    }
-    for range in &shown.ranges {
-        rows.add_row(vec![
-            name(RangeId(range.id)),
-            range.applied_index.to_string(),
-            range.applied_term.to_string(),
-            range.rows.to_string(),
-            String::new(),
-            String::new(),
-            range.fingerprint.clone(),
-        ]);
-    }
-    rows
-}
-
-pub(crate) fn name(range: RangeId) -> String {
-    match range {
-        RangeId::PLACEMENT => "placement".to_owned(),
-        range => format!("range {range}"),
-    }
-}
 
 /// The output of `store compare`.
 #[derive(Debug, Serialize)]
@@ -302,7 +127,7 @@ impl Compared {
     }
 }
 
-fn compare_all(format: Format, dirs: &[PathBuf]) -> Result<(), Failure> {
+pub(super) fn compare_all(format: Format, dirs: &[PathBuf]) -> Result<(), Failure> {
     let opened = dirs.iter().map(|dir| Opened::new(dir)).collect::<Result<Vec<_>, _>>()?;
     check_mix(&opened)?;
     let views: Vec<_> = opened.iter().map(|it| it.store.view()).collect();
@@ -326,40 +151,6 @@ fn compare_all(format: Format, dirs: &[PathBuf]) -> Result<(), Failure> {
         "{} ranges are equal on all stores ({replayed} log entries replayed in memory)",
         compared.equal
     );
-    Ok(())
-}
-
-fn mixed(message: String) -> Failure {
-    let hint = "pass each node's directory once; all must belong to the same cluster";
-    Failure::new("CW-CLI-STORES", message, hint)
-}
-
-/// Checks that the stores are distinct and belong to the same cluster.
-fn check_mix(opened: &[Opened]) -> Result<(), Failure> {
-    for it in opened {
-        let (first, dir) = (&opened[0], it.dir.display());
-        if it.identity.cluster != first.identity.cluster {
-            let (ours, theirs) = (first.identity.cluster, it.identity.cluster);
-            return Err(mixed(format!(
-                "{} belongs to cluster {ours}, {dir} to cluster {theirs}",
-                first.dir.display()
-            )));
-        }
-    }
-    check_once(opened.iter().map(|it| (it.identity.store, &*it.dir)))
-}
-
-/// Checks that no store appears twice.
-pub(crate) fn check_once<'a>(
-    stores: impl IntoIterator<Item = (StoreId, &'a Path)>,
-) -> Result<(), Failure> {
-    let mut seen: BTreeMap<StoreId, &Path> = BTreeMap::new();
-    for (store, dir) in stores {
-        if let Some(other) = seen.insert(store, dir) {
-            let (dir, other) = (dir.display(), other.display());
-            return Err(mixed(format!("{other} and {dir} are both store {store}")));
-        }
-    }
     Ok(())
 }
 
@@ -390,7 +181,8 @@ fn compared_table(compared: &Compared) -> Table {
 
 #[cfg(test)]
 mod tests {
-    use cribwork_types::RangeDescriptor;
+    use cribwork_multiraft::Fingerprint;
+    use cribwork_types::{RangeDescriptor, StoreId};
 
     use super::*;
 

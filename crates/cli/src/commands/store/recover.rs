@@ -11,11 +11,11 @@ use cribwork_server::{ClusterRecovery, ServerError, TokioRuntime, tokio_runtime}
 use cribwork_types::{RangeId, StoreId};
 use serde::Serialize;
 
+use super::open::{Opened, about, check_once, name};
 use crate::args::Format;
-use crate::failure::Failure;
+use crate::output::failure::Failure;
+use crate::output::hex;
 use crate::output::{print, table};
-use crate::parse::hex;
-use crate::store::{Opened, about, check_once, name};
 
 /// A surviving store.
 struct Left {
@@ -59,8 +59,7 @@ pub(crate) fn recover(format: Format, dirs: &[PathBuf], yes: bool) -> Result<(),
     Ok(())
 }
 
-/// After a failed write, only some stores may belong to the new cluster. The hint tells the user to keep all nodes
-/// stopped.
+/// After a failed write, only some stores may belong to the new cluster, so the hint says to keep all nodes stopped.
 fn half_done(error: ServerError) -> Failure {
     let hint = "do not start any of these nodes; fix the cause and run the same command again";
     Failure { hint: hint.to_owned(), ..Failure::from(error) }

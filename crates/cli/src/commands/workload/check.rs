@@ -8,7 +8,7 @@ use cribwork_checker::{History, Options, Report, check_all};
 use cribwork_types::CodedError;
 
 use crate::args::Format;
-use crate::failure::{Failure, exit};
+use crate::output::failure::{Failure, exit};
 use crate::output::print_fields;
 
 /// Maximum number of violations per checker in the error message. The report lists more.

@@ -1,0 +1,17 @@
+//! `config`: shows and changes cluster-wide settings.
+
+use crate::args::ConfigCommand;
+use crate::context::Context;
+use crate::output::failure::Failure;
+use crate::output::print;
+use crate::output::shapes::{Setting, settings_table};
+
+pub(crate) async fn config(context: &Context, command: ConfigCommand) -> Result<(), Failure> {
+    let (key, value) = match &command {
+        ConfigCommand::Get { key } => (key.as_deref().unwrap_or_default(), None),
+        ConfigCommand::Set { key, value } => (key.as_str(), Some(value.as_str())),
+    };
+    let settings = context.admin().config(key, value).await?;
+    let settings: Vec<_> = settings.into_iter().map(Setting::from).collect();
+    print(context.global.output, &settings, settings_table)
+}

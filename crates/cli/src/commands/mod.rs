@@ -1,0 +1,22 @@
+//! The commands. Each prints its result and returns a `Failure` if it did not succeed.
+//!
+//! - `start`, `demo`, `init`: run nodes and create a cluster.
+//! - `inspect`: `status`, `health`, `nodes`, `node-config` and `version`.
+//! - `ranges`: `ranges`, `range`, `split` and `transfer-leader`.
+//! - `operators`: `move-replica`, `merge`, `scatter`, `drain` and `decommission`.
+//! - `data`: `kv` and `txn`.
+//! - `completion`, `config`, `explain`, `store`, `verify`, `workload`: the command of the same name.
+
+pub(crate) mod completion;
+pub(crate) mod config;
+pub(crate) mod data;
+pub(crate) mod demo;
+pub(crate) mod explain;
+pub(crate) mod init;
+pub(crate) mod inspect;
+pub(crate) mod operators;
+pub(crate) mod ranges;
+pub(crate) mod start;
+pub(crate) mod store;
+pub(crate) mod verify;
+pub(crate) mod workload;
