@@ -7,7 +7,7 @@ use std::sync::Arc;
 use clap::FromArgMatches;
 use cribwork_server::{TokioRuntime, tokio_runtime};
 
-use crate::args::{Cli, Command, ConfigCommand, Format, Global, Inspect, LogForm, Workload, help};
+use crate::args::{Cli, Command, ConfigCommand, Format, Global, Inspect, LogStyle, Workload, help};
 use crate::commands::{
     completion, config, data, demo, explain, init, inspect, operators, ranges, start, store,
     verify, workload,
@@ -21,46 +21,46 @@ use crate::output::logging;
 pub fn main() -> ExitCode {
     match execute(std::env::args_os()) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(end) => {
-            end.report();
-            end.status().into()
+        Err(early) => {
+            early.report();
+            early.status().into()
         }
     }
 }
 
 /// Why a command line did not run to completion.
-enum End {
+enum EarlyExit {
     /// The arguments are invalid, or ask for help or the version.
     Arguments(clap::Error),
     /// The command failed. The failure is reported in this format.
     Failed(Failure, Format),
 }
 
-impl End {
+impl EarlyExit {
     fn status(&self) -> u8 {
         match self {
             // Help and version requests succeed; any other parse error is a usage error.
-            End::Arguments(error) if !error.use_stderr() => 0,
-            End::Arguments(_) => exit::USAGE,
-            End::Failed(failure, _) => failure.exit,
+            EarlyExit::Arguments(error) if !error.use_stderr() => 0,
+            EarlyExit::Arguments(_) => exit::USAGE,
+            EarlyExit::Failed(failure, _) => failure.exit,
         }
     }
 
     fn report(&self) {
         match self {
             // Printing fails if the reader has closed the pipe, which is not worth reporting.
-            End::Arguments(error) => drop(error.print()),
-            End::Failed(failure, format) => failure.report(*format),
+            EarlyExit::Arguments(error) => drop(error.print()),
+            EarlyExit::Failed(failure, format) => failure.report(*format),
         }
     }
 }
 
 /// Runs a command line. The first word is the program name.
-fn execute(words: impl IntoIterator<Item = OsString>) -> Result<(), End> {
-    let matches = help::command().try_get_matches_from(words).map_err(End::Arguments)?;
-    let cli = Cli::from_arg_matches(&matches).map_err(End::Arguments)?;
+fn execute(words: impl IntoIterator<Item = OsString>) -> Result<(), EarlyExit> {
+    let matches = help::command().try_get_matches_from(words).map_err(EarlyExit::Arguments)?;
+    let cli = Cli::from_arg_matches(&matches).map_err(EarlyExit::Arguments)?;
     let format = cli.global.output;
-    run(cli).map_err(|failure| End::Failed(failure, format))
+    run(cli).map_err(|failure| EarlyExit::Failed(failure, format))
 }
 
 fn run(Cli { global, command }: Cli) -> Result<(), Failure> {
@@ -70,9 +70,9 @@ fn run(Cli { global, command }: Cli) -> Result<(), Failure> {
             log(&global, "warn")?;
             demo::demo(&global, &flags)
         }
-        Command::Store(asked) => {
+        Command::Store(command) => {
             log(&global, "warn")?;
-            store::store(&global, &asked)
+            store::store(&global, &command)
         }
         Command::Completion { shell } => completion::completion(shell),
         command => {
@@ -95,14 +95,15 @@ fn run(Cli { global, command }: Cli) -> Result<(), Failure> {
 
 fn log(global: &Global, default: &str) -> Result<(), Failure> {
     let level = global.log_level.as_deref().unwrap_or(default);
-    logging::start(level, global.log_format.unwrap_or(LogForm::Human))
+    logging::start(level, global.log_format.unwrap_or(LogStyle::Human))
 }
 
 async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
     let kind = match command {
         // These report on unresponsive endpoints, so they manage their own deadline.
         Command::Inspect(command @ (Inspect::Status | Inspect::Nodes)) => {
-            return preflight::unless_no_cluster(context, inspect::inspect(context, command)).await;
+            return preflight::run_with_preflight(context, inspect::inspect(context, command))
+                .await;
         }
         Command::Inspect(command) => return inspect::inspect(context, command).await,
         // These read their input before their deadline starts.
@@ -124,10 +125,10 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
         | Command::Decommission { .. } => Kind::Move,
         _ => Kind::Read,
     };
-    within(context, kind, ask_cluster(context, command)).await
+    within(context, kind, run_on_cluster(context, command)).await
 }
 
-async fn ask_cluster(context: &Context, command: Command) -> Result<(), Failure> {
+async fn run_on_cluster(context: &Context, command: Command) -> Result<(), Failure> {
     match command {
         Command::Init(init) => init::init(context, init).await,
         Command::Ranges => ranges::ranges(context).await,
@@ -159,7 +160,7 @@ mod tests {
 
     fn status(line: &str) -> u8 {
         let words = std::iter::once("cribwork").chain(line.split_whitespace()).map(OsString::from);
-        execute(words).map_or_else(|end| end.status(), |()| 0)
+        execute(words).map_or_else(|early| early.status(), |()| 0)
     }
 
     #[test]
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn help_and_version_are_answers() {
+    fn help_and_version_succeed() {
         for line in ["--help", "--version", "help start", "workload kv --help"] {
             assert_eq!(status(line), 0, "{line}");
         }

@@ -13,12 +13,14 @@
 //! * `drive/`: runs the workers for a fixed time and produces a [`Summary`].
 //! * `history/`: records operations and turns the checkers' verdicts into a report.
 //! * `workloads/`: the six workloads.
+//! * `compat`: deprecated names.
 //!
 //! Time and tasks come from the caller's [`cribwork_types::Runtime`], and random choices from a seed.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]
 
+mod compat;
 mod drive;
 mod error;
 mod history;
@@ -30,11 +32,12 @@ mod setup;
 mod workloads;
 mod zipfian;
 
+pub use compat::Terms;
 pub use drive::Summary;
 pub use error::WorkloadError;
 pub use history::report::{CheckerVerdict, HistoryReport};
 pub use options::CommonOptions;
-pub use report::{Anomalies, Terms, Verdict};
+pub use report::{Anomalies, TransactionSettings, Verdict};
 pub use workloads::append::{AppendOptions, run_append};
 pub use workloads::bank::{BankOptions, BankReport, run_bank};
 pub use workloads::kv::{Api, Distribution, KvOptions, KvReport, run_kv};

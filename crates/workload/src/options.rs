@@ -9,7 +9,7 @@ pub(crate) const WORKERS_MAX: u32 = 4096;
 /// Maximum number of ranges that a workload splits its keys into.
 pub(crate) const RANGES_MAX: u32 = 4096;
 /// How long an operation is retried before it counts as an error.
-pub(crate) const OPERATION_LIMIT: Duration = Duration::from_secs(10);
+pub(crate) const OPERATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Options of every workload.
 #[derive(Clone, Debug)]
@@ -35,8 +35,8 @@ impl CommonOptions {
     /// # Errors
     /// [`WorkloadError::Invalid`] naming the option.
     pub(crate) fn check(&self) -> Result<(), WorkloadError> {
-        within("workers", self.workers, 1, WORKERS_MAX)?;
-        within("ranges", self.ranges, 1, RANGES_MAX)?;
+        check_bounds("workers", self.workers, 1, WORKERS_MAX)?;
+        check_bounds("ranges", self.ranges, 1, RANGES_MAX)?;
         if self.duration.is_zero() {
             return Err(WorkloadError::invalid("duration", "must be greater than zero"));
         }
@@ -46,16 +46,16 @@ impl CommonOptions {
 
 /// # Errors
 /// [`WorkloadError::Invalid`] unless `least <= value <= most`.
-pub(crate) fn within(
+pub(crate) fn check_bounds(
     what: &'static str,
     value: u32,
-    least: u32,
-    most: u32,
+    min: u32,
+    max: u32,
 ) -> Result<(), WorkloadError> {
-    if (least..=most).contains(&value) {
+    if (min..=max).contains(&value) {
         return Ok(());
     }
-    Err(WorkloadError::invalid(what, format!("must be between {least} and {most}, but is {value}")))
+    Err(WorkloadError::invalid(what, format!("must be between {min} and {max}, but is {value}")))
 }
 
 #[cfg(test)]

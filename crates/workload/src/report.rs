@@ -5,14 +5,14 @@ use serde::Serialize;
 
 /// Mode and isolation, as a report prints them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Terms {
+pub struct TransactionSettings {
     /// `optimistic` or `pessimistic`.
     pub mode: &'static str,
     /// `snapshot` or `serializable`.
     pub isolation: &'static str,
 }
 
-impl From<TransactionOptions> for Terms {
+impl From<TransactionOptions> for TransactionSettings {
     fn from(options: TransactionOptions) -> Self {
         Self {
             mode: match options.mode {

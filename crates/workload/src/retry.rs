@@ -8,11 +8,11 @@ use cribwork_types::{CodedError, Runtime};
 
 /// Exponential backoff with jitter between the attempts of one operation, up to 64 ms.
 #[derive(Debug, Default)]
-pub(crate) struct Pauses {
+pub(crate) struct Backoff {
     count: u32,
 }
 
-impl Pauses {
+impl Backoff {
     /// Sleeps for the next backoff interval.
     pub(crate) async fn wait(&mut self, runtime: &dyn Runtime) {
         let full_us = 1000_u64 << self.count.min(6);
@@ -24,7 +24,7 @@ impl Pauses {
 
 /// True if a retry may succeed. This includes an unknown outcome, so callers must either be idempotent or handle that
 /// case first.
-pub(crate) fn passes(error: &ClientError) -> bool {
+pub(crate) fn is_transient(error: &ClientError) -> bool {
     error.is_retryable() || matches!(error, ClientError::Unknown { .. })
 }
 
@@ -37,16 +37,16 @@ pub(crate) async fn retry<T, F>(
 where
     F: Future<Output = Result<T, ClientError>>,
 {
-    let mut pauses = Pauses::default();
+    let mut backoff = Backoff::default();
     loop {
         let error = match work().await {
             Ok(value) => return Ok(value),
             Err(error) => error,
         };
-        if !passes(&error) || runtime.now() >= deadline {
+        if !is_transient(&error) || runtime.now() >= deadline {
             return Err(error);
         }
         tracing::debug!(%error, "retrying");
-        pauses.wait(&**runtime).await;
+        backoff.wait(&**runtime).await;
     }
 }

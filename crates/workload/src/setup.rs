@@ -11,16 +11,16 @@ use cribwork_types::{Runtime, StoreId, Timestamp};
 
 use crate::WorkloadError;
 use crate::keyspace::KeySpace;
-use crate::options::OPERATION_LIMIT;
+use crate::options::OPERATION_TIMEOUT;
 use crate::retry::retry;
 
 /// Time limit for all splits.
-const SPLIT_LIMIT: Duration = Duration::from_secs(60);
+const SPLIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum attempts of a split that the cluster rejects.
 const SPLIT_ATTEMPTS: u32 = 5;
 /// How long to wait for balanced leaders. After that, the load starts anyway.
-const SETTLE_LIMIT: Duration = Duration::from_secs(10);
-const SETTLE_PERIOD: Duration = Duration::from_millis(100);
+const BALANCE_TIMEOUT: Duration = Duration::from_secs(10);
+const BALANCE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The state of a node that can lead ranges.
 const UP: &str = "up";
 
@@ -36,11 +36,11 @@ pub(crate) async fn prepare(
     if space.bounds().is_empty() {
         return Ok(());
     }
-    let deadline = runtime.now() + SPLIT_LIMIT;
+    let deadline = runtime.now() + SPLIT_TIMEOUT;
     retry(runtime, deadline, || split_missing(client, space))
         .await
         .map_err(|source| WorkloadError::Setup { stage: "split", source })?;
-    settle(client, runtime, space).await;
+    wait_for_balance(client, runtime, space).await;
     Ok(())
 }
 
@@ -52,7 +52,7 @@ pub(crate) async fn run_number(
     client: &Client,
     runtime: &Arc<dyn Runtime>,
 ) -> Result<Timestamp, WorkloadError> {
-    let deadline = runtime.now() + OPERATION_LIMIT;
+    let deadline = runtime.now() + OPERATION_TIMEOUT;
     retry(runtime, deadline, || client.timestamp())
         .await
         .map_err(|source| WorkloadError::Setup { stage: "timestamp", source })
@@ -65,7 +65,7 @@ async fn split_missing(client: &Client, space: &KeySpace) -> Result<(), ClientEr
         if begins_at(&ranges, bound) {
             continue;
         }
-        let mut refusals = 0;
+        let mut rejections = 0;
         while let Err(error) = admin.split(key.clone()).await {
             // An earlier request whose response was lost may have made the split.
             if begins_at(&client.ranges(space.span(), 0).await?, bound) {
@@ -73,8 +73,8 @@ async fn split_missing(client: &Client, space: &KeySpace) -> Result<(), ClientEr
             }
             // Another client may have split the same range concurrently. The node then returns a non-retryable error,
             // although a new request would succeed.
-            refusals += 1;
-            if refusals == SPLIT_ATTEMPTS || !matches!(error, ClientError::Refused { .. }) {
+            rejections += 1;
+            if rejections == SPLIT_ATTEMPTS || !matches!(error, ClientError::Refused { .. }) {
                 return Err(error);
             }
         }
@@ -86,8 +86,8 @@ fn begins_at(ranges: &[Placed], bound: &Bytes) -> bool {
     ranges.iter().any(|placed| placed.range.span.start == *bound)
 }
 
-async fn settle(client: &Client, runtime: &Arc<dyn Runtime>, space: &KeySpace) {
-    let deadline = runtime.now() + SETTLE_LIMIT;
+async fn wait_for_balance(client: &Client, runtime: &Arc<dyn Runtime>, space: &KeySpace) {
+    let deadline = runtime.now() + BALANCE_TIMEOUT;
     let mut why = String::new();
     while runtime.now() < deadline {
         match imbalance(client, space).await {
@@ -95,7 +95,7 @@ async fn settle(client: &Client, runtime: &Arc<dyn Runtime>, space: &KeySpace) {
             Ok(Some(found)) => why = found,
             Err(error) => why = error.to_string(),
         }
-        runtime.sleep(SETTLE_PERIOD).await;
+        runtime.sleep(BALANCE_POLL_INTERVAL).await;
     }
     tracing::warn!(why, "leaders are not balanced; starting the load anyway");
 }
@@ -104,12 +104,12 @@ async fn imbalance(client: &Client, space: &KeySpace) -> Result<Option<String>, 
     let nodes = client.admin().nodes().await?;
     let up = nodes.iter().filter(|node| node.state == UP).count();
     let ranges = client.ranges(space.span(), 0).await?;
-    Ok(judge(&ranges, &space.bounds(), up))
+    Ok(describe_imbalance(&ranges, &space.bounds(), up))
 }
 
 /// Describes any leader imbalance among the ranges that start at `bounds`. With N ranges, no store may lead more than
 /// `ceil(N / nodes) + 1`.
-fn judge(ranges: &[Placed], bounds: &[Bytes], nodes: usize) -> Option<String> {
+fn describe_imbalance(ranges: &[Placed], bounds: &[Bytes], nodes: usize) -> Option<String> {
     let own: Vec<_> =
         ranges.iter().filter(|placed| bounds.contains(&placed.range.span.start)).collect();
     if own.len() < bounds.len() {
@@ -122,11 +122,11 @@ fn judge(ranges: &[Placed], bounds: &[Bytes], nodes: usize) -> Option<String> {
             None => return Some(format!("range {} has no leader", placed.range.id)),
         }
     }
-    let most = bounds.len().div_ceil(nodes.max(1)) + 1;
+    let max = bounds.len().div_ceil(nodes.max(1)) + 1;
     led.into_iter()
-        .filter(|(_, count)| *count > most)
+        .filter(|(_, count)| *count > max)
         .max_by_key(|(store, count)| (*count, *store))
-        .map(|(store, count)| format!("store {store} leads {count} ranges; the limit is {most}"))
+        .map(|(store, count)| format!("store {store} leads {count} ranges; the limit is {max}"))
 }
 
 #[cfg(test)]
@@ -158,18 +158,21 @@ mod tests {
     }
 
     #[test]
-    fn one_more_than_even_is_even_enough() {
+    fn one_leader_above_the_mean_is_balanced() {
         let (ranges, bounds) = cluster(&[1, 1, 1, 2, 2, 3]);
-        assert_eq!(judge(&ranges, &bounds, 3), None);
+        assert_eq!(describe_imbalance(&ranges, &bounds, 3), None);
         let (ranges, bounds) = cluster(&[1, 1, 1, 1, 2, 3]);
-        assert_eq!(judge(&ranges, &bounds, 3).unwrap(), "store 1 leads 4 ranges; the limit is 3");
+        assert_eq!(
+            describe_imbalance(&ranges, &bounds, 3).unwrap(),
+            "store 1 leads 4 ranges; the limit is 3"
+        );
     }
 
     #[test]
-    fn every_range_must_exist_and_be_led() {
+    fn every_range_must_exist_and_have_a_leader() {
         let (mut ranges, bounds) = cluster(&[1, 0, 2]);
-        assert_eq!(judge(&ranges, &bounds, 3).unwrap(), "range 2 has no leader");
+        assert_eq!(describe_imbalance(&ranges, &bounds, 3).unwrap(), "range 2 has no leader");
         ranges.remove(1);
-        assert_eq!(judge(&ranges, &bounds, 3).unwrap(), "2 of 3 ranges are known");
+        assert_eq!(describe_imbalance(&ranges, &bounds, 3).unwrap(), "2 of 3 ranges are known");
     }
 }

@@ -24,7 +24,7 @@ pub(crate) struct Global {
     pub(crate) timeout: Option<Duration>,
     pub(crate) output: Format,
     pub(crate) log_level: Option<String>,
-    pub(crate) log_format: Option<LogForm>,
+    pub(crate) log_format: Option<LogStyle>,
 }
 
 // `Global` as clap parses it. Here `endpoints` holds one comma-separated list for each use of the flag.
@@ -115,12 +115,12 @@ pub(crate) enum Format {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LogForm {
+pub(crate) enum LogStyle {
     Human,
     Json,
 }
 
-impl From<LogFormat> for LogForm {
+impl From<LogFormat> for LogStyle {
     fn from(format: LogFormat) -> Self {
         match format {
             LogFormat::Text => Self::Human,
@@ -145,15 +145,15 @@ mod tests {
     fn endpoints_are_lists_that_may_be_repeated() {
         let flags = ["--endpoints", "http://a:1/, b:2,", "--endpoints", "c:3"];
         assert_eq!(global(&flags).unwrap().endpoints, ["a:1", "b:2", "c:3"]);
-        for wrong in ["", ",", "a:1,20160", "https://a:1"] {
-            let refusal = global(&["--endpoints", wrong]).unwrap().endpoints_error.unwrap();
-            assert!(refusal.contains("CRIBWORK_ENDPOINTS"), "{refusal}");
+        for invalid in ["", ",", "a:1,20160", "https://a:1"] {
+            let error = global(&["--endpoints", invalid]).unwrap().endpoints_error.unwrap();
+            assert!(error.contains("CRIBWORK_ENDPOINTS"), "{error}");
         }
     }
 
     #[test]
-    fn the_log_format_has_the_names_of_the_file_too() {
-        for (name, form) in [("text", LogForm::Human), ("JSON", LogForm::Json)] {
+    fn the_log_format_accepts_config_file_names() {
+        for (name, form) in [("text", LogStyle::Human), ("JSON", LogStyle::Json)] {
             assert_eq!(global(&["--log-format", name]).unwrap().log_format, Some(form));
         }
     }

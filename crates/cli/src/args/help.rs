@@ -6,15 +6,15 @@ use crate::args::Cli;
 
 /// The clap command, with each paragraph of help text on one line.
 pub(crate) fn command() -> Command {
-    unwrapped(Cli::command())
+    reflow(Cli::command())
 }
 
-fn unwrapped(command: Command) -> Command {
+fn reflow(command: Command) -> Command {
     let command = match command.get_after_help().map(ToString::to_string) {
         Some(text) => command.after_help(join_lines(&text)),
         None => command,
     };
-    command.mut_subcommands(unwrapped)
+    command.mut_subcommands(reflow)
 }
 
 /// Puts each paragraph on one line. Indented lines, such as examples, stay as they are.

@@ -23,7 +23,7 @@ use clap::{Args, Parser, Subcommand};
 pub(crate) use self::data::{
     Apply, Cas, Data, Delete, Family, Get, Kv, KvCommand, Listing, Put, Show, Span, Txn,
 };
-pub(crate) use self::global::{Format, Global, LogForm};
+pub(crate) use self::global::{Format, Global, LogStyle};
 pub(crate) use self::inspect::Inspect;
 pub(crate) use self::start::{Serve, Start};
 pub(crate) use self::workload::Workload;

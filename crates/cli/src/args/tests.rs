@@ -15,12 +15,12 @@ fn parse_args(line: &str) -> Result<Cli, ErrorKind> {
 }
 
 #[test]
-fn the_declaration_is_sound() {
+fn the_clap_definition_is_valid() {
     Cli::command().debug_assert();
 }
 
 #[test]
-fn what_is_not_built_is_refused() {
+fn unknown_commands_and_flags_are_rejected() {
     for line in [
         "kv show 1",
         "workload tpcc",
@@ -32,7 +32,7 @@ fn what_is_not_built_is_refused() {
 }
 
 #[test]
-fn wrong_values_are_refused() {
+fn invalid_values_are_rejected() {
     for line in [
         "status --output yaml",
         "explain",
@@ -94,8 +94,8 @@ fn defaults_of_the_workloads_are_those_of_the_library() {
     else {
         panic!("workload bank");
     };
-    let (ours, theirs) = (BankOptions::from(bank), BankOptions::default());
-    assert_eq!(format!("{ours:?}"), format!("{theirs:?}"));
+    let (parsed, defaults) = (BankOptions::from(bank), BankOptions::default());
+    assert_eq!(format!("{parsed:?}"), format!("{defaults:?}"));
     let Ok(Command::Workload(Workload::Kv(kv))) = parse_args("workload kv").map(|cli| cli.command)
     else {
         panic!("workload kv");
@@ -106,12 +106,12 @@ fn defaults_of_the_workloads_are_those_of_the_library() {
     else {
         panic!("workload ycsb");
     };
-    let (ours, theirs) = (YcsbOptions::from(ycsb), YcsbOptions::new(CoreWorkload::E));
-    assert_eq!(format!("{ours:?}"), format!("{theirs:?}"));
+    let (parsed, defaults) = (YcsbOptions::from(ycsb), YcsbOptions::new(CoreWorkload::E));
+    assert_eq!(format!("{parsed:?}"), format!("{defaults:?}"));
 }
 
 #[test]
-fn workload_flags_arrive() {
+fn workload_flags_reach_the_options() {
     let line = "workload kv --api txn --read-percent 95 --key-size 32B --value-size 1KiB --keys 7 \
                 --distribution zipfian --workers 3 --duration 1s --seed 9 --ranges 1";
     let Ok(Command::Workload(Workload::Kv(kv))) = parse_args(line).map(|cli| cli.command) else {
@@ -127,9 +127,9 @@ fn workload_flags_arrive() {
 }
 
 #[test]
-fn mode_and_isolation_arrive() {
+fn mode_and_isolation_reach_the_options() {
     let flags = "--mode pessimistic --isolation serializable";
-    let asked = TransactionOptions {
+    let expected = TransactionOptions {
         mode: Mode::Pessimistic,
         isolation: Isolation::Serializable,
         ..Default::default()
@@ -139,18 +139,18 @@ fn mode_and_isolation_arrive() {
     else {
         panic!("workload bank");
     };
-    assert_eq!(BankOptions::from(bank).transaction, asked);
+    assert_eq!(BankOptions::from(bank).transaction, expected);
     let Ok(Command::Workload(Workload::Append(append))) =
         parse_args(&format!("workload append {flags} --keys 3")).map(|cli| cli.command)
     else {
         panic!("workload append");
     };
     let options = AppendOptions::from(&append);
-    assert_eq!((options.transaction, options.keys), (asked, 3));
+    assert_eq!((options.transaction, options.keys), (expected, 3));
 }
 
 #[test]
-fn only_who_asks_for_it_goes_without_refresh() {
+fn refresh_is_skipped_only_on_request() {
     for (line, without) in [
         ("workload skew --isolation serializable", false),
         ("workload skew --isolation serializable --without-refresh", true),

@@ -102,9 +102,9 @@ impl Workload {
     /// Whether the client should skip the read refresh that makes transactions serializable.
     pub(crate) fn without_refresh(&self) -> bool {
         match self {
-            Workload::Bank(Bank { terms, .. })
-            | Workload::Append(Append { terms, .. })
-            | Workload::Skew(Skew { terms, .. }) => terms.without_refresh,
+            Workload::Bank(Bank { transaction, .. })
+            | Workload::Append(Append { transaction, .. })
+            | Workload::Skew(Skew { transaction, .. }) => transaction.without_refresh,
             Workload::Register(_) | Workload::Kv(_) | Workload::Ycsb(_) | Workload::Check(_) => {
                 false
             }
@@ -114,7 +114,7 @@ impl Workload {
 
 /// Options of all workloads.
 #[derive(Clone, Copy, Debug, Args)]
-pub(crate) struct Load {
+pub(crate) struct LoadFlags {
     /// Number of concurrent operations
     #[arg(long, default_value_t = 16)]
     workers: u32,
@@ -129,16 +129,16 @@ pub(crate) struct Load {
     ranges: u32,
 }
 
-impl From<Load> for CommonOptions {
-    fn from(load: Load) -> Self {
-        let Load { workers, duration, seed, ranges } = load;
+impl From<LoadFlags> for CommonOptions {
+    fn from(load: LoadFlags) -> Self {
+        let LoadFlags { workers, duration, seed, ranges } = load;
         Self { workers, duration, seed, ranges }
     }
 }
 
 /// Options of transactional workloads.
 #[derive(Clone, Copy, Debug, Args)]
-pub(crate) struct Terms {
+pub(crate) struct TransactionFlags {
     /// Concurrency control mode
     #[arg(long, value_enum, default_value_t = ModeName::Optimistic)]
     mode: ModeName,
@@ -150,14 +150,14 @@ pub(crate) struct Terms {
     without_refresh: bool,
 }
 
-impl From<Terms> for TransactionOptions {
-    fn from(terms: Terms) -> Self {
+impl From<TransactionFlags> for TransactionOptions {
+    fn from(transaction: TransactionFlags) -> Self {
         Self {
-            mode: match terms.mode {
+            mode: match transaction.mode {
                 ModeName::Optimistic => Mode::Optimistic,
                 ModeName::Pessimistic => Mode::Pessimistic,
             },
-            isolation: match terms.isolation {
+            isolation: match transaction.isolation {
                 IsolationName::Snapshot => Isolation::Snapshot,
                 IsolationName::Serializable => Isolation::Serializable,
             },
@@ -185,7 +185,7 @@ enum IsolationName {
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Bank {
     #[command(flatten)]
-    terms: Terms,
+    transaction: TransactionFlags,
     /// Whether transfers write receipts; without them only the total is checked
     #[arg(long, value_enum, default_value_t = Switch::On)]
     receipts: Switch,
@@ -193,7 +193,7 @@ pub(crate) struct Bank {
     #[arg(long, default_value_t = 1000)]
     accounts: u32,
     #[command(flatten)]
-    load: Load,
+    load: LoadFlags,
 }
 
 impl From<Bank> for BankOptions {
@@ -202,7 +202,7 @@ impl From<Bank> for BankOptions {
             common: bank.load.into(),
             accounts: bank.accounts,
             receipts: bank.receipts == Switch::On,
-            transaction: bank.terms.into(),
+            transaction: bank.transaction.into(),
         }
     }
 }
@@ -223,7 +223,7 @@ pub(crate) struct History {
     #[arg(long = "history", value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
     #[command(flatten)]
-    load: Load,
+    load: LoadFlags,
 }
 
 impl From<&History> for RegisterOptions {
@@ -235,7 +235,7 @@ impl From<&History> for RegisterOptions {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Append {
     #[command(flatten)]
-    terms: Terms,
+    transaction: TransactionFlags,
     #[command(flatten)]
     pub(crate) history: History,
 }
@@ -243,24 +243,24 @@ pub(crate) struct Append {
 impl From<&Append> for AppendOptions {
     fn from(flags: &Append) -> Self {
         let History { keys, load, .. } = flags.history;
-        Self { common: load.into(), keys, transaction: flags.terms.into() }
+        Self { common: load.into(), keys, transaction: flags.transaction.into() }
     }
 }
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Skew {
     #[command(flatten)]
-    terms: Terms,
+    transaction: TransactionFlags,
     /// Write the history to this file, as one JSON line per operation
     #[arg(long, value_name = "FILE")]
     pub(crate) history: Option<PathBuf>,
     #[command(flatten)]
-    load: Load,
+    load: LoadFlags,
 }
 
 impl From<&Skew> for SkewOptions {
     fn from(flags: &Skew) -> Self {
-        Self { common: flags.load.into(), transaction: flags.terms.into() }
+        Self { common: flags.load.into(), transaction: flags.transaction.into() }
     }
 }
 
@@ -285,7 +285,7 @@ pub(crate) struct Kv {
     #[arg(long, value_enum, default_value_t = DistributionName::Uniform)]
     distribution: DistributionName,
     #[command(flatten)]
-    load: Load,
+    load: LoadFlags,
 }
 
 impl From<Kv> for KvOptions {
@@ -341,7 +341,7 @@ pub(crate) struct Ycsb {
     #[arg(long, default_value_t = 100_000)]
     keys: u32,
     #[command(flatten)]
-    load: Load,
+    load: LoadFlags,
 }
 
 impl From<Ycsb> for YcsbOptions {

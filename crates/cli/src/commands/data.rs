@@ -40,7 +40,7 @@ pub(crate) async fn txn(context: &Context, command: Txn) -> Result<(), Failure> 
     match command {
         Txn::Put(put) => write::put(context, Api::Txn, put, None).await,
         Txn::Apply(apply) => apply::apply(context, apply).await,
-        Txn::Show(asked) => within(context, Kind::BulkRead, txn_show::show(context, asked)).await,
+        Txn::Show(args) => within(context, Kind::BulkRead, txn_show::show(context, args)).await,
         Txn::Data(data) => shared(context, Api::Txn, data).await,
     }
 }

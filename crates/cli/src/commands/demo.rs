@@ -23,7 +23,7 @@ use crate::output::failure::Failure;
 use crate::output::logging;
 
 /// Time limit for the nodes to start and elect leaders.
-const START_LIMIT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the cluster and the workload. Always stops the cluster and removes its data.
 pub(crate) fn demo(global: &Global, flags: &Demo) -> Result<(), Failure> {
@@ -35,7 +35,7 @@ pub(crate) fn demo(global: &Global, flags: &Demo) -> Result<(), Failure> {
     let outcome = tokio.block_on(async {
         let mut signals = Signals::take()?;
         tokio::select! {
-            outcome = prove(global, flags, &runtime, &mut cluster) => {
+            outcome = run_bank_on(global, flags, &runtime, &mut cluster) => {
                 if flags.stay {
                     logging::status("the cluster is still running; press Ctrl-C to stop it");
                     signals.next().await;
@@ -47,11 +47,11 @@ pub(crate) fn demo(global: &Global, flags: &Demo) -> Result<(), Failure> {
             }
         }
     });
-    cluster.end();
+    cluster.shutdown();
     outcome
 }
 
-async fn prove(
+async fn run_bank_on(
     global: &Global,
     flags: &Demo,
     runtime: &Arc<dyn Runtime>,
@@ -62,10 +62,10 @@ async fn prove(
     let context = Context { global, runtime: runtime.clone() };
     let admin = context.admin().with_timeout(context.global.init_timeout());
     admin.init(flags.ranges).await?;
-    let locals = match runtime.timeout(START_LIMIT, cluster.wait_ready()).await {
+    let locals = match runtime.timeout(START_TIMEOUT, cluster.wait_ready()).await {
         Ok(locals) => locals?,
         Err(_) => {
-            let message = format!("some ranges still had no leader after {START_LIMIT:?}");
+            let message = format!("some ranges still had no leader after {START_TIMEOUT:?}");
             return Err(Failure::new(
                 "CW-CLI-DEMO-START",
                 message,
@@ -104,7 +104,7 @@ struct NodeThread {
 
 struct Cluster {
     nodes: Vec<NodeThread>,
-    ending: Arc<AtomicBool>,
+    stopping: Arc<AtomicBool>,
 }
 
 impl Cluster {
@@ -113,7 +113,7 @@ impl Cluster {
             .map_err(|error| Failure::system("free ports", &error))?;
         let addresses: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let (grpc, http) = addresses.split_at(count as usize);
-        let ending = Arc::new(AtomicBool::new(false));
+        let stopping = Arc::new(AtomicBool::new(false));
         let share = Config::available_memory().map(|memory| memory / u64::from(count));
         let sized = Config::load(None, share)?;
         let mut nodes = Vec::new();
@@ -125,9 +125,9 @@ impl Cluster {
                 join: grpc.to_vec(),
                 ..sized.clone()
             };
-            nodes.push(NodeThread::start(index + 1, config, ending.clone(), format)?);
+            nodes.push(NodeThread::start(index + 1, config, stopping.clone(), format)?);
         }
-        Ok(Self { nodes, ending })
+        Ok(Self { nodes, stopping })
     }
 
     /// Waits until all nodes are listening, and returns their gRPC addresses in join-list order.
@@ -135,7 +135,7 @@ impl Cluster {
         let mut endpoints = Vec::new();
         for (index, node) in self.nodes.iter_mut().enumerate() {
             let started = node.started.take().expect("awaited only once");
-            let Addresses { grpc, http } = started.await.map_err(|_| ended(index))??;
+            let Addresses { grpc, http } = started.await.map_err(|_| node_exited(index))??;
             logging::status(&format!("node {}: gRPC {grpc}, HTTP http://{http}", index + 1));
             endpoints.push(grpc);
         }
@@ -147,14 +147,14 @@ impl Cluster {
         let mut locals = Vec::new();
         for (index, node) in self.nodes.iter_mut().enumerate() {
             let ready = node.ready.take().expect("awaited only once");
-            locals.push(ready.await.map_err(|_| ended(index))?);
+            locals.push(ready.await.map_err(|_| node_exited(index))?);
         }
         Ok(locals)
     }
 
     /// Stops all nodes at once, without transferring leaderships, as no node remains to take them.
-    fn end(self) {
-        self.ending.store(true, Ordering::Relaxed);
+    fn shutdown(self) {
+        self.stopping.store(true, Ordering::Relaxed);
         let threads: Vec<_> = self
             .nodes
             .into_iter()
@@ -171,7 +171,7 @@ impl Cluster {
     }
 }
 
-fn ended(index: usize) -> Failure {
+fn node_exited(index: usize) -> Failure {
     let message = format!("node {} exited unexpectedly", index + 1);
     Failure::new("CW-CLI-DEMO-NODE", message, "look for a panic above and report it")
 }
@@ -180,11 +180,11 @@ impl NodeThread {
     fn start(
         number: usize,
         config: Config,
-        ending: Arc<AtomicBool>,
+        stopping: Arc<AtomicBool>,
         format: Format,
     ) -> Result<Self, Failure> {
-        let (tell_started, started) = oneshot::channel();
-        let (tell_ready, ready) = oneshot::channel();
+        let (started_tx, started) = oneshot::channel();
+        let (ready_tx, ready) = oneshot::channel();
         let (stop, stopped) = oneshot::channel();
         // A plain thread, not a `Runtime` worker: like the main thread of a process, each node owns a runtime with its
         // own timers and network.
@@ -195,17 +195,11 @@ impl NodeThread {
                     Ok(tokio) => tokio,
                     Err(error) => {
                         // The send fails only if the demo is already stopping.
-                        let _ = tell_started.send(Err(Failure::system("runtime", &error)));
+                        let _ = started_tx.send(Err(Failure::system("runtime", &error)));
                         return;
                     }
                 };
-                tokio.block_on(run_node(
-                    config,
-                    (ending, format),
-                    tell_started,
-                    tell_ready,
-                    stopped,
-                ));
+                tokio.block_on(run_node(config, (stopping, format), started_tx, ready_tx, stopped));
             })
             .map_err(|error| Failure::system("thread", &error))?;
         Ok(Self { started: Some(started), ready: Some(ready), stop, thread })
@@ -214,15 +208,15 @@ impl NodeThread {
 
 async fn run_node(
     config: Config,
-    (ending, format): (Arc<AtomicBool>, Format),
-    tell_started: oneshot::Sender<Result<Addresses, Failure>>,
-    tell_ready: oneshot::Sender<LocalNode>,
+    (stopping, format): (Arc<AtomicBool>, Format),
+    started_tx: oneshot::Sender<Result<Addresses, Failure>>,
+    ready_tx: oneshot::Sender<LocalNode>,
     mut stopped: oneshot::Receiver<()>,
 ) {
     let mut options = NodeOptions::new(config);
     options.on_fatal = Some(Arc::new(move |error| {
         // During shutdown, the directories are removed while the last writes are in flight.
-        if !ending.load(Ordering::Relaxed) {
+        if !stopping.load(Ordering::Relaxed) {
             let failure = Failure::new("CW-CLI-DEMO-DISK", error.to_string(), "check the disk");
             failure.report(format);
             std::process::exit(1);
@@ -232,20 +226,20 @@ async fn run_node(
         Ok(node) => node,
         Err(error) => {
             // The send fails only if the demo is already stopping.
-            let _ = tell_started.send(Err(error.into()));
+            let _ = started_tx.send(Err(error.into()));
             return;
         }
     };
     let addresses =
         Addresses { grpc: node.advertised().to_owned(), http: node.http_addr().to_string() };
-    if tell_started.send(Ok(addresses)).is_err() {
+    if started_tx.send(Ok(addresses)).is_err() {
         return;
     }
     tokio::select! {
         local = become_ready(&node) => {
             if let Some(local) = local {
                 // The send fails only if the demo is already stopping.
-                let _ = tell_ready.send(local);
+                let _ = ready_tx.send(local);
             }
             // Completes with an error when the sender is dropped.
             let _ = stopped.await;

@@ -34,7 +34,7 @@ struct Explanation {
 }
 
 impl From<admin::ExplainResponse> for Explanation {
-    fn from(answer: admin::ExplainResponse) -> Self {
+    fn from(response: admin::ExplainResponse) -> Self {
         let candidate = |it: admin::CandidateInfo| Candidate {
             store: it.store,
             score: it.score,
@@ -47,8 +47,8 @@ impl From<admin::ExplainResponse> for Explanation {
             candidates: it.candidates.into_iter().map(candidate).collect(),
             summary: it.summary,
         };
-        let decisions = answer.decisions.into_iter().map(decision).collect();
-        Self { subject: answer.subject, decisions }
+        let decisions = response.decisions.into_iter().map(decision).collect();
+        Self { subject: response.subject, decisions }
     }
 }
 
@@ -91,7 +91,7 @@ pub(crate) async fn explain(context: &Context, subject: Explain) -> Result<(), F
 mod tests {
     use super::*;
 
-    fn answer() -> admin::ExplainResponse {
+    fn response() -> admin::ExplainResponse {
         let rejected = |store, why: &str| admin::CandidateInfo {
             store,
             score: 7,
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn explanations_have_the_documented_shape() {
-        let json = serde_json::to_string(&Explanation::from(answer())).unwrap();
+        let json = serde_json::to_string(&Explanation::from(response())).unwrap();
         assert_eq!(
             json,
             r#"{"subject":"range 1","decisions":[{"time_ms":5000,"scheduler":"repair","chosen":4,"candidates":[{"store":2,"score":7,"rejected_because":"is down"},{"store":4,"score":7,"rejected_because":null}],"summary":"range 1: it has its 3 replicas"},{"time_ms":6500,"scheduler":"repair","chosen":null,"candidates":[],"summary":"range 1: it has its 3 replicas"}]}"#
@@ -121,8 +121,8 @@ mod tests {
     }
 
     #[test]
-    fn explanations_read_as_a_story() {
-        let text = Explanation::from(answer()).text();
+    fn explanations_print_in_time_order() {
+        let text = Explanation::from(response()).text();
         let lines: Vec<_> = text.lines().collect();
         assert_eq!(lines[0], "1.5s ago  repair: range 1: it has its 3 replicas");
         assert_eq!(lines[1], "    store 2 (score 7): is down");

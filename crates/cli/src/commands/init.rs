@@ -11,9 +11,9 @@ use crate::output::shapes::Created;
 pub(crate) async fn init(context: &Context, init: Init) -> Result<(), Failure> {
     let admin = context.admin().with_timeout(context.global.init_timeout());
     preflight::check_before_init(context).await?;
-    let made = admin.init(init.ranges).await?;
-    let cluster = ClusterId(made.cluster_id);
-    print_fields(context.global.output, &Created::from(made))?;
+    let response = admin.init(init.ranges).await?;
+    let cluster = ClusterId(response.cluster_id);
+    print_fields(context.global.output, &Created::from(response))?;
     preflight::check_after_init(context, cluster).await;
     Ok(())
 }

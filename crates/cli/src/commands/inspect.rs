@@ -8,7 +8,7 @@ mod version;
 
 use cribwork_server::health::{ProblemKind, Verdict};
 
-use self::check::{Check, Patience};
+use self::check::{Check, WaitFor};
 use self::report::Report;
 use crate::args::{Format, Inspect};
 use crate::context::Context;
@@ -27,7 +27,7 @@ pub(crate) async fn inspect(context: &Context, command: Inspect) -> Result<(), F
 }
 
 async fn status(context: &Context) -> Result<(), Failure> {
-    let check = Check::of_cluster(context, Patience::Status).await?;
+    let check = Check::of_cluster(context, WaitFor::Status).await?;
     let (report, status) = (Report::new(&check), Status::new(&check.survey));
     match context.global.output {
         Format::Json => print_fields(Format::Json, &report.with(status))?,
@@ -45,8 +45,8 @@ async fn status(context: &Context) -> Result<(), Failure> {
 }
 
 async fn health(context: &Context, wait: bool) -> Result<(), Failure> {
-    let patience = if wait { Patience::UntilHealthy } else { Patience::Health };
-    let check = Check::run(context, patience).await;
+    let wait_for = if wait { WaitFor::UntilHealthy } else { WaitFor::Health };
+    let check = Check::run(context, wait_for).await;
     let report = Report::new(&check);
     match context.global.output {
         Format::Json => print_fields(Format::Json, &report)?,
@@ -59,11 +59,11 @@ async fn health(context: &Context, wait: bool) -> Result<(), Failure> {
 }
 
 async fn nodes(context: &Context) -> Result<(), Failure> {
-    let check = Check::of_cluster(context, Patience::Placement).await?;
+    let check = Check::of_cluster(context, WaitFor::Placement).await?;
     let survey = &check.survey;
     // The node list has no row for these endpoints, so warn about them.
-    let strangers = [ProblemKind::OtherCluster, ProblemKind::NotMember];
-    for problem in check.health.problems.iter().filter(|it| strangers.contains(&it.kind)) {
+    let non_members = [ProblemKind::OtherCluster, ProblemKind::NotMember];
+    for problem in check.health.problems.iter().filter(|it| non_members.contains(&it.kind)) {
         warn(&context.global, &problem.message);
     }
     let node = |node| Node::new(node, survey);

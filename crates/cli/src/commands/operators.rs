@@ -13,12 +13,13 @@ use crate::output::failure::Failure;
 use crate::output::print_fields;
 
 /// The timeout hint for commands that resume waiting when they are repeated.
-const AGAIN: &str = "run the same command again to keep waiting, or see `cribwork explain`";
+const REPEAT_HINT: &str = "run the same command again to keep waiting, or see `cribwork explain`";
 /// The timeout hint for `merge`. Repeating it could merge the next neighbour too.
-const LOOK: &str = "check progress with `cribwork ranges`, or `cribwork explain range` and the right-hand range's ID";
+const MERGE_HINT: &str =
+    "check `cribwork ranges`, or run `cribwork explain range` on the right-hand range";
 
 /// Interval between progress polls.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The output of `move-replica`.
 #[derive(Debug, Serialize)]
@@ -43,7 +44,7 @@ struct Scattered {
 
 /// The output of `drain` and `decommission`.
 #[derive(Debug, Serialize)]
-struct Told {
+struct StoreState {
     store: u64,
     state: &'static str,
 }
@@ -56,15 +57,17 @@ pub(crate) async fn replica(
 ) -> Result<(), Failure> {
     let admin = &context.admin();
     let ids = (RangeId(range), StoreId(from), StoreId(to));
-    until_done(context, AGAIN, |watch| admin.move_replica(ids.0, ids.1, ids.2, watch)).await?;
+    poll_until_done(context, REPEAT_HINT, |watch| admin.move_replica(ids.0, ids.1, ids.2, watch))
+        .await?;
     print_fields(context.global.output, &Moved { range, from, to })
 }
 
 pub(crate) async fn merge(context: &Context, range: u64) -> Result<(), Failure> {
     let admin = &context.admin();
-    let begun = admin.merge(RangeId(range), None).await?;
-    let absorbed = begun.other_range;
-    until_done(context, LOOK, |_| admin.merge(RangeId(range), Some(RangeId(absorbed)))).await?;
+    let started = admin.merge(RangeId(range), None).await?;
+    let absorbed = started.other_range;
+    poll_until_done(context, MERGE_HINT, |_| admin.merge(RangeId(range), Some(RangeId(absorbed))))
+        .await?;
     print_fields(context.global.output, &Merged { range, absorbed })
 }
 
@@ -72,36 +75,36 @@ pub(crate) async fn merge(context: &Context, range: u64) -> Result<(), Failure> 
 pub(crate) async fn scatter(context: &Context, ranges: Vec<u64>) -> Result<(), Failure> {
     let admin = &context.admin();
     let ids: &Vec<RangeId> = &ranges.iter().copied().map(RangeId).collect();
-    until_done(context, AGAIN, |watch| admin.scatter(ids, watch)).await?;
+    poll_until_done(context, REPEAT_HINT, |watch| admin.scatter(ids, watch)).await?;
     print_fields(context.global.output, &Scattered { ranges })
 }
 
 pub(crate) async fn drain(context: &Context, store: u64, undo: bool) -> Result<(), Failure> {
     let admin = &context.admin();
-    until_done(context, AGAIN, |_| admin.drain(StoreId(store), undo)).await?;
+    poll_until_done(context, REPEAT_HINT, |_| admin.drain(StoreId(store), undo)).await?;
     let state = if undo { "up" } else { "draining" };
-    print_fields(context.global.output, &Told { store, state })
+    print_fields(context.global.output, &StoreState { store, state })
 }
 
 pub(crate) async fn decommission(context: &Context, store: u64) -> Result<(), Failure> {
     let admin = &context.admin();
-    until_done(context, AGAIN, |_| admin.decommission(StoreId(store))).await?;
-    print_fields(context.global.output, &Told { store, state: "decommissioned" })
+    poll_until_done(context, REPEAT_HINT, |_| admin.decommission(StoreId(store))).await?;
+    print_fields(context.global.output, &StoreState { store, state: "decommissioned" })
 }
 
 /// Polls until the operation is done. `poll` receives `false` on the first call and `true` afterwards.
-async fn until_done<F>(
+async fn poll_until_done<F>(
     context: &Context,
     hint: &'static str,
-    ask: impl Fn(bool) -> F,
+    poll: impl Fn(bool) -> F,
 ) -> Result<(), Failure>
 where
     F: Future<Output = Result<Progress, ClientError>>,
 {
-    let is_late = || context.time_left(PAUSE) < PAUSE;
+    let is_late = || context.time_left(POLL_INTERVAL) < POLL_INTERVAL;
     let mut last = None;
     let text = loop {
-        let progress = match (ask(last.is_some()).await, last) {
+        let progress = match (poll(last.is_some()).await, last) {
             (Ok(progress), _) => progress,
             // The deadline cut the last request short.
             (Err(ClientError::Timeout { .. } | ClientError::Unknown { .. }), Some(text))
@@ -119,7 +122,7 @@ where
         }
         tracing::info!("{}", progress.text);
         last = Some(progress.text);
-        context.runtime.sleep(PAUSE).await;
+        context.runtime.sleep(POLL_INTERVAL).await;
     };
     let message = format!("timed out; the operation is still in progress: {text}");
     Err(Failure { retryable: true, ..Failure::new("CW-CLI-UNDER-WAY", message, hint) })

@@ -12,7 +12,7 @@ use cribwork_server::{
 use cribwork_types::FeatureLevel;
 
 use self::settings::{Settings, settings};
-use crate::args::{Format, Global, LogForm, Serve, Start};
+use crate::args::{Format, Global, LogStyle, Serve, Start};
 use crate::context::signals::Signals;
 use crate::output::failure::Failure;
 use crate::output::logging;
@@ -21,7 +21,7 @@ use crate::output::logging;
 const INTERRUPTED: i32 = 130;
 
 /// How long to wait for a stopped node's threads to exit; one may still be compacting.
-const WORKERS_END_MAX: Duration = Duration::from_secs(10);
+const WORKER_EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How a node with an empty store gets into a cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,16 +29,16 @@ enum Bootstrap {
     /// It joins an existing cluster, or waits for `cribwork init`.
     Wait,
     /// It initialises a single-node cluster.
-    Alone,
+    SingleNode,
 }
 
 pub(crate) fn run(global: &Global, command: Serve) -> Result<(), Failure> {
     let (flags, bootstrap) = match command {
         Serve::Start(flags) => (*flags, Bootstrap::Wait),
-        Serve::Dev(node) => (Start { node: *node, ..Start::default() }, Bootstrap::Alone),
+        Serve::Dev(node) => (Start { node: *node, ..Start::default() }, Bootstrap::SingleNode),
     };
-    let in_file = || LogFormat::in_file(flags.node.config.as_deref()?).map(LogForm::from);
-    let (form, ended) = match settings(global, &flags) {
+    let in_file = || LogFormat::in_file(flags.node.config.as_deref()?).map(LogStyle::from);
+    let (style, ended) = match settings(global, &flags) {
         Ok(settings) if flags.print_config => return print(&settings.config, global.output),
         Ok(settings) => {
             (Some(settings.config.log.format.into()), start(global, settings, bootstrap))
@@ -47,7 +47,7 @@ pub(crate) fn run(global: &Global, command: Serve) -> Result<(), Failure> {
     };
     match ended {
         // The caller would print plain text into a JSON log. With `--output json` it prints a JSON object itself.
-        Err(failure) if form == Some(LogForm::Json) && global.output != Format::Json => {
+        Err(failure) if style == Some(LogStyle::Json) && global.output != Format::Json => {
             logging::failure_as_json(&failure);
             std::process::exit(failure.exit.into())
         }
@@ -75,7 +75,7 @@ fn print(config: &Config, format: Format) -> Result<(), Failure> {
 /// Runs a node until it receives a shutdown signal.
 fn start(global: &Global, settings: Settings, bootstrap: Bootstrap) -> Result<(), Failure> {
     let Settings { config, memory } = settings;
-    if bootstrap == Bootstrap::Alone {
+    if bootstrap == Bootstrap::SingleNode {
         dev::check(&config)?;
     }
     logging::start(&config.log.level, config.log.format.into())?;
@@ -87,7 +87,7 @@ fn start(global: &Global, settings: Settings, bootstrap: Bootstrap) -> Result<()
     let served = tokio.block_on(serve(global, config, bootstrap, &runtime));
     // The runtime's tasks and threads hold the store, which closes when the last of them ends.
     drop(tokio);
-    if !runtime.join_workers(WORKERS_END_MAX) {
+    if !runtime.join_workers(WORKER_EXIT_TIMEOUT) {
         tracing::warn!("exiting while a worker thread is still running");
     }
     served
@@ -137,7 +137,7 @@ async fn serve(
     let prepare = async {
         match bootstrap {
             Bootstrap::Wait => Ok(()),
-            Bootstrap::Alone => dev::prepare(&node, global.init_timeout()).await,
+            Bootstrap::SingleNode => dev::prepare(&node, global.init_timeout()).await,
         }
     };
     let served = tokio::select! {
@@ -157,7 +157,7 @@ fn announce(node: &RunningNode, bootstrap: Bootstrap) {
         (Some((cluster, store)), _) => {
             logging::status(&format!("store {store} of cluster {cluster}"))
         }
-        (None, Bootstrap::Alone) => {}
+        (None, Bootstrap::SingleNode) => {}
         (None, Bootstrap::Wait) => logging::status(&format!(
             "not in a cluster yet: to create one, start all nodes and run \
              `cribwork init --endpoints {}`",

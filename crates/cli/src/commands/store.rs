@@ -8,8 +8,8 @@ mod show;
 use crate::args::{Global, Store};
 use crate::output::failure::Failure;
 
-pub(crate) fn store(global: &Global, asked: &Store) -> Result<(), Failure> {
-    match asked {
+pub(crate) fn store(global: &Global, command: &Store) -> Result<(), Failure> {
+    match command {
         Store::Show { dir } => show::show(global.output, dir),
         Store::Compare { dirs } => compare::compare_all(global.output, dirs),
         Store::Recover { dirs, yes } => recover::recover(global.output, dirs, *yes),

@@ -14,16 +14,16 @@ use crate::output::failure::{Failure, exit};
 use crate::output::{print, table};
 
 /// Number of ranges checked concurrently.
-const AT_ONCE: usize = 4;
+const CONCURRENCY: usize = 4;
 /// Maximum attempts to get a checksum from every replica of a range. A replica may be moving to another store, or may
 /// have been restored from a snapshot.
 const ATTEMPTS: u32 = 5;
 /// Delay between attempts.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A range with inconsistent replicas.
 #[derive(Debug, Serialize)]
-struct Differing {
+struct InconsistentRange {
     range: u64,
     index: u64,
     stores: Vec<u64>,
@@ -31,7 +31,7 @@ struct Differing {
 
 /// A replica that could not be compared.
 #[derive(Debug, Serialize)]
-struct Missing {
+struct MissingReplica {
     range: u64,
     /// 0 if the whole range could not be checked.
     store: u64,
@@ -43,33 +43,34 @@ struct Missing {
 struct Verdict {
     ranges: u64,
     compared: u64,
-    differing: Vec<Differing>,
-    missing: Vec<Missing>,
+    differing: Vec<InconsistentRange>,
+    missing: Vec<MissingReplica>,
     ok: bool,
 }
 
 impl Verdict {
-    fn take(&mut self, range: RangeId, found: Result<admin::VerifyRangeResponse, String>) {
+    fn add(&mut self, range: RangeId, found: Result<admin::VerifyRangeResponse, String>) {
         self.ranges += 1;
-        let missing = |store, why| Missing { range: range.get(), store, why };
+        let missing = |store, why| MissingReplica { range: range.get(), store, why };
         match found {
             Err(why) => self.missing.push(missing(0, why)),
             Ok(found) => {
-                let silent = found.replicas.iter().filter(|it| !it.missing.is_empty());
-                let silent: Vec<_> =
-                    silent.map(|it| missing(it.store, it.missing.clone())).collect();
-                self.compared += u64::from(silent.is_empty());
-                self.missing.extend(silent);
+                let unchecked = found.replicas.iter().filter(|it| !it.missing.is_empty());
+                let unchecked: Vec<_> =
+                    unchecked.map(|it| missing(it.store, it.missing.clone())).collect();
+                self.compared += u64::from(unchecked.is_empty());
+                self.missing.extend(unchecked);
                 if !found.differing_stores.is_empty() {
                     let stores = found.differing_stores;
-                    let differing = Differing { range: found.range, index: found.index, stores };
+                    let differing =
+                        InconsistentRange { range: found.range, index: found.index, stores };
                     self.differing.push(differing);
                 }
             }
         }
     }
 
-    fn end(&self) -> Result<(), Failure> {
+    fn result(&self) -> Result<(), Failure> {
         if !self.differing.is_empty() {
             let message = format!("{} ranges have inconsistent replicas", self.differing.len());
             let hint =
@@ -104,16 +105,17 @@ pub(crate) async fn verify(context: &Context, only: Option<u64>) -> Result<(), F
         ProgressStyle::with_template("{wide_bar} {pos}/{len} ranges compared, {eta} left")
             .unwrap_or_else(|_| ProgressStyle::default_bar()),
     );
-    let compared = wanted.into_iter().map(|id| async move { (id, one(context, admin, id).await) });
-    let mut compared = futures::stream::iter(compared).buffer_unordered(AT_ONCE);
+    let compared =
+        wanted.into_iter().map(|id| async move { (id, verify_range(context, admin, id).await) });
+    let mut compared = futures::stream::iter(compared).buffer_unordered(CONCURRENCY);
     let mut verdict = Verdict::default();
     while let Some((id, found)) = compared.next().await {
         bar.inc(1);
         match found {
             // The range was merged away after it was listed.
             Ok(None) => {}
-            Ok(Some(found)) => verdict.take(id, Ok(found)),
-            Err(why) => verdict.take(id, Err(why)),
+            Ok(Some(found)) => verdict.add(id, Ok(found)),
+            Err(why) => verdict.add(id, Err(why)),
         }
     }
     bar.finish_and_clear();
@@ -140,11 +142,11 @@ pub(crate) async fn verify(context: &Context, only: Option<u64>) -> Result<(), F
     for it in &verdict.missing {
         eprintln!("range {}, store {}: not compared: {}", it.range, it.store, it.why);
     }
-    verdict.end()
+    verdict.result()
 }
 
 /// Checks one range, retrying while replicas are missing. Returns `None` if the range no longer exists.
-async fn one(
+async fn verify_range(
     context: &Context,
     admin: &AdminClient,
     id: RangeId,
@@ -162,11 +164,11 @@ async fn one(
                 _ => false,
             },
         };
-        if complete || attempt == ATTEMPTS || context.time_left(PAUSE) < PAUSE {
+        if complete || attempt == ATTEMPTS || context.time_left(RETRY_DELAY) < RETRY_DELAY {
             return found.map(Some).map_err(|error| error.to_string());
         }
         attempt += 1;
-        context.runtime.sleep(PAUSE).await;
+        context.runtime.sleep(RETRY_DELAY).await;
     }
 }
 
@@ -174,10 +176,10 @@ async fn one(
 mod tests {
     use super::*;
 
-    fn found(differing: &[u64], silent: &[u64]) -> admin::VerifyRangeResponse {
+    fn found(differing: &[u64], unchecked: &[u64]) -> admin::VerifyRangeResponse {
         let replica = |store| admin::ReplicaSums {
             store,
-            missing: if silent.contains(&store) { "down".to_owned() } else { String::new() },
+            missing: if unchecked.contains(&store) { "down".to_owned() } else { String::new() },
             ..Default::default()
         };
         admin::VerifyRangeResponse {
@@ -190,12 +192,12 @@ mod tests {
 
     fn status(all: Vec<Result<admin::VerifyRangeResponse, String>>) -> (u8, Verdict) {
         let mut verdict = Verdict::default();
-        all.into_iter().for_each(|found| verdict.take(RangeId(7), found));
-        (verdict.end().map_or_else(|failure| failure.exit, |()| 0), verdict)
+        all.into_iter().for_each(|found| verdict.add(RangeId(7), found));
+        (verdict.result().map_or_else(|failure| failure.exit, |()| 0), verdict)
     }
 
     #[test]
-    fn a_difference_is_a_violation_and_silence_a_failure() {
+    fn inconsistency_is_a_violation_and_a_missing_replica_a_failure() {
         let (exit, verdict) = status(vec![Ok(found(&[], &[])); 2]);
         assert_eq!((exit, verdict.ranges, verdict.compared), (0, 2, 2));
         let (exit, verdict) = status(vec![Ok(found(&[], &[2])), Err("no leader".to_owned())]);

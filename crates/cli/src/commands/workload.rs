@@ -37,29 +37,29 @@ pub(crate) async fn workload(context: &Context, workload: Workload) -> Result<()
         Workload::Register(flags) => {
             let options = RegisterOptions::from(&flags);
             let run = run_register(&client, &context.runtime, &options);
-            recorded(run, flags.file.as_deref(), format).await
+            run_recorded(run, flags.file.as_deref(), format).await
         }
         Workload::Append(flags) => {
             let options = AppendOptions::from(&flags);
             let run = run_append(&client, &context.runtime, &options);
-            recorded(run, flags.history.file.as_deref(), format).await
+            run_recorded(run, flags.history.file.as_deref(), format).await
         }
         Workload::Skew(flags) => {
             let options = SkewOptions::from(&flags);
             let run = run_skew(&client, &context.runtime, &options);
-            recorded(run, flags.history.as_deref(), format).await
+            run_recorded(run, flags.history.as_deref(), format).await
         }
         Workload::Kv(options) => {
             let options = KvOptions::from(options);
             let report: KvReport = run_kv(&client, &context.runtime, &options).await?;
             print_fields(format, &report)?;
-            judge_kv(&report.summary)
+            require_success(&report.summary)
         }
         Workload::Ycsb(options) => {
             let options = YcsbOptions::from(options);
             let report = run_ycsb(&client, &context.runtime, &options).await?;
             print_fields(format, &report)?;
-            judge_kv(&report.summary)
+            require_success(&report.summary)
         }
         Workload::Check(_) => unreachable!("it is handled above, without a connection"),
     }
@@ -74,11 +74,11 @@ pub(crate) async fn bank(
 ) -> Result<(), Failure> {
     let report = run_bank(client, runtime, options).await?;
     print_fields(format, &report)?;
-    judge(report.verdict, &report.evidence)
+    check_verdict(report.verdict, &report.evidence)
 }
 
 /// Runs a workload that records a history, saves the history to `path` if given, and prints the report.
-async fn recorded(
+async fn run_recorded(
     run: impl Future<Output = Result<(HistoryReport, History), WorkloadError>>,
     path: Option<&Path>,
     format: Format,
@@ -89,7 +89,7 @@ async fn recorded(
         save(file, &history)?;
     }
     print_fields(format, &report)?;
-    judge(report.verdict, &report.evidence)
+    check_verdict(report.verdict, &report.evidence)
 }
 
 /// Creates the history file. This happens before the load, so that a mistyped path fails immediately.
@@ -105,7 +105,7 @@ fn save(file: File, history: &History) -> Result<(), Failure> {
     file.flush().map_err(|error| failed(error.to_string()))
 }
 
-fn judge(verdict: Verdict, evidence: &[String]) -> Result<(), Failure> {
+fn check_verdict(verdict: Verdict, evidence: &[String]) -> Result<(), Failure> {
     let evidence = evidence.join("; ");
     match verdict {
         Verdict::Holds => Ok(()),
@@ -125,7 +125,7 @@ fn judge(verdict: Verdict, evidence: &[String]) -> Result<(), Failure> {
     }
 }
 
-fn judge_kv(summary: &Summary) -> Result<(), Failure> {
+fn require_success(summary: &Summary) -> Result<(), Failure> {
     if summary.ops > 0 {
         return Ok(());
     }
@@ -139,18 +139,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_verdict_makes_the_exit_status() {
+    fn the_verdict_determines_the_exit_status() {
         let evidence = ["account 3 is gone".to_owned()];
-        assert_eq!(judge(Verdict::Holds, &[]), Ok(()));
-        let violated = judge(Verdict::Violated, &evidence).unwrap_err();
+        assert_eq!(check_verdict(Verdict::Holds, &[]), Ok(()));
+        let violated = check_verdict(Verdict::Violated, &evidence).unwrap_err();
         assert_eq!(violated.exit, exit::VIOLATED);
         assert!(violated.message.contains("account 3 is gone"));
-        assert_eq!(judge(Verdict::Unchecked, &evidence).unwrap_err().exit, exit::FAILED);
+        assert_eq!(check_verdict(Verdict::Unchecked, &evidence).unwrap_err().exit, exit::FAILED);
     }
 
     #[test]
     fn a_load_without_success_has_failed() {
-        assert_eq!(judge_kv(&Summary { ops: 1, errors: 5, ..Default::default() }), Ok(()));
-        assert!(judge_kv(&Summary::default()).is_err());
+        assert_eq!(require_success(&Summary { ops: 1, errors: 5, ..Default::default() }), Ok(()));
+        assert!(require_success(&Summary::default()).is_err());
     }
 }

@@ -48,7 +48,7 @@ pub(crate) async fn within(
     let for_requests = |limit: Duration| limit - RESERVE_MAX.min(limit / 10);
     let deadline = limit.map(|limit| runtime.now().saturating_add(for_requests(limit)));
     let work = pin!(DEADLINE.scope(deadline, async {
-        preflight::reach(context, kind == Kind::Init).await?;
+        preflight::wait_for_cluster(context, kind == Kind::Init).await?;
         work.await
     }));
     let Some(limit) = limit else {

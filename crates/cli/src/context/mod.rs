@@ -59,7 +59,7 @@ impl Context {
     }
 
     /// The time until the deadline, capped at `max`.
-    pub(crate) fn time_left(&self, most: Duration) -> Duration {
-        current_deadline().map_or(most, |at| most.min(at.saturating_sub(self.runtime.now())))
+    pub(crate) fn time_left(&self, max: Duration) -> Duration {
+        current_deadline().map_or(max, |at| max.min(at.saturating_sub(self.runtime.now())))
     }
 }

@@ -25,7 +25,7 @@ const NOTE_AFTER: Duration = Duration::from_millis(300);
 /// How long the other endpoints have to join after `init`. A node tries to join twice a second.
 const JOIN_WAIT: Duration = Duration::from_secs(2);
 /// Interval between rounds of probes.
-const PAUSE: Duration = Duration::from_millis(50);
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// Time and size limits for the response of a port that may speak HTTP.
 const HTTP_TIMEOUT: Duration = Duration::from_millis(500);
 const HTTP_BYTES_MAX: u64 = 4096;
@@ -35,20 +35,26 @@ const CONNECT: &str = "CW-CLIENT-CONNECT";
 
 /// Returns as soon as one endpoint may be able to serve; `allow_uninitialised` also accepts a node that is not
 /// initialised. If no endpoint can serve, waits briefly, or for `--timeout` if given, and then fails with the cause.
-pub(crate) async fn reach(context: &Context, fresh: bool) -> Result<(), Failure> {
+pub(crate) async fn wait_for_cluster(
+    context: &Context,
+    allow_uninitialised: bool,
+) -> Result<(), Failure> {
     let (admin, runtime) = (context.admin(), &context.runtime);
-    let begun = runtime.now();
-    let default = if fresh { INIT_START_WAIT } else { START_WAIT };
+    let started = runtime.now();
+    let default = if allow_uninitialised { INIT_START_WAIT } else { START_WAIT };
     let wait = context.time_left(context.global.timeout.unwrap_or(default));
     let (mut noted, mut last) = (false, None);
     loop {
-        let Some(found) = probe_all(&admin, &context.global.endpoints, fresh).await else {
+        let Some(found) = probe_all(&admin, &context.global.endpoints, allow_uninitialised).await
+        else {
             // If the deadline cut this probe short, the previous failure is more informative.
-            return last.filter(|_| context.time_left(PAUSE).is_zero()).map_or(Ok(()), Err);
+            return last
+                .filter(|_| context.time_left(PROBE_INTERVAL).is_zero())
+                .map_or(Ok(()), Err);
         };
         let failure = diagnose(context, &found).await;
-        let waited = runtime.now() - begun;
-        if !failure.retryable || waited + PAUSE >= wait {
+        let waited = runtime.now() - started;
+        if !failure.retryable || waited + PROBE_INTERVAL >= wait {
             return Err(failure);
         }
         if !noted && waited >= NOTE_AFTER && wait > START_WAIT {
@@ -56,18 +62,18 @@ pub(crate) async fn reach(context: &Context, fresh: bool) -> Result<(), Failure>
             noted = true;
         }
         last = Some(failure);
-        runtime.sleep(PAUSE).await;
+        runtime.sleep(PROBE_INTERVAL).await;
     }
 }
 
 /// Runs `work` concurrently with [`wait_for_cluster`], and fails if that fails first. `work` is not delayed.
-pub(crate) async fn unless_no_cluster(
+pub(crate) async fn run_with_preflight(
     context: &Context,
     work: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
     tokio::select! {
         biased;
-        Err(failure) = reach(context, false) => Err(failure),
+        Err(failure) = wait_for_cluster(context, false) => Err(failure),
         outcome = work => outcome,
     }
 }
@@ -76,17 +82,17 @@ pub(crate) async fn unless_no_cluster(
 async fn probe_all<'e>(
     admin: &AdminClient,
     endpoints: &'e [String],
-    fresh: bool,
+    allow_uninitialised: bool,
 ) -> Option<Vec<(&'e str, Probed)>> {
     let probe = |(at, endpoint): (usize, &'e String)| async move {
         (at, endpoint.as_str(), admin.probe(endpoint).await)
     };
     let mut probes: FuturesUnordered<_> = endpoints.iter().enumerate().map(probe).collect();
     let mut found = Vec::new();
-    while let Some(answer) = probes.next().await {
-        match answer.2 {
-            Probed::Uninitialised { .. } if !fresh => found.push(answer),
-            Probed::Unreachable(_) | Probed::Foreign(_) => found.push(answer),
+    while let Some(response) = probes.next().await {
+        match response.2 {
+            Probed::Uninitialised { .. } if !allow_uninitialised => found.push(response),
+            Probed::Unreachable(_) | Probed::Foreign(_) => found.push(response),
             _ => return None,
         }
     }
@@ -97,8 +103,9 @@ async fn probe_all<'e>(
 
 /// Builds the failure for when no endpoint can serve. It is retryable if waiting may help.
 async fn diagnose(context: &Context, found: &[(&str, Probed)]) -> Failure {
-    let fresh = found.iter().find(|(_, probed)| matches!(probed, Probed::Uninitialised { .. }));
-    if let Some((endpoint, _)) = fresh {
+    let uninitialised =
+        found.iter().find(|(_, probed)| matches!(probed, Probed::Uninitialised { .. }));
+    if let Some((endpoint, _)) = uninitialised {
         let message = format!("the node at {endpoint} is not initialised");
         let hint = format!(
             "run `cribwork init --endpoints {endpoint}` once all nodes have started; if the node \
@@ -113,13 +120,13 @@ async fn diagnose(context: &Context, found: &[(&str, Probed)]) -> Failure {
             .to_owned();
     let (mut causes, mut retryable) = (Vec::new(), false);
     for (endpoint, probed) in found {
-        let (cause, may_pass) = match probed {
+        let (cause, is_transient) = match probed {
             Probed::Foreign(why) => {
                 hint = "set --endpoints to the node's --listen address (port 20160 by default)"
                     .to_owned();
                 let limit = context.time_left(HTTP_TIMEOUT);
-                match context.runtime.timeout(limit, http_answer(endpoint)).await.ok().flatten() {
-                    Some(answer) => (describe_http(endpoint, &answer, &mut hint), false),
+                match context.runtime.timeout(limit, http_response(endpoint)).await.ok().flatten() {
+                    Some(response) => (describe_http(endpoint, &response, &mut hint), false),
                     // A proxy accepts connections before the node behind it does.
                     None => (format!("{endpoint} is not a node's gRPC port: {why}"), true),
                 }
@@ -128,25 +135,25 @@ async fn diagnose(context: &Context, found: &[(&str, Probed)]) -> Failure {
             _ => continue,
         };
         causes.push(cause);
-        retryable |= may_pass;
+        retryable |= is_transient;
     }
     Failure { retryable, ..Failure::new(CONNECT, causes.join("; "), &hint) }
 }
 
 /// Returns the response of `endpoint` to `GET /`, if it speaks HTTP.
-async fn http_answer(endpoint: &str) -> Option<String> {
+async fn http_response(endpoint: &str) -> Option<String> {
     let address = endpoint.trim_start_matches("http://");
     let mut stream = TcpStream::connect(address).await.ok()?;
     let request = format!("GET / HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.ok()?;
-    let mut answer = Vec::new();
-    stream.take(HTTP_BYTES_MAX).read_to_end(&mut answer).await.ok()?;
-    answer.starts_with(b"HTTP/1.").then(|| String::from_utf8_lossy(&answer).into_owned())
+    let mut response = Vec::new();
+    stream.take(HTTP_BYTES_MAX).read_to_end(&mut response).await.ok()?;
+    response.starts_with(b"HTTP/1.").then(|| String::from_utf8_lossy(&response).into_owned())
 }
 
 /// Describes an HTTP endpoint. A node's HTTP port reports its gRPC address, which goes into `hint`.
-fn describe_http(endpoint: &str, answer: &str, hint: &mut String) -> String {
-    let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+fn describe_http(endpoint: &str, response: &str, hint: &mut String) -> String {
+    let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
     let index: serde_json::Value = serde_json::from_str(body).unwrap_or_default();
     match index["address"].as_str().filter(|_| index["service"] == "cribwork") {
         Some(grpc) => {
@@ -167,11 +174,11 @@ async fn probe_each<'c>(context: &'c Context) -> Vec<(&'c str, Probed)> {
 pub(crate) async fn check_before_init(context: &Context) -> Result<(), Failure> {
     match context.global.endpoints.len() {
         0 | 1 => Ok(()),
-        _ => judge_init(&probe_each(context).await),
+        _ => check_init(&probe_each(context).await),
     }
 }
 
-fn judge_init(found: &[(&str, Probed)]) -> Result<(), Failure> {
+fn check_init(found: &[(&str, Probed)]) -> Result<(), Failure> {
     let is_node =
         |probed: &Probed| matches!(probed, Probed::Member(_) | Probed::Uninitialised { .. });
     let Some((first, Probed::Uninitialised { standalone: Some(instance) })) =
@@ -179,19 +186,19 @@ fn judge_init(found: &[(&str, Probed)]) -> Result<(), Failure> {
     else {
         return Ok(());
     };
-    let refuse = |message, hint: String| Err(Failure::new("CW-CLI-NOT-JOINED", message, &hint));
-    let mut apart = Vec::new();
+    let reject = |message, hint: String| Err(Failure::new("CW-CLI-NOT-JOINED", message, &hint));
+    let mut standalone_others = Vec::new();
     for (endpoint, probed) in found {
         match probed {
             Probed::Uninitialised { standalone: Some(other) } if other != instance => {
-                apart.push(*endpoint);
+                standalone_others.push(*endpoint);
             }
             Probed::Member(cluster) => {
                 let message = format!(
                     "{endpoint} belongs to cluster {cluster}, and init would create a second \
                      cluster on {first}; nothing was initialised"
                 );
-                return refuse(
+                return reject(
                     message,
                     format!("to add {first}, restart it with --join {endpoint}"),
                 );
@@ -199,21 +206,21 @@ fn judge_init(found: &[(&str, Probed)]) -> Result<(), Failure> {
             _ => {}
         }
     }
-    if apart.is_empty() {
+    if standalone_others.is_empty() {
         return Ok(());
     }
     let all: Vec<_> = found.iter().map(|(endpoint, _)| *endpoint).collect();
     let message = format!(
         "the nodes were started without --join, so init would create a one-node cluster on {first} \
          and leave out {}; nothing was initialised",
-        apart.join(", ")
+        standalone_others.join(", ")
     );
     let hint = format!(
         "restart every node with --join {}, then run init again; for a one-node cluster, list only \
          that node in --endpoints",
         all.join(",")
     );
-    refuse(message, hint)
+    reject(message, hint)
 }
 
 /// Waits briefly for the endpoints to join the new `cluster`, and warns about those that have not.
@@ -224,8 +231,8 @@ pub(crate) async fn check_after_init(context: &Context, cluster: ClusterId) {
     let until = context.runtime.now() + context.time_left(JOIN_WAIT);
     let is_member = |(_, probed): &(&str, Probed)| *probed == Probed::Member(cluster);
     let mut found = probe_each(context).await;
-    while !found.iter().all(is_member) && context.runtime.now() + 2 * PAUSE < until {
-        context.runtime.sleep(PAUSE).await;
+    while !found.iter().all(is_member) && context.runtime.now() + 2 * PROBE_INTERVAL < until {
+        context.runtime.sleep(PROBE_INTERVAL).await;
         found = probe_each(context).await;
     }
     let member = found.iter().find(|found| is_member(found)).map_or("<a member>", |found| found.0);
@@ -251,7 +258,7 @@ mod tests {
         let joining = || Probed::Uninitialised { standalone: None };
         let member = || Probed::Member(ClusterId(7));
         let down = || Probed::Unreachable(String::new());
-        let refused = |a, b, c| judge_init(&[("a", a), ("b", b), ("c", c)]).is_err();
+        let refused = |a, b, c| check_init(&[("a", a), ("b", b), ("c", c)]).is_err();
         assert!(refused(alone(1), alone(2), alone(3)));
         assert!(refused(down(), alone(2), alone(3)));
         assert!(refused(alone(1), member(), member()));

@@ -30,12 +30,12 @@ pub(crate) struct Failure {
     pub(crate) retryable: bool,
     pub(crate) hint: String,
     /// Null unless the command conflicted with another transaction.
-    pub(crate) conflict: Option<Box<Clash>>,
+    pub(crate) conflict: Option<Box<ConflictInfo>>,
 }
 
 /// The key and the other transaction of a conflict. Unknown fields are null.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Clash {
+pub(crate) struct ConflictInfo {
     /// Null if it is not UTF-8.
     key: Option<String>,
     key_hex: String,
@@ -47,7 +47,7 @@ pub(crate) struct Clash {
     other_primary_hex: Option<String>,
 }
 
-impl Clash {
+impl ConflictInfo {
     fn of(error: &ClientError) -> Option<Self> {
         let known = |ts: Timestamp| Some(ts.get()).filter(|ts| *ts > 0);
         let at = |key: &Bytes| Self {
@@ -129,13 +129,14 @@ impl Failure {
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
-        let conflict = Clash::of(&error).map(Box::new);
+        let conflict = ConflictInfo::of(&error).map(Box::new);
         let mut failure = Self { conflict, ..Self::coded(&error) };
         match error {
             // The server's code and hint are more specific than the client's.
             ClientError::Refused { server_code, advice, .. } => {
-                let given =
-                    |given: String, ours: String| if given.is_empty() { ours } else { given };
+                let given = |given: String, fallback: String| {
+                    if given.is_empty() { fallback } else { given }
+                };
                 failure.code = given(server_code, failure.code);
                 failure.hint = given(advice, failure.hint);
             }
@@ -178,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_servers_words_go_before_the_clients() {
+    fn the_servers_code_and_hint_take_precedence() {
         let refused = |code: &str, advice: &str| ClientError::Refused {
             server_code: code.to_owned(),
             message: "already initialised".to_owned(),
@@ -207,13 +208,13 @@ mod tests {
         };
         let failure = Failure::from(locked);
         assert!(failure.retryable);
-        let clash = r#""conflict":{"key":"a","key_hex":"61","other_start_ts":7,"other_commit_ts":null,"other_age_ms":5,"other_primary_hex":"ff"}}"#;
-        assert!(json(&failure).ends_with(clash), "{}", json(&failure));
+        let conflict_json = r#""conflict":{"key":"a","key_hex":"61","other_start_ts":7,"other_commit_ts":null,"other_age_ms":5,"other_primary_hex":"ff"}}"#;
+        assert!(json(&failure).ends_with(conflict_json), "{}", json(&failure));
         let wait =
             Wait { waiter: Timestamp(8), holder: Timestamp(7), key: Bytes::from_static(b"a") };
         let failure = Failure::from(ClientError::Deadlock { waits: vec![wait] });
-        let clash = r#""conflict":{"key":"a","key_hex":"61","other_start_ts":7,"other_commit_ts":null,"other_age_ms":null,"other_primary_hex":null}}"#;
-        assert!(json(&failure).ends_with(clash), "{}", json(&failure));
+        let conflict_json = r#""conflict":{"key":"a","key_hex":"61","other_start_ts":7,"other_commit_ts":null,"other_age_ms":null,"other_primary_hex":null}}"#;
+        assert!(json(&failure).ends_with(conflict_json), "{}", json(&failure));
         for (winner_start_ts, age) in [(Timestamp::new(1, 0), "299"), (Timestamp::ZERO, "null")] {
             let conflict = Conflict {
                 key: Bytes::from_static(b"a"),

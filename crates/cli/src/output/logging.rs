@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use cribwork_server::Config;
 use tracing_subscriber::EnvFilter;
 
-use crate::args::LogForm;
+use crate::args::LogStyle;
 use crate::output::failure::Failure;
 
 /// The target of JSON lines that no level filters out: status lines, panics and the final error. In the human format
@@ -18,7 +18,7 @@ const ALWAYS: &str = "cribwork::process";
 /// The openraft filter that is added to a plain log level. openraft logs every step of every group at `info`, and
 /// everything that it will retry at `warn`. Its API also logs each error that it returns, including routine ones that
 /// the caller handles, such as a call to a replica that was just removed.
-const CONSENSUS: &str = "openraft=error,openraft::raft::=off";
+const OPENRAFT_FILTER: &str = "openraft=error,openraft::raft::=off";
 
 /// Whether this process logs JSON.
 static IS_JSON: AtomicBool = AtomicBool::new(false);
@@ -26,13 +26,13 @@ static IS_JSON: AtomicBool = AtomicBool::new(false);
 /// The filter for `level`: a level, or a list of directives such as `info,cribwork_client=debug`.
 fn directives(level: &str) -> Result<String, String> {
     Ok(match Config::parse_log_level(level)?.as_str() {
-        plain @ ("info" | "warn" | "error") => format!("{plain},{CONSENSUS}"),
+        plain @ ("info" | "warn" | "error") => format!("{plain},{OPENRAFT_FILTER}"),
         filter => filter.to_owned(),
     })
 }
 
 /// Starts logging. Only the first call in a process has an effect.
-pub(crate) fn start(level: &str, form: LogForm) -> Result<(), Failure> {
+pub(crate) fn start(level: &str, style: LogStyle) -> Result<(), Failure> {
     let filter = directives(level).and_then(|directives| {
         EnvFilter::try_new(format!("{directives},{ALWAYS}=info"))
             .map_err(|error| format!("{level:?} is not a valid log filter: {error}"))
@@ -45,13 +45,13 @@ pub(crate) fn start(level: &str, form: LogForm) -> Result<(), Failure> {
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
-        .with_ansi(form == LogForm::Human && std::io::stderr().is_terminal());
-    let started = match form {
-        LogForm::Human => builder.try_init(),
-        LogForm::Json => builder.json().try_init(),
+        .with_ansi(style == LogStyle::Human && std::io::stderr().is_terminal());
+    let started = match style {
+        LogStyle::Human => builder.try_init(),
+        LogStyle::Json => builder.json().try_init(),
     };
     match started {
-        Ok(()) if form == LogForm::Json => {
+        Ok(()) if style == LogStyle::Json => {
             IS_JSON.store(true, Ordering::Relaxed);
             std::panic::set_hook(Box::new(log_panic));
         }
@@ -72,20 +72,20 @@ pub(crate) fn status(line: &str) {
 /// Logs the fatal error as a JSON line, starting logging first if necessary.
 pub(crate) fn failure_as_json(failure: &Failure) {
     // The level is valid, so this cannot fail.
-    let _ = start("off", LogForm::Json);
+    let _ = start("off", LogStyle::Json);
     let Failure { code, message, hint, .. } = failure;
     tracing::error!(target: ALWAYS, code, hint, "{message}");
 }
 
 fn log_panic(panic: &PanicHookInfo<'_>) {
-    let place = panic.location().map(ToString::to_string).unwrap_or_default();
+    let location = panic.location().map(ToString::to_string).unwrap_or_default();
     let backtrace = Backtrace::capture();
     let is_captured = backtrace.status() == BacktraceStatus::Captured;
     tracing::error!(
         target: ALWAYS,
         thread = std::thread::current().name(),
         backtrace = is_captured.then(|| backtrace.to_string()),
-        "panicked at {place}: {}",
+        "panicked at {location}: {}",
         panic.payload_as_str().unwrap_or("no message")
     );
 }
@@ -115,7 +115,7 @@ mod tests {
     fn a_panic_is_one_json_line() {
         const IS_CHILD: &str = "PANIC_AS_JSON";
         if std::env::var_os(IS_CHILD).is_some() {
-            start("off", LogForm::Json).unwrap();
+            start("off", LogStyle::Json).unwrap();
             assert!(std::panic::catch_unwind(|| panic!("two\nlines")).is_err());
             return;
         }

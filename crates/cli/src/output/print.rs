@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 use super::escape::escaped;
-use crate::args::{Format, Global, LogForm};
+use crate::args::{Format, Global, LogStyle};
 use crate::output::failure::Failure;
 
 /// Prints `value` as JSON, or as the table that `table` builds from it.
@@ -55,16 +55,16 @@ pub(crate) fn bytes(bytes: &[u8]) -> Result<(), Failure> {
 
 /// Prints an informational message on stderr.
 pub(crate) fn note(global: &Global, text: &str) {
-    remark(global, "note", "INFO", text);
+    print_message(global, "note", "INFO", text);
 }
 
 /// Prints a warning on stderr, about something that is probably a mistake.
 pub(crate) fn warn(global: &Global, text: &str) {
-    remark(global, "warning", "WARN", text);
+    print_message(global, "warning", "WARN", text);
 }
 
-fn remark(global: &Global, label: &str, level: &str, text: &str) {
-    let line = match global.log_format == Some(LogForm::Json) || global.output == Format::Json {
+fn print_message(global: &Global, label: &str, level: &str, text: &str) {
+    let line = match global.log_format == Some(LogStyle::Json) || global.output == Format::Json {
         true => serde_json::json!({ "level": level, "message": text }).to_string(),
         false => format!("{label}: {}", escaped(text)),
     };

@@ -20,8 +20,8 @@ pub(crate) struct Created {
 }
 
 impl From<admin::InitResponse> for Created {
-    fn from(made: admin::InitResponse) -> Self {
-        Self { cluster_id: made.cluster_id, stores: made.stores, ranges: made.ranges }
+    fn from(response: admin::InitResponse) -> Self {
+        Self { cluster_id: response.cluster_id, stores: response.stores, ranges: response.ranges }
     }
 }
 
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_for_people() {
+    fn sizes_are_human_readable() {
         assert_eq!([size(0), size(1023), size(1536)], ["0B", "1023B", "1.5KiB"]);
     }
 }

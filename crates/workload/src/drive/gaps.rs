@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_counts_from_success_to_success() {
+    fn the_overall_gap_runs_from_success_to_success() {
         let gaps = Gaps::new(1, ms(100));
         let touched = Touched::one(0);
         for (begin, end, success) in [(100, 130, true), (130, 170, false), (170, 200, true)] {
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_that_nobody_asks_is_not_unavailable() {
+    fn an_idle_range_is_not_unavailable() {
         let gaps = Gaps::new(2, ms(0));
         gaps.begin(Touched::one(0), ms(0));
         gaps.end(Touched::one(0), ms(10), true);
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn success_of_one_restarts_the_time_of_all_that_wait() {
+    fn one_success_restarts_the_gap_of_its_range() {
         let gaps = Gaps::new(1, ms(0));
         gaps.begin(Touched::one(0), ms(0));
         gaps.begin(Touched::one(0), ms(50));

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn workers_are_put_together() {
+    fn meters_are_merged() {
         let mut meters = vec![Meter::default(), Meter::default()];
         for latency in 1..=90 {
             meters[0].succeeded(Duration::from_millis(latency));

@@ -23,11 +23,11 @@ use tokio::sync::oneshot;
 use self::gaps::{Gaps, Touched};
 use self::meter::Meter;
 pub use self::meter::Summary;
-use self::progress::{Live, PERIOD, Progress};
+use self::progress::{Counters, PERIOD, Progress};
 use crate::{CommonOptions, WorkloadError};
 
 /// Delay after a failed operation, so that immediate errors do not cause a busy loop.
-const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
+const ERROR_DELAY: Duration = Duration::from_millis(100);
 
 /// How an operation ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,28 +64,29 @@ pub(crate) async fn drive<W: Worker>(
     slots: usize,
     workers: Vec<W>,
 ) -> Result<(Vec<W>, Summary), WorkloadError> {
-    let begun = runtime.now();
-    let until = begun + options.duration;
-    let gaps = Arc::new(Gaps::new(slots, begun));
-    let live = Arc::new(Live::default());
+    let started = runtime.now();
+    let until = started + options.duration;
+    let gaps = Arc::new(Gaps::new(slots, started));
+    let counters = Arc::new(Counters::default());
     let handles = workers.into_iter().map(|worker| {
-        let (answer, handle) = oneshot::channel();
-        let lane = Lane { runtime: runtime.clone(), gaps: gaps.clone(), live: live.clone() };
+        let (result_tx, handle) = oneshot::channel();
+        let task =
+            WorkerTask { runtime: runtime.clone(), gaps: gaps.clone(), counters: counters.clone() };
         runtime.spawn(Box::pin(async move {
             // The send fails only if the run was cancelled.
-            let _ = answer.send(lane.run(worker, until).await);
+            let _ = result_tx.send(task.run(worker, until).await);
         }));
         handle
     });
     let all = pin!(try_join_all(handles));
-    let show = pin!(show_progress(name, runtime, options.duration, &live));
+    let show = pin!(show_progress(name, runtime, options.duration, &counters));
     let finished = match select(all, show).await {
         Either::Left((finished, _)) => finished.map_err(|_| WorkloadError::WorkerLost)?,
         Either::Right((never, _)) => match never {},
     };
     let ended = runtime.now();
     let (workers, meters): (Vec<_>, Vec<_>) = finished.into_iter().unzip();
-    let summary = Summary::new(name, ended - begun, &meters, gaps.finish(ended));
+    let summary = Summary::new(name, ended - started, &meters, gaps.finish(ended));
     Ok((workers, summary))
 }
 
@@ -93,47 +94,47 @@ async fn show_progress(
     name: &'static str,
     runtime: &Arc<dyn Runtime>,
     total: Duration,
-    live: &Live,
+    counters: &Counters,
 ) -> std::convert::Infallible {
-    let begun = runtime.now();
+    let started = runtime.now();
     let mut progress = Progress::new(name);
     loop {
         runtime.sleep(PERIOD).await;
-        progress.show(runtime.now() - begun, total, live);
+        progress.show(runtime.now() - started, total, counters);
     }
 }
 
 /// The task that runs one worker.
-struct Lane {
+struct WorkerTask {
     runtime: Arc<dyn Runtime>,
     gaps: Arc<Gaps>,
-    live: Arc<Live>,
+    counters: Arc<Counters>,
 }
 
-impl Lane {
+impl WorkerTask {
     async fn run<W: Worker>(self, mut worker: W, until: Duration) -> (W, Meter) {
         let mut meter = Meter::default();
         loop {
-            let begun = self.runtime.now();
-            if begun >= until {
+            let started = self.runtime.now();
+            if started >= until {
                 return (worker, meter);
             }
             let (job, touched) = worker.next();
-            self.gaps.begin(touched, begun);
+            self.gaps.begin(touched, started);
             let outcome = worker.run(job).await;
             let ended = self.runtime.now();
             self.gaps.end(touched, ended, outcome == Outcome::Done);
             match outcome {
                 Outcome::Done => {
-                    meter.succeeded(ended - begun);
-                    self.live.ops.fetch_add(1, Ordering::Relaxed);
+                    meter.succeeded(ended - started);
+                    self.counters.ops.fetch_add(1, Ordering::Relaxed);
                 }
                 Outcome::Unknown => {}
                 Outcome::Failed(why) => {
                     tracing::warn!(why, "an operation failed");
                     meter.errors += 1;
-                    self.live.errors.fetch_add(1, Ordering::Relaxed);
-                    self.runtime.sleep(PAUSE_AFTER_ERROR).await;
+                    self.counters.errors.fetch_add(1, Ordering::Relaxed);
+                    self.runtime.sleep(ERROR_DELAY).await;
                 }
             }
         }

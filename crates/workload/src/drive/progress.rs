@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 /// Counters that the workers share, used only for display.
 #[derive(Debug, Default)]
-pub(crate) struct Live {
+pub(crate) struct Counters {
     pub(crate) ops: AtomicU64,
     pub(crate) errors: AtomicU64,
 }
@@ -34,9 +34,9 @@ impl Progress {
     }
 
     /// Updates the display. Call it once per [`PERIOD`].
-    pub(crate) fn show(&mut self, elapsed: Duration, total: Duration, live: &Live) {
-        let ops = live.ops.load(Ordering::Relaxed);
-        let errors = live.errors.load(Ordering::Relaxed);
+    pub(crate) fn show(&mut self, elapsed: Duration, total: Duration, counters: &Counters) {
+        let ops = counters.ops.load(Ordering::Relaxed);
+        let errors = counters.errors.load(Ordering::Relaxed);
         let rate = ops - self.ops_before;
         self.ops_before = ops;
         let (elapsed, total) = (elapsed.as_secs(), total.as_secs_f64());

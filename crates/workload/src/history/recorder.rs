@@ -10,15 +10,15 @@ use futures::{StreamExt, stream};
 
 use crate::drive::Outcome;
 use crate::history::report::nanos;
-use crate::options::OPERATION_LIMIT;
-use crate::retry::{Pauses, passes};
+use crate::options::OPERATION_TIMEOUT;
+use crate::retry::{Backoff, is_transient};
 
 /// How long the final reads are retried. The cluster may only just have recovered from a fault.
-const FINAL_LIMIT: Duration = Duration::from_secs(60);
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(60);
 const FINAL_CONCURRENCY: usize = 8;
 
 /// The body of a transaction.
-pub(crate) trait Program: Send {
+pub(crate) trait TransactionBody: Send {
     /// Runs one attempt from the start and appends each step to `done`. The caller commits.
     fn run(
         &mut self,
@@ -31,7 +31,7 @@ pub(crate) trait Program: Send {
 pub(crate) struct Recorder {
     client: Client,
     runtime: Arc<dyn Runtime>,
-    terms: TransactionOptions,
+    txn_options: TransactionOptions,
     process: u64,
     is_final: bool,
     record: Vec<Operation>,
@@ -41,11 +41,11 @@ impl Recorder {
     pub(crate) fn new(
         client: &Client,
         runtime: &Arc<dyn Runtime>,
-        terms: TransactionOptions,
+        txn_options: TransactionOptions,
         process: u64,
     ) -> Self {
         let (client, runtime) = (client.clone(), runtime.clone());
-        Self { client, runtime, terms, process, is_final: false, record: Vec::new() }
+        Self { client, runtime, txn_options, process, is_final: false, record: Vec::new() }
     }
 
     pub(crate) fn into_record(self) -> Vec<Operation> {
@@ -53,12 +53,12 @@ impl Recorder {
     }
 
     /// Retries a transaction until it commits, fails permanently, times out or has an unknown outcome.
-    pub(crate) async fn transact(&mut self, program: &mut impl Program) -> Outcome {
-        let limit = if self.is_final { FINAL_LIMIT } else { OPERATION_LIMIT };
+    pub(crate) async fn transact(&mut self, body: &mut impl TransactionBody) -> Outcome {
+        let limit = if self.is_final { FINAL_READ_TIMEOUT } else { OPERATION_TIMEOUT };
         let deadline = self.runtime.now() + limit;
-        let mut pauses = Pauses::default();
+        let mut backoff = Backoff::default();
         loop {
-            let error = match self.attempt(program).await {
+            let error = match self.attempt(body).await {
                 (_, None) => return Outcome::Done,
                 (Recorded::Unknown, Some(error)) => {
                     tracing::info!(%error, "the outcome of a transaction is unknown");
@@ -66,20 +66,23 @@ impl Recorder {
                 }
                 (_, Some(error)) => error,
             };
-            if !passes(&error) || self.runtime.now() >= deadline {
+            if !is_transient(&error) || self.runtime.now() >= deadline {
                 return Outcome::Failed(error.to_string());
             }
-            pauses.wait(&*self.runtime).await;
+            backoff.wait(&*self.runtime).await;
         }
     }
 
-    async fn attempt(&mut self, program: &mut impl Program) -> (Recorded, Option<ClientError>) {
+    async fn attempt(
+        &mut self,
+        body: &mut impl TransactionBody,
+    ) -> (Recorded, Option<ClientError>) {
         let invoke = nanos(self.runtime.now());
         let (mut start, mut steps, mut committing) = (Timestamp::ZERO, Vec::new(), false);
         let work = async {
-            let transaction = self.client.begin_with(self.terms).await?;
+            let transaction = self.client.begin_with(self.txn_options).await?;
             start = transaction.start_ts();
-            program.run(&transaction, &mut steps).await?;
+            body.run(&transaction, &mut steps).await?;
             committing = true;
             let writes = transaction.writes() > 0;
             transaction.commit().await.map(|commit| writes.then_some(commit.0))
@@ -98,8 +101,8 @@ impl Recorder {
             start_ts: start.0,
             commit_ts,
             steps,
-            isolation: promised(self.terms),
-            pessimistic: self.terms.mode == Mode::Pessimistic,
+            isolation: checker_isolation(self.txn_options),
+            pessimistic: self.txn_options.mode == Mode::Pessimistic,
         };
         self.record.push(Operation {
             process: self.process,
@@ -114,15 +117,15 @@ impl Recorder {
 }
 
 /// Runs the final reads after the load, each as a separate process, numbered from `first_process`.
-pub(crate) async fn read_finally<P: Program>(
+pub(crate) async fn final_reads<P: TransactionBody>(
     client: &Client,
     runtime: &Arc<dyn Runtime>,
-    terms: TransactionOptions,
+    txn_options: TransactionOptions,
     first_process: u32,
     reads: impl IntoIterator<Item = P>,
 ) -> Vec<Operation> {
     let reads = (u64::from(first_process)..).zip(reads).map(|(process, mut read)| async move {
-        let recorder = Recorder::new(client, runtime, terms, process);
+        let recorder = Recorder::new(client, runtime, txn_options, process);
         let mut recorder = Recorder { is_final: true, ..recorder };
         if let Outcome::Failed(why) = recorder.transact(&mut read).await {
             tracing::warn!(why, process, "a final read failed");
@@ -134,7 +137,7 @@ pub(crate) async fn read_finally<P: Program>(
 }
 
 /// The isolation level that the checkers hold a recorded transaction to.
-fn promised(options: TransactionOptions) -> checker::Isolation {
+fn checker_isolation(options: TransactionOptions) -> checker::Isolation {
     match options.isolation {
         Isolation::Snapshot => checker::Isolation::Snapshot,
         Isolation::Serializable => checker::Isolation::Serializable,

@@ -7,7 +7,7 @@ use cribwork_checker::{History, Operation, Options, Outcome, Verdict as Checked}
 use cribwork_types::Runtime;
 use serde::Serialize;
 
-use crate::{Anomalies, Summary, Terms, Verdict, WorkloadError};
+use crate::{Anomalies, Summary, TransactionSettings, Verdict, WorkloadError};
 
 /// The search budget per operation of the history. A correct history needs about one step per operation.
 const STEPS_PER_OPERATION: u64 = 50;
@@ -48,7 +48,7 @@ pub struct HistoryReport {
     pub summary: Summary,
     /// The mode and isolation level; absent if the workload uses no transactions.
     #[serde(flatten)]
-    pub terms: Option<Terms>,
+    pub terms: Option<TransactionSettings>,
     /// Unix time in milliseconds of the instant from which the times of the history count.
     pub clock_zero_unix_ms: i64,
     /// Operations in the history.
@@ -91,7 +91,7 @@ impl HistoryReport {
         verdicts: Vec<Checked>,
     ) -> Self {
         let unknown = |operation: &&_| is_unknown(operation);
-        let (verdict, evidence) = judge(&summary, &verdicts);
+        let (verdict, evidence) = overall_verdict(&summary, &verdicts);
         Self {
             terms: None,
             anomalies: None,
@@ -122,7 +122,7 @@ impl From<&Checked> for CheckerVerdict {
     }
 }
 
-fn judge(summary: &Summary, verdicts: &[Checked]) -> (Verdict, Vec<String>) {
+fn overall_verdict(summary: &Summary, verdicts: &[Checked]) -> (Verdict, Vec<String>) {
     let mut evidence = Vec::new();
     for verdict in verdicts {
         for violation in verdict.violations.iter().take(EVIDENCE_MAX) {
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_and_read_holds() {
+    fn a_correct_history_holds() {
         let report =
             report(1, vec![operation(0, false, put("a")), operation(10, true, get(Some("a")))]);
         assert_eq!((report.verdict, report.ok), (Verdict::Holds, true), "{report:?}");
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn without_last_reads_nothing_is_proved() {
+    fn a_history_without_final_reads_is_inconclusive() {
         let report = report(1, vec![operation(0, false, put("a"))]);
         assert_eq!((report.verdict, report.ok), (Verdict::Unchecked, false));
     }

@@ -18,12 +18,12 @@ use cribwork_checker::{History, acknowledged, append};
 use cribwork_client::{Client, TransactionOptions};
 use cribwork_types::{Runtime, Timestamp};
 
-use self::worker::{Reading, Scribe};
+use self::worker::{AppendWorker, FinalRead};
 use crate::drive::drive;
-use crate::history::recorder::read_finally;
+use crate::history::recorder::final_reads;
 use crate::history::report::{HistoryReport, checker_options, clock_zero_unix_ms, history_of};
 use crate::keyspace::{KeySpace, spread_evenly};
-use crate::options::within;
+use crate::options::check_bounds;
 use crate::setup::{prepare, run_number};
 use crate::zipfian::Zipfian;
 use crate::{CommonOptions, WorkloadError};
@@ -61,16 +61,16 @@ struct Lists {
     keys: u32,
     /// Chooses a list.
     zipfian: Zipfian,
-    terms: TransactionOptions,
+    txn_options: TransactionOptions,
     /// For each list, the number of steps that all workers have started on it.
-    begun: Vec<AtomicU32>,
+    started: Vec<AtomicU32>,
 }
 
 impl Lists {
     /// `keys` must not be zero.
-    fn new(space: KeySpace, run: Timestamp, keys: u32, terms: TransactionOptions) -> Self {
-        let begun = (0..keys).map(|_| AtomicU32::new(0)).collect();
-        Self { space, run, keys, zipfian: Zipfian::new(keys), terms, begun }
+    fn new(space: KeySpace, run: Timestamp, keys: u32, txn_options: TransactionOptions) -> Self {
+        let started = (0..keys).map(|_| AtomicU32::new(0)).collect();
+        Self { space, run, keys, zipfian: Zipfian::new(keys), txn_options, started }
     }
 
     fn key(&self, list: u32, generation: u32) -> Bytes {
@@ -87,15 +87,15 @@ impl Lists {
 
     /// Counts a new step on a list and returns the key of its current generation.
     fn begin(&self, list: u32) -> Bytes {
-        let steps = self.begun[list as usize].fetch_add(1, Ordering::Relaxed);
+        let steps = self.started[list as usize].fetch_add(1, Ordering::Relaxed);
         self.key(list, steps / GENERATION_LENGTH)
     }
 
     /// Every list that may have been written.
     fn all(&self) -> Vec<Bytes> {
-        let lists = (0..self.keys).zip(&self.begun);
-        let keys = lists.flat_map(|(list, begun)| {
-            let last = begun.load(Ordering::Relaxed) / GENERATION_LENGTH;
+        let lists = (0..self.keys).zip(&self.started);
+        let keys = lists.flat_map(|(list, started)| {
+            let last = started.load(Ordering::Relaxed) / GENERATION_LENGTH;
             (0..=last).map(move |generation| self.key(list, generation))
         });
         keys.collect()
@@ -112,30 +112,31 @@ pub async fn run_append(
     options: &AppendOptions,
 ) -> Result<(HistoryReport, History), WorkloadError> {
     options.common.check()?;
-    within("keys", options.keys, 1, KEYS_MAX)?;
+    check_bounds("keys", options.keys, 1, KEYS_MAX)?;
     let space = KeySpace::new(TAG, options.common.ranges);
     prepare(client, runtime, &space).await?;
     let run = run_number(client, runtime).await?;
-    let terms = options.transaction;
-    let lists = Arc::new(Lists::new(space, run, options.keys, terms));
+    let txn_options = options.transaction;
+    let lists = Arc::new(Lists::new(space, run, options.keys, txn_options));
     let seed = options.common.seed.unwrap_or_else(|| runtime.random_u64());
     tracing::info!(seed, %run, "starting the append workload");
     let clock_zero = clock_zero_unix_ms(runtime);
 
-    let scribes = (0..options.common.workers)
-        .map(|worker| Scribe::new(client, runtime, &lists, worker, seed))
+    let workers = (0..options.common.workers)
+        .map(|worker| AppendWorker::new(client, runtime, &lists, worker, seed))
         .collect();
-    let (scribes, summary) = drive(NAME, runtime, &options.common, space.slots(), scribes).await?;
-    let mut operations: Vec<_> = scribes.into_iter().flat_map(Scribe::into_record).collect();
+    let (workers, summary) = drive(NAME, runtime, &options.common, space.slots(), workers).await?;
+    let mut operations: Vec<_> = workers.into_iter().flat_map(AppendWorker::into_record).collect();
     tracing::info!(operations = operations.len(), "load finished; reading every list");
-    let reads = lists.all().into_iter().map(Reading);
-    operations.extend(read_finally(client, runtime, terms, options.common.workers, reads).await);
+    let reads = lists.all().into_iter().map(FinalRead);
+    operations
+        .extend(final_reads(client, runtime, txn_options, options.common.workers, reads).await);
     let history = history_of(operations)?;
 
     let checks = checker_options(&history);
     let verdicts = vec![append(&history, &checks), acknowledged(&history, &checks)];
     let report = HistoryReport::new(summary, clock_zero, &history, verdicts);
-    Ok((HistoryReport { terms: Some(terms.into()), ..report }, history))
+    Ok((HistoryReport { terms: Some(txn_options.into()), ..report }, history))
 }
 
 #[cfg(test)]
@@ -145,10 +146,10 @@ mod tests {
     #[test]
     fn generations_follow_each_other_and_all_are_read() {
         let lists = Lists::new(KeySpace::new(TAG, 4), Timestamp(9), 2, Default::default());
-        let begun: Vec<_> = (0..=GENERATION_LENGTH).map(|_| lists.begin(1)).collect();
+        let started: Vec<_> = (0..=GENERATION_LENGTH).map(|_| lists.begin(1)).collect();
         let length = GENERATION_LENGTH as usize;
-        assert_eq!((&begun[0], &begun[length - 1]), (&lists.key(1, 0), &lists.key(1, 0)));
-        assert_eq!(begun[length], lists.key(1, 1), "the hot list starts a new generation");
+        assert_eq!((&started[0], &started[length - 1]), (&lists.key(1, 0), &lists.key(1, 0)));
+        assert_eq!(started[length], lists.key(1, 1), "the hot list starts a new generation");
         assert_eq!(lists.all(), [lists.key(0, 0), lists.key(1, 0), lists.key(1, 1)]);
         assert_eq!((lists.slot(0), lists.slot(1)), (0, 2));
     }

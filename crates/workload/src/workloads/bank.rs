@@ -26,10 +26,10 @@ use futures::{StreamExt, TryStreamExt, stream};
 use self::audit::{SnapshotTotals, audit, watch_totals};
 use self::ledger::{Ledger, OPENING_BALANCE};
 pub use self::report::BankReport;
-use self::worker::Teller;
+use self::worker::TransferWorker;
 use crate::drive::drive;
 use crate::keyspace::KeySpace;
-use crate::options::{OPERATION_LIMIT, within};
+use crate::options::{OPERATION_TIMEOUT, check_bounds};
 use crate::retry::retry;
 use crate::setup::{prepare, run_number};
 use crate::{CommonOptions, WorkloadError};
@@ -38,7 +38,7 @@ const NAME: &str = "bank";
 const TAG: [u8; 4] = *b"bank";
 const ACCOUNTS_MAX: u32 = 1_000_000;
 /// Number of accounts created per transaction.
-const OPENED_AT_ONCE: u32 = 256;
+const OPEN_BATCH: u32 = 256;
 /// Number of concurrent transactions while accounts are created.
 const OPENING_CONCURRENCY: usize = 4;
 
@@ -74,7 +74,7 @@ pub async fn run_bank(
     options: &BankOptions,
 ) -> Result<BankReport, WorkloadError> {
     options.common.check()?;
-    within("accounts", options.accounts, 2, ACCOUNTS_MAX)?;
+    check_bounds("accounts", options.accounts, 2, ACCOUNTS_MAX)?;
     let space = KeySpace::new(TAG, options.common.ranges);
     prepare(client, runtime, &space).await?;
     let run = run_number(client, runtime).await?;
@@ -83,11 +83,11 @@ pub async fn run_bank(
 
     let seed = options.common.seed.unwrap_or_else(|| runtime.random_u64());
     tracing::info!(seed, %run, "starting the bank workload");
-    let tellers = (0..options.common.workers)
-        .map(|worker| Teller::new(client, runtime, &ledger, options, (seed, worker)));
+    let workers = (0..options.common.workers)
+        .map(|worker| TransferWorker::new(client, runtime, &ledger, options, (seed, worker)));
     let mut totals = SnapshotTotals::default();
-    let (tellers, summary) = {
-        let load = pin!(drive(NAME, runtime, &options.common, space.slots(), tellers.collect()));
+    let (workers, summary) = {
+        let load = pin!(drive(NAME, runtime, &options.common, space.slots(), workers.collect()));
         let watch = pin!(watch_totals(client, runtime, &ledger, &mut totals));
         match select(load, watch).await {
             Either::Left((outcome, _)) => outcome?,
@@ -95,7 +95,7 @@ pub async fn run_bank(
         }
     };
     tracing::info!(snapshots = totals.read, "load finished; checking the ledger");
-    let records: Vec<_> = tellers.into_iter().map(Teller::into_record).collect();
+    let records: Vec<_> = workers.into_iter().map(TransferWorker::into_record).collect();
     let findings = audit(client, runtime, &ledger, &records, options.receipts).await;
     let terms = options.transaction.into();
     Ok(BankReport::new(summary, terms, &ledger, &records, totals, findings))
@@ -106,8 +106,8 @@ async fn open_accounts(
     runtime: &Arc<dyn Runtime>,
     ledger: &Ledger,
 ) -> Result<(), WorkloadError> {
-    let deadline = runtime.now() + 6 * OPERATION_LIMIT;
-    let firsts = (0..ledger.accounts()).step_by(OPENED_AT_ONCE as usize);
+    let deadline = runtime.now() + 6 * OPERATION_TIMEOUT;
+    let firsts = (0..ledger.accounts()).step_by(OPEN_BATCH as usize);
     stream::iter(firsts)
         .map(|first| retry(runtime, deadline, move || open_some(client, ledger, first)))
         .buffer_unordered(OPENING_CONCURRENCY)
@@ -118,7 +118,7 @@ async fn open_accounts(
 
 /// Creates one batch of accounts. Idempotent until the load starts.
 async fn open_some(client: &Client, ledger: &Ledger, first: u32) -> Result<(), ClientError> {
-    let last = (first + OPENED_AT_ONCE).min(ledger.accounts());
+    let last = (first + OPEN_BATCH).min(ledger.accounts());
     let opened = client
         .transact(TransactOptions::default(), |transaction| async move {
             for account in first..last {

@@ -18,10 +18,10 @@ use cribwork_types::{KeyRange, Runtime};
 use serde::Serialize;
 
 pub(crate) use self::worker::Mix;
-use self::worker::{Hand, preload};
+use self::worker::{KvWorker, preload};
 use crate::drive::drive;
 use crate::keyspace::{KeySpace, scramble};
-use crate::options::within;
+use crate::options::check_bounds;
 use crate::setup::prepare;
 use crate::zipfian::Zipfian;
 use crate::{CommonOptions, Summary, WorkloadError};
@@ -91,10 +91,10 @@ impl Default for KvOptions {
 impl KvOptions {
     fn check(&self) -> Result<(), WorkloadError> {
         self.common.check()?;
-        within("read percent", self.read_percent, 0, 100)?;
-        within("key size", self.key_bytes, KEY_BYTES_MIN, KEY_BYTES_MAX as u32)?;
-        within("value size", self.value_bytes, 0, VALUE_BYTES_MAX as u32)?;
-        within("keys", self.keys, 1, KEYS_MAX)
+        check_bounds("read percent", self.read_percent, 0, 100)?;
+        check_bounds("key size", self.key_bytes, KEY_BYTES_MIN, KEY_BYTES_MAX as u32)?;
+        check_bounds("value size", self.value_bytes, 0, VALUE_BYTES_MAX as u32)?;
+        check_bounds("keys", self.keys, 1, KEYS_MAX)
     }
 }
 
@@ -160,7 +160,7 @@ pub async fn run_kv(
     options: &KvOptions,
 ) -> Result<KvReport, WorkloadError> {
     let mix = Mix { reads: options.read_percent, ..Mix::default() };
-    let summary = load_table(client, runtime, options, (NAME, TAG), mix).await?;
+    let summary = run_mix(client, runtime, options, (NAME, TAG), mix).await?;
     Ok(KvReport { summary })
 }
 
@@ -168,7 +168,7 @@ pub async fn run_kv(
 ///
 /// # Errors
 /// [`WorkloadError`] if the workload could not run.
-pub(crate) async fn load_table(
+pub(crate) async fn run_mix(
     client: &Client,
     runtime: &Arc<dyn Runtime>,
     options: &KvOptions,
@@ -189,12 +189,12 @@ pub(crate) async fn load_table(
         Distribution::Uniform => None,
         Distribution::Zipfian | Distribution::Latest => Some(Arc::new(Zipfian::new(options.keys))),
     };
-    let hands = (0..options.common.workers)
+    let workers = (0..options.common.workers)
         .map(|worker| {
-            Hand::new(client, runtime, &table, (options, mix), zipfian.clone(), (seed, worker))
+            KvWorker::new(client, runtime, &table, (options, mix), zipfian.clone(), (seed, worker))
         })
         .collect();
-    let (_, summary) = drive(name, runtime, &options.common, space.slots(), hands).await?;
+    let (_, summary) = drive(name, runtime, &options.common, space.slots(), workers).await?;
     Ok(summary)
 }
 
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn options_that_cannot_be_right() {
+    fn invalid_options_are_rejected() {
         let good = KvOptions::default();
         assert!(good.check().is_ok());
         assert!(KvOptions { read_percent: 101, ..good.clone() }.check().is_err());

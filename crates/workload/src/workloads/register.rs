@@ -20,13 +20,13 @@ use cribwork_client::Client;
 use cribwork_types::{Runtime, Timestamp};
 use futures::{StreamExt, stream};
 
-use self::worker::Clerk;
+use self::worker::RegisterWorker;
 use crate::drive::drive;
 use crate::history::report::{
     HistoryReport, checker_options, clock_zero_unix_ms, history_of, nanos,
 };
 use crate::keyspace::{KeySpace, spread_evenly};
-use crate::options::within;
+use crate::options::check_bounds;
 use crate::retry::retry;
 use crate::setup::{prepare, run_number};
 use crate::{CommonOptions, WorkloadError};
@@ -35,7 +35,7 @@ const NAME: &str = "register";
 const TAG: [u8; 4] = *b"wreg";
 const KEYS_MAX: u32 = 100_000;
 /// How long the final reads are retried. The cluster may only just have recovered from a fault.
-const FINAL_LIMIT: Duration = Duration::from_secs(60);
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(60);
 const FINAL_CONCURRENCY: usize = 8;
 
 /// Options of the register workload.
@@ -85,7 +85,7 @@ pub async fn run_register(
     options: &RegisterOptions,
 ) -> Result<(HistoryReport, History), WorkloadError> {
     options.common.check()?;
-    within("keys", options.keys, 1, KEYS_MAX)?;
+    check_bounds("keys", options.keys, 1, KEYS_MAX)?;
     let space = KeySpace::new(TAG, options.common.ranges);
     prepare(client, runtime, &space).await?;
     let run = run_number(client, runtime).await?;
@@ -94,13 +94,14 @@ pub async fn run_register(
     tracing::info!(seed, %run, "starting the register workload");
     let clock_zero = clock_zero_unix_ms(runtime);
 
-    let clerks = (0..options.common.workers)
-        .map(|worker| Clerk::new(client, runtime, registers, worker, seed))
+    let workers = (0..options.common.workers)
+        .map(|worker| RegisterWorker::new(client, runtime, registers, worker, seed))
         .collect();
-    let (clerks, summary) = drive(NAME, runtime, &options.common, space.slots(), clerks).await?;
-    let mut operations: Vec<Operation> = clerks.into_iter().flat_map(Clerk::into_record).collect();
+    let (workers, summary) = drive(NAME, runtime, &options.common, space.slots(), workers).await?;
+    let mut operations: Vec<Operation> =
+        workers.into_iter().flat_map(RegisterWorker::into_record).collect();
     tracing::info!(operations = operations.len(), "load finished; reading every key");
-    operations.extend(final_reads(client, runtime, &registers, options.common.workers).await);
+    operations.extend(read_all_keys(client, runtime, &registers, options.common.workers).await);
     let history = history_of(operations)?;
 
     let checks = checker_options(&history);
@@ -110,13 +111,13 @@ pub async fn run_register(
 }
 
 /// Reads every key. Each read is a separate process, numbered from `first_process`.
-async fn final_reads(
+async fn read_all_keys(
     client: &Client,
     runtime: &Arc<dyn Runtime>,
     registers: &Registers,
     first_process: u32,
 ) -> Vec<Operation> {
-    let deadline = runtime.now() + FINAL_LIMIT;
+    let deadline = runtime.now() + FINAL_READ_TIMEOUT;
     let reads = (0..registers.keys).map(|number| async move {
         let (raw, key) = (client.raw(), registers.key(number));
         let invoke = nanos(runtime.now());

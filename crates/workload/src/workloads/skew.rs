@@ -30,9 +30,9 @@ use cribwork_client::{Client, Isolation, TransactionOptions};
 use cribwork_types::{KeyRange, Runtime, Timestamp};
 
 use self::anomalies::find;
-use self::worker::{Visit, Visitor};
+use self::worker::{CaseTxn, SkewWorker};
 use crate::drive::drive;
-use crate::history::recorder::read_finally;
+use crate::history::recorder::final_reads;
 use crate::history::report::{HistoryReport, checker_options, clock_zero_unix_ms, history_of};
 use crate::keyspace::{KeySpace, scramble};
 use crate::setup::{prepare, run_number};
@@ -41,7 +41,7 @@ use crate::{CommonOptions, WorkloadError};
 const NAME: &str = "skew";
 const TAG: [u8; 4] = *b"wskw";
 /// Transactions per case. This exceeds the default number of workers, so that some start while others commit.
-const VISITS: u32 = 32;
+const TXNS_PER_CASE: u32 = 32;
 /// Length of the case and item numbers at the end of a key.
 const ITEM_BYTES: usize = 8;
 
@@ -57,62 +57,62 @@ pub struct SkewOptions {
 /// The anomaly that a case provokes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    Pair,
-    Statement,
-    Room,
+    WriteSkew,
+    ReadOnlyAnomaly,
+    Phantom,
 }
 
 impl Kind {
-    fn of(place: u32) -> Self {
-        [Kind::Pair, Kind::Statement, Kind::Room][place as usize % 3]
+    fn of(case: u32) -> Self {
+        [Kind::WriteSkew, Kind::ReadOnlyAnomaly, Kind::Phantom][case as usize % 3]
     }
 }
 
 /// The cases of one run.
 #[derive(Debug)]
-struct Places {
+struct Cases {
     space: KeySpace,
     run: Timestamp,
     /// Number of transactions that all workers have started.
-    begun: AtomicU64,
+    started: AtomicU64,
 }
 
-impl Places {
-    fn spread(place: u32, item: u32) -> u32 {
-        let first = (scramble(u64::from(place)) >> 32) as u32;
-        match Kind::of(place) {
-            Kind::Pair | Kind::Statement => first ^ (item << 31),
-            Kind::Room => first,
+impl Cases {
+    fn spread(case: u32, item: u32) -> u32 {
+        let first = (scramble(u64::from(case)) >> 32) as u32;
+        match Kind::of(case) {
+            Kind::WriteSkew | Kind::ReadOnlyAnomaly => first ^ (item << 31),
+            Kind::Phantom => first,
         }
     }
 
-    fn slot(&self, place: u32, item: u32) -> usize {
-        self.space.slot(Self::spread(place, item))
+    fn slot(&self, case: u32, item: u32) -> usize {
+        self.space.slot(Self::spread(case, item))
     }
 
-    fn key(&self, place: u32, item: u32) -> Bytes {
-        let mut key = self.space.prefix(Self::spread(place, item), 16);
+    fn key(&self, case: u32, item: u32) -> Bytes {
+        let mut key = self.space.prefix(Self::spread(case, item), 16);
         key.extend_from_slice(&self.run.0.to_be_bytes());
-        key.extend_from_slice(&place.to_be_bytes());
+        key.extend_from_slice(&case.to_be_bytes());
         key.extend_from_slice(&item.to_be_bytes());
         key.into()
     }
 
     /// The span of a phantom case.
-    fn span(&self, place: u32) -> KeyRange {
-        KeyRange { start: self.key(place, 0), end: self.key(place, u32::MAX) }
+    fn span(&self, case: u32) -> KeyRange {
+        KeyRange { start: self.key(case, 0), end: self.key(case, u32::MAX) }
     }
 
     /// Assigns a new transaction its case, and its number within that case.
     fn begin(&self) -> (u32, u32) {
-        let visits = self.begun.fetch_add(1, Ordering::Relaxed);
-        let count = u64::from(VISITS);
-        ((visits / count) as u32, (visits % count) as u32)
+        let txns = self.started.fetch_add(1, Ordering::Relaxed);
+        let count = u64::from(TXNS_PER_CASE);
+        ((txns / count) as u32, (txns % count) as u32)
     }
 
     /// Number of cases started so far.
     fn count(&self) -> u32 {
-        self.begun.load(Ordering::Relaxed).div_ceil(u64::from(VISITS)) as u32
+        self.started.load(Ordering::Relaxed).div_ceil(u64::from(TXNS_PER_CASE)) as u32
     }
 }
 
@@ -136,65 +136,66 @@ pub async fn run_skew(
     let space = KeySpace::new(TAG, options.common.ranges);
     prepare(client, runtime, &space).await?;
     let run = run_number(client, runtime).await?;
-    let places = Arc::new(Places { space, run, begun: AtomicU64::new(0) });
+    let cases = Arc::new(Cases { space, run, started: AtomicU64::new(0) });
     let seed = options.common.seed.unwrap_or_else(|| runtime.random_u64());
     tracing::info!(seed, %run, "starting the skew workload");
     let clock_zero = clock_zero_unix_ms(runtime);
 
-    let (terms, workers) = (options.transaction, options.common.workers);
-    let visitors = (0..workers)
-        .map(|worker| Visitor::new(client, runtime, &places, terms, (seed, worker)))
+    let (txn_options, workers) = (options.transaction, options.common.workers);
+    let skew_workers = (0..workers)
+        .map(|worker| SkewWorker::new(client, runtime, &cases, txn_options, (seed, worker)))
         .collect();
-    let driven = drive(NAME, runtime, &options.common, space.slots(), visitors).await?;
-    let (visitors, summary) = driven;
-    let mut operations: Vec<_> = visitors.into_iter().flat_map(Visitor::into_record).collect();
+    let driven = drive(NAME, runtime, &options.common, space.slots(), skew_workers).await?;
+    let (skew_workers, summary) = driven;
+    let mut operations: Vec<_> =
+        skew_workers.into_iter().flat_map(SkewWorker::into_record).collect();
     tracing::info!(operations = operations.len(), "load finished; reading every case");
-    let reads = (0..places.count()).map(|place| Visit::last(&places, terms, place));
-    operations.extend(read_finally(client, runtime, terms, workers, reads).await);
+    let reads = (0..cases.count()).map(|case| CaseTxn::last(&cases, txn_options, case));
+    operations.extend(final_reads(client, runtime, txn_options, workers, reads).await);
     let history = history_of(operations)?;
 
     let checks = checker_options(&history);
     let found = find(&history);
     let anomalies = Some(found.count());
     let mut verdicts = vec![long_fork(&history, &checks), acknowledged(&history, &checks)];
-    if terms.isolation == Isolation::Serializable {
+    if txn_options.isolation == Isolation::Serializable {
         verdicts.push(found.into_verdict());
     }
     let report = HistoryReport::new(summary, clock_zero, &history, verdicts);
-    Ok((HistoryReport { terms: Some(terms.into()), anomalies, ..report }, history))
+    Ok((HistoryReport { terms: Some(txn_options.into()), anomalies, ..report }, history))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn places() -> Places {
-        Places { space: KeySpace::new(TAG, 4), run: Timestamp(9), begun: AtomicU64::new(0) }
+    fn cases() -> Cases {
+        Cases { space: KeySpace::new(TAG, 4), run: Timestamp(9), started: AtomicU64::new(0) }
     }
 
     #[test]
-    fn workers_go_from_place_to_place() {
-        let places = places();
-        let visits: Vec<_> = (0..=VISITS).map(|_| places.begin()).collect();
-        assert_eq!((visits[0], visits[31], visits[32]), ((0, 0), (0, 31), (1, 0)));
-        assert_eq!(places.count(), 2);
+    fn workers_move_from_case_to_case() {
+        let cases = cases();
+        let txns: Vec<_> = (0..=TXNS_PER_CASE).map(|_| cases.begin()).collect();
+        assert_eq!((txns[0], txns[31], txns[32]), ((0, 0), (0, 31), (1, 0)));
+        assert_eq!(cases.count(), 2);
     }
 
     #[test]
-    fn keys_tell_their_place_and_lie_where_they_should() {
-        let places = places();
-        let bounds = places.space.split_keys();
-        for place in 0..30 {
-            let items = if Kind::of(place) == Kind::Room { VISITS } else { 2 };
+    fn keys_encode_their_case_and_lie_in_their_slots() {
+        let cases = cases();
+        let bounds = cases.space.split_keys();
+        for case in 0..30 {
+            let items = if Kind::of(case) == Kind::Phantom { TXNS_PER_CASE } else { 2 };
             for item in 0..items {
-                let (key, slot) = (places.key(place, item), places.slot(place, item));
-                assert_eq!(item_of(&key), Some((place, item)));
+                let (key, slot) = (cases.key(case, item), cases.slot(case, item));
+                assert_eq!(item_of(&key), Some((case, item)));
                 assert!(bounds[slot] <= key && bounds.get(slot + 1).is_none_or(|next| *next > key));
-                assert!(places.span(place).contains(&key) || items == 2);
+                assert!(cases.span(case).contains(&key) || items == 2);
             }
-            let apart = places.slot(place, 0) != places.slot(place, 1);
+            let apart = cases.slot(case, 0) != cases.slot(case, 1);
             assert_eq!(apart, items == 2);
-            assert!(items == 2 || !places.span(place).contains(&places.key(place + 3, 0)));
+            assert!(items == 2 || !cases.span(case).contains(&cases.key(case + 3, 0)));
         }
         assert_eq!(item_of(b"short"), None);
     }

@@ -9,7 +9,7 @@ use cribwork_client::Client;
 use cribwork_types::Runtime;
 use serde::Serialize;
 
-use super::kv::{Mix, load_table};
+use super::kv::{Mix, run_mix};
 use crate::{Api, CommonOptions, Distribution, KvOptions, Summary, WorkloadError};
 
 const NAME: &str = "ycsb";
@@ -35,7 +35,7 @@ pub enum CoreWorkload {
 
 impl CoreWorkload {
     fn mix(self) -> Mix {
-        let (reads, inserts, scans, changes) = match self {
+        let (reads, inserts, scans, read_modify_writes) = match self {
             CoreWorkload::A => (50, 0, 0, 0),
             CoreWorkload::B => (95, 0, 0, 0),
             CoreWorkload::C => (100, 0, 0, 0),
@@ -43,7 +43,7 @@ impl CoreWorkload {
             CoreWorkload::E => (0, 5, 95, 0),
             CoreWorkload::F => (50, 0, 0, 50),
         };
-        Mix { reads, inserts, scans, changes }
+        Mix { reads, inserts, scans, read_modify_writes }
     }
 
     fn distribution(self) -> Distribution {
@@ -99,7 +99,7 @@ pub async fn run_ycsb(
     let YcsbOptions { common, workload, api, value_bytes, keys } = options.clone();
     let distribution = workload.distribution();
     let table = KvOptions { common, api, value_bytes, keys, distribution, ..KvOptions::default() };
-    let summary = load_table(client, runtime, &table, (NAME, TAG), workload.mix()).await?;
+    let summary = run_mix(client, runtime, &table, (NAME, TAG), workload.mix()).await?;
     Ok(YcsbReport { summary, core_workload: workload })
 }
 
@@ -111,8 +111,8 @@ mod tests {
     fn mixes_are_those_of_the_paper() {
         use CoreWorkload::{A, B, C, D, E, F};
         let updates = [A, B, C, D, E, F].map(|workload| {
-            let Mix { reads, inserts, scans, changes } = workload.mix();
-            100 - reads - inserts - scans - changes
+            let Mix { reads, inserts, scans, read_modify_writes } = workload.mix();
+            100 - reads - inserts - scans - read_modify_writes
         });
         assert_eq!(updates, [50, 5, 0, 0, 0, 0]);
     }

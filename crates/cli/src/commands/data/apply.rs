@@ -35,26 +35,26 @@ enum Operation {
 }
 
 /// A key and its value, if it has one.
-type Found = (Bytes, Option<Bytes>);
+type KeyValue = (Bytes, Option<Bytes>);
 
 #[derive(Serialize)]
 struct Applied {
     acknowledged: bool,
     commit_ts: u64,
-    reads: Vec<Got>,
+    reads: Vec<ReadResult>,
 }
 
 /// The result of a `get`. The text fields are null if they are not UTF-8; `value_hex` is null if the key is absent.
 #[derive(Serialize)]
-struct Got {
+struct ReadResult {
     key: Option<String>,
     value: Option<String>,
     key_hex: String,
     value_hex: Option<String>,
 }
 
-impl Got {
-    fn new((key, value): &Found) -> Self {
+impl ReadResult {
+    fn new((key, value): &KeyValue) -> Self {
         let utf8 = |bytes: &Bytes| std::str::from_utf8(bytes).ok().map(str::to_owned);
         Self {
             key: utf8(key),
@@ -88,7 +88,7 @@ pub(super) async fn apply(context: &Context, apply: Apply) -> Result<(), Failure
         if done.value.is_empty() && context.global.output == Format::Table {
             return Ok(());
         }
-        let reads = done.value.iter().map(Got::new).collect();
+        let reads = done.value.iter().map(ReadResult::new).collect();
         let applied = Applied { acknowledged: true, commit_ts: done.commit_ts.get(), reads };
         let show = |value: &Bytes| if apply.hex { hex::encode(value) } else { text(value) };
         print(context.global.output, &applied, |_| {
@@ -108,7 +108,7 @@ async fn run(
     transaction: Transaction,
     operations: &[Operation],
     failed: &std::cell::Cell<Option<Failure>>,
-) -> Result<Vec<Found>, ClientError> {
+) -> Result<Vec<KeyValue>, ClientError> {
     let (mut reads, mut bytes) = (Vec::new(), 0);
     for operation in operations {
         match operation {

@@ -73,8 +73,8 @@ async fn read_txn(
     span: KeyRange,
     pages: mpsc::Sender<Vec<Row>>,
 ) -> Result<(), ClientError> {
-    let kept = client.keep_versions(client.timestamp().await?, Duration::MAX).await?;
-    let mut walk = client.snapshot(kept.ts()).walk(span);
+    let safe_point = client.keep_versions(client.timestamp().await?, Duration::MAX).await?;
+    let mut walk = client.snapshot(safe_point.ts()).walk(span);
     while let Some(page) = walk.next().await? {
         let rows = page.into_iter().map(|(key, value)| Row { key, value, ..Row::default() });
         if pages.send(rows.collect()).await.is_err() {
@@ -82,7 +82,7 @@ async fn read_txn(
         }
     }
     // The cluster allows a limited number of service safe points, and would keep this one for another minute.
-    kept.release().await;
+    safe_point.release().await;
     Ok(())
 }
 

@@ -116,8 +116,8 @@ impl<R: Read> Lines<R> {
         loop {
             self.line.clear();
             self.number += 1;
-            let most = self.limit + FRAME_BYTES;
-            let read = (&mut self.reader).take(most as u64).read_until(b'\n', &mut self.line);
+            let max = self.limit + FRAME_BYTES;
+            let read = (&mut self.reader).take(max as u64).read_until(b'\n', &mut self.line);
             let read = read.map_err(|error| format!("read failed: {error}"))?;
             if read == 0 {
                 return Ok(None);
@@ -125,9 +125,9 @@ impl<R: Read> Lines<R> {
             if self.line.starts_with(b"\xFF\xFE") || self.line.starts_with(b"\xFE\xFF") {
                 return Err("the text is UTF-16; save it as UTF-8".to_owned());
             }
-            let is_cut = read == most && !self.line.ends_with(b"\n");
+            let is_truncated = read == max && !self.line.ends_with(b"\n");
             let length = content(&self.line).len();
-            if is_cut || length > self.limit {
+            if is_truncated || length > self.limit {
                 return Err(format!("longer than the limit of {} bytes", self.limit));
             }
             if length > 0 {

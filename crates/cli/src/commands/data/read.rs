@@ -19,7 +19,7 @@ use crate::output::{self, escaped, escaped_lines, line, note, print, print_field
 /// The default of `--limit`.
 const LIMIT: u32 = 100;
 /// Delay before `locate` retries while the key's range is being split.
-const SPLIT_PAUSE: Duration = Duration::from_millis(50);
+const SPLIT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A row of `scan --keys-only`.
 #[derive(Serialize)]
@@ -40,12 +40,12 @@ struct Ttl {
 }
 
 /// A paged scan over either API.
-enum Walk {
+enum Scanner {
     Raw(RawWalk),
     Txn(RowsWalk),
 }
 
-impl Walk {
+impl Scanner {
     async fn new(
         client: &Client,
         api: Api,
@@ -58,20 +58,20 @@ impl Walk {
             Api::Raw(family) => {
                 let raw = raw(client, family);
                 let walk = if listing.reverse { raw.reverse_walk(span) } else { raw.walk(span) };
-                Walk::Raw(if keys_only { walk.keys_only() } else { walk }.page_rows(rows))
+                Scanner::Raw(if keys_only { walk.keys_only() } else { walk }.page_rows(rows))
             }
             Api::Txn => {
                 let now = client.snapshot(client.timestamp().await?);
                 let walk = if listing.reverse { now.reverse_walk(span) } else { now.walk(span) };
-                Walk::Txn(if keys_only { walk.keys_only() } else { walk }.page_rows(rows))
+                Scanner::Txn(if keys_only { walk.keys_only() } else { walk }.page_rows(rows))
             }
         })
     }
 
     async fn next(&mut self) -> Result<Option<Vec<KvPair>>, ClientError> {
         match self {
-            Walk::Raw(walk) => walk.next().await,
-            Walk::Txn(walk) => walk.next().await,
+            Scanner::Raw(walk) => walk.next().await,
+            Scanner::Txn(walk) => walk.next().await,
         }
     }
 }
@@ -121,7 +121,7 @@ pub(super) async fn scan(
 ) -> Result<(), Failure> {
     let kind = if listing.count { Kind::BulkRead } else { Kind::Read };
     within(context, kind, async {
-        let mut walk = Walk::new(&context.connect().await?, api, span, listing).await?;
+        let mut walk = Scanner::new(&context.connect().await?, api, span, listing).await?;
         if listing.count {
             return count(context, walk).await;
         }
@@ -147,7 +147,7 @@ pub(super) async fn scan(
     .await
 }
 
-async fn count(context: &Context, mut walk: Walk) -> Result<(), Failure> {
+async fn count(context: &Context, mut walk: Scanner) -> Result<(), Failure> {
     let mut count = 0;
     while let Some(page) = walk.next().await? {
         count += page.len() as u64;
@@ -195,7 +195,7 @@ pub(super) async fn locate(context: &Context, api: Api, key: Bytes) -> Result<()
                 let range = Range::from(range);
                 return print(context.global.output, &range, |range| ranges_table([range]));
             }
-            context.runtime.sleep(SPLIT_PAUSE).await;
+            context.runtime.sleep(SPLIT_RETRY_DELAY).await;
         }
     })
     .await

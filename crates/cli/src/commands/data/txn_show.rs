@@ -27,7 +27,7 @@ enum State {
 }
 
 #[derive(Debug, Serialize)]
-struct Locked {
+struct LockRow {
     /// Null if it is not UTF-8.
     key: Option<String>,
     key_hex: String,
@@ -43,7 +43,7 @@ struct Locked {
 }
 
 #[derive(Debug, Serialize)]
-struct Ended {
+struct RecordRow {
     key: Option<String>,
     key_hex: String,
     range: u64,
@@ -62,13 +62,13 @@ struct Report {
     locked: u64,
     committed: u64,
     rolled_back: u64,
-    locks: Vec<Locked>,
-    records: Vec<Ended>,
+    locks: Vec<LockRow>,
+    records: Vec<RecordRow>,
 }
 
 /// The scan results: counts of all locks and records, and up to `limit` of each.
 #[derive(Debug, Default)]
-struct Found {
+struct TxnScan {
     limit: usize,
     locks: Vec<(RangeId, LockInfo)>,
     records: Vec<(RangeId, Trace)>,
@@ -86,8 +86,8 @@ struct Found {
     ttl_ms: u64,
 }
 
-impl Found {
-    fn take(&mut self, part: Traces) {
+impl TxnScan {
+    fn add(&mut self, part: Traces) {
         for lock in part.locks {
             self.locked += 1;
             self.in_async_commit += u64::from(lock.use_async_commit);
@@ -123,7 +123,7 @@ impl Found {
     }
 
     /// Returns the status and a description. `now` must be a timestamp from after the scan.
-    fn judge(&self, ts: Timestamp, now: Timestamp, safe_point: Timestamp) -> (State, String) {
+    fn status(&self, ts: Timestamp, now: Timestamp, safe_point: Timestamp) -> (State, String) {
         let rest = match self.locked {
             0 => String::new(),
             count => format!("; {count} of its keys stay locked until they are next accessed"),
@@ -165,13 +165,13 @@ impl Found {
     }
 
     fn report(self, ts: Timestamp, now: Timestamp, safe_point: Timestamp) -> Report {
-        let (state, verdict) = self.judge(ts, now, safe_point);
+        let (state, verdict) = self.status(ts, now, safe_point);
         let commit_ts = match self.committed {
             0 => self.committed_by_locks(),
             _ => Some(self.commit_ts),
         };
         let now_ms = now.physical_ms();
-        let lock = |(range, lock): (RangeId, LockInfo)| Locked {
+        let lock = |(range, lock): (RangeId, LockInfo)| LockRow {
             key: text(&lock.key),
             key_hex: hex(&lock.key),
             range: range.get(),
@@ -183,7 +183,7 @@ impl Found {
             async_commit: lock.use_async_commit,
             secondaries_hex: lock.secondaries.iter().map(|key| hex(key)).collect(),
         };
-        let record = |(range, record): (RangeId, Trace)| Ended {
+        let record = |(range, record): (RangeId, Trace)| RecordRow {
             key: text(&record.key),
             key_hex: hex(&record.key),
             range: range.get(),
@@ -240,7 +240,7 @@ impl Report {
                 table(["LOCKED KEY", "RANGE", "KIND", "TTL LEFT", "MIN COMMIT TS", "PRIMARY"]);
             for lock in &self.locks {
                 let primary = match (lock.primary_hex == lock.key_hex, lock.async_commit) {
-                    (true, true) => format!("this ({} secondaries)", lock.secondaries_hex.len()),
+                    (true, true) => format!("this (secondaries: {})", lock.secondaries_hex.len()),
                     (true, false) => "this".to_owned(),
                     (false, _) => format!("0x{}", lock.primary_hex),
                 };
@@ -271,11 +271,11 @@ impl Report {
     }
 }
 
-pub(crate) async fn show(context: &Context, asked: Show) -> Result<(), Failure> {
+pub(crate) async fn show(context: &Context, args: Show) -> Result<(), Failure> {
     let client = context.connect().await?;
-    let ts = Timestamp(asked.ts);
-    let mut found = Found { limit: asked.limit, ..Found::default() };
-    match asked.key {
+    let ts = Timestamp(args.ts);
+    let mut found = TxnScan { limit: args.limit, ..TxnScan::default() };
+    match args.key {
         None => find_all(context, &client, ts, &mut found).await?,
         Some(key) => {
             find_on(&client, ts, &key, &mut found).await?;
@@ -296,12 +296,12 @@ async fn find_on(
     client: &Client,
     ts: Timestamp,
     key: &Bytes,
-    found: &mut Found,
+    found: &mut TxnScan,
 ) -> Result<(), Failure> {
     let next = [&key[..], &[0]].concat();
     let mut walk = client.traces(ts, &KeyRange::new(key.clone(), next));
     while let Some(part) = walk.next().await? {
-        found.take(part);
+        found.add(part);
     }
     Ok(())
 }
@@ -310,7 +310,7 @@ async fn find_all(
     context: &Context,
     client: &Client,
     ts: Timestamp,
-    found: &mut Found,
+    found: &mut TxnScan,
 ) -> Result<(), Failure> {
     let ranges = context.admin().status().await?.ranges;
     let bar = ProgressBar::new(ranges).with_style(
@@ -322,7 +322,7 @@ async fn find_all(
         if last.replace(part.range) != Some(part.range) {
             bar.inc(1);
         }
-        found.take(part);
+        found.add(part);
     }
     bar.finish_and_clear();
     Ok(())
@@ -350,15 +350,15 @@ mod tests {
         Trace { key: key.into(), op: op.into(), commit_ts: commit_ts.get() }
     }
 
-    fn found(locks: Vec<LockInfo>, records: Vec<Trace>) -> Found {
-        let mut found = Found { limit: 1, ..Found::default() };
-        found.take(Traces { range: RangeId(7), locks, records });
+    fn found(locks: Vec<LockInfo>, records: Vec<Trace>) -> TxnScan {
+        let mut found = TxnScan { limit: 1, ..TxnScan::default() };
+        found.add(Traces { range: RangeId(7), locks, records });
         found
     }
 
     #[test]
     fn verdicts() {
-        let at = |now_ms, found: Found| {
+        let at = |now_ms, found: TxnScan| {
             let report = found.report(START, Timestamp::new(now_ms, 0), Timestamp::new(500, 0));
             (report.state, report.commit_ts, report.verdict)
         };
@@ -371,15 +371,15 @@ mod tests {
         };
         let commit_ts = START.next();
         let put = record("a", Op::Put, commit_ts);
-        let gone = record("a", Op::Rollback, START);
+        let rollback = record("a", Op::Rollback, START);
         let plain = || lock("bb", |_| {});
-        let for_ever = |lock: &mut LockInfo| lock.lock_ttl = u64::MAX;
+        let never_expires = |lock: &mut LockInfo| lock.lock_ttl = u64::MAX;
         for (now_ms, locks, records, state, committed, words) in [
             (2_000, vec![plain()], vec![], State::Running, None, "for at least 2.0s"),
             (5_000, vec![plain()], vec![], State::Waiting, None, "expired 1.0s ago"),
-            (5_000, vec![lock("bb", for_ever)], vec![], State::Running, None, "running"),
+            (5_000, vec![lock("bb", never_expires)], vec![], State::Running, None, "running"),
             (5_000, vec![plain()], vec![put], State::Committed, Some(1), "1 of its keys"),
-            (2_000, vec![], vec![gone], State::RolledBack, None, "rolled back"),
+            (2_000, vec![], vec![rollback], State::RolledBack, None, "rolled back"),
             (
                 2_000,
                 vec![lock("a", in_async), lock("bb", in_async)],
@@ -398,7 +398,7 @@ mod tests {
             assert!(verdict.contains(words), "{verdict}");
         }
         let (now, safe_point) = (Timestamp::new(9_000, 0), Timestamp::new(1_000, 5));
-        let (state, verdict) = Found::default().judge(START, now, safe_point);
+        let (state, verdict) = TxnScan::default().status(START, now, safe_point);
         assert!(state == State::Unknown && verdict.contains("garbage"), "{verdict}");
     }
 

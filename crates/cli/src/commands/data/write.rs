@@ -55,12 +55,12 @@ pub(super) async fn delete(context: &Context, api: Api, target: Target) -> Resul
         Target::Span(span) => (span, false),
         Target::All => (KeyRange::all(), true),
     };
-    let mut has_begun = false;
+    let mut has_started = false;
     let outcome = within(context, Kind::BulkWrite, async {
         let client = context.connect().await?;
         match api {
             Api::Raw(cf) => {
-                has_begun = true;
+                has_started = true;
                 let one = [cf.unwrap_or_default()];
                 let families = if is_all && cf.is_none() { Family::value_variants() } else { &one };
                 for family in families {
@@ -72,11 +72,11 @@ pub(super) async fn delete(context: &Context, api: Api, target: Target) -> Resul
         }
     })
     .await;
-    outcome.map_err(|failure| if has_begun { partly_removed(failure) } else { failure })?;
+    outcome.map_err(|failure| if has_started { partly_deleted(failure) } else { failure })?;
     acknowledge(context)
 }
 
-fn partly_removed(failure: Failure) -> Failure {
+fn partly_deleted(failure: Failure) -> Failure {
     let message = format!("{}; the span may be partly deleted", failure.message);
     let hint = format!("{}; it is safe to run the command again", failure.hint);
     Failure { message, hint, ..failure }

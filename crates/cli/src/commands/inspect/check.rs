@@ -11,17 +11,17 @@ use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
 
 /// Time limit for a node's response. It is doubled for a second attempt if the first found no placement leader.
-pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between surveys.
-const PAUSE: Duration = Duration::from_millis(100);
+const SURVEY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to recheck problems that routine operations also cause briefly.
-const CONFIRM_FOR: Duration = Duration::from_secs(1);
+const RECHECK_PERIOD: Duration = Duration::from_secs(1);
 /// How long to wait for a placement leader election, unless `--timeout` is given.
-const ELECTION_WITHIN: Duration = Duration::from_secs(5);
+const ELECTION_WAIT: Duration = Duration::from_secs(5);
 
 /// What a command waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Patience {
+pub(super) enum WaitFor {
     /// Nothing; survey once.
     None,
     /// A placement leader, while an election may still succeed.
@@ -42,18 +42,18 @@ pub(super) struct Check {
 
 impl Check {
     /// Returns the last completed survey, within `--timeout`.
-    pub(super) async fn run(context: &Context, patience: Patience) -> Self {
+    pub(super) async fn run(context: &Context, wait_for: WaitFor) -> Self {
         let (runtime, timeout) = (&context.runtime, context.global.timeout());
         let (prober, endpoints) = (Prober::new(runtime.clone()), context.options().endpoints);
-        let begun = runtime.now();
-        let elapsed = || runtime.now().saturating_sub(begun);
-        let mut check = Self::new(prober.survey(&endpoints, ANSWER_LIMIT, timeout).await);
-        let mut limit = ANSWER_LIMIT;
+        let started = runtime.now();
+        let elapsed = || runtime.now().saturating_sub(started);
+        let mut check = Self::new(prober.survey(&endpoints, RESPONSE_TIMEOUT, timeout).await);
+        let mut limit = RESPONSE_TIMEOUT;
         loop {
-            let second_try = limit == ANSWER_LIMIT && check.may_be_slow_network();
-            let wait = check.worth_waiting(patience, context.global.timeout, timeout);
-            let is_patient = !matches!(patience, Patience::None | Patience::Health);
-            if elapsed() + PAUSE >= wait && !(second_try && is_patient) {
+            let second_try = limit == RESPONSE_TIMEOUT && check.may_be_slow_network();
+            let wait = check.retry_period(wait_for, context.global.timeout, timeout);
+            let may_wait = !matches!(wait_for, WaitFor::None | WaitFor::Health);
+            if elapsed() + SURVEY_INTERVAL >= wait && !(second_try && may_wait) {
                 return check;
             }
             if second_try {
@@ -61,10 +61,11 @@ impl Check {
             }
             // Give every probe its full time limit: a shortened one would report running nodes as timed out.
             let again = async {
-                runtime.sleep(PAUSE).await;
+                runtime.sleep(SURVEY_INTERVAL).await;
                 prober.survey(&endpoints, limit, Duration::MAX).await
             };
-            match runtime.timeout(timeout.saturating_sub(elapsed() + PAUSE), again).await {
+            match runtime.timeout(timeout.saturating_sub(elapsed() + SURVEY_INTERVAL), again).await
+            {
                 Ok(survey) => check = Self::new(survey),
                 Err(_) => return check,
             }
@@ -72,9 +73,9 @@ impl Check {
     }
 
     /// Like [`Check::run`], but fails like any other command if no cluster member responds.
-    pub(super) async fn of_cluster(context: &Context, patience: Patience) -> Result<Self, Failure> {
-        let begun = context.runtime.now();
-        let check = Self::run(context, patience).await;
+    pub(super) async fn of_cluster(context: &Context, wait_for: WaitFor) -> Result<Self, Failure> {
+        let started = context.runtime.now();
+        let check = Self::run(context, wait_for).await;
         if check.survey.cluster().is_some() {
             return Ok(check);
         }
@@ -83,12 +84,12 @@ impl Check {
             return Err(check.failure());
         }
         let runtime = &context.runtime;
-        let left = |limit: Duration| limit.saturating_sub(runtime.now().saturating_sub(begun));
+        let left = |limit: Duration| limit.saturating_sub(runtime.now().saturating_sub(started));
         let global = Global { timeout: context.global.timeout.map(left), ..context.global.clone() };
         let rest = Context { global, runtime: runtime.clone() };
         within(&rest, Kind::Read, async { Ok(()) }).await?;
         // A node has started in the meantime.
-        match runtime.timeout(left(context.global.timeout()), Self::run(context, patience)).await {
+        match runtime.timeout(left(context.global.timeout()), Self::run(context, wait_for)).await {
             Ok(again) if again.survey.cluster().is_some() => Ok(again),
             _ => Err(check.failure()),
         }
@@ -104,22 +105,15 @@ impl Check {
     }
 
     /// How long after the start of the command this result still justifies another survey.
-    fn worth_waiting(
-        &self,
-        patience: Patience,
-        given: Option<Duration>,
-        all: Duration,
-    ) -> Duration {
+    fn retry_period(&self, wait_for: WaitFor, given: Option<Duration>, all: Duration) -> Duration {
         let kinds = || self.health.problems.iter().map(|problem| problem.kind);
         let is_electing = kinds().any(|kind| kind == ProblemKind::NoPlacementLeader);
-        let is_brief = kinds().all(ProblemKind::is_brief_in_routine_work);
-        match patience {
+        let is_transient = kinds().all(ProblemKind::is_brief_in_routine_work);
+        match wait_for {
             _ if self.health.problems.is_empty() => Duration::ZERO,
-            Patience::UntilHealthy => all,
-            Patience::Placement | Patience::Status if is_electing => {
-                given.unwrap_or(ELECTION_WITHIN)
-            }
-            Patience::Status | Patience::Health if is_brief => CONFIRM_FOR,
+            WaitFor::UntilHealthy => all,
+            WaitFor::Placement | WaitFor::Status if is_electing => given.unwrap_or(ELECTION_WAIT),
+            WaitFor::Status | WaitFor::Health if is_transient => RECHECK_PERIOD,
             _ => Duration::ZERO,
         }
     }

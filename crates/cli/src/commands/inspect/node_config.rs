@@ -4,7 +4,7 @@ use comfy_table::Table;
 use cribwork_server::health::Prober;
 use serde::Serialize;
 
-use super::check::{ANSWER_LIMIT, Check, Patience};
+use super::check::{Check, RESPONSE_TIMEOUT, WaitFor};
 use crate::context::Context;
 use crate::output::failure::Failure;
 use crate::output::{print, table};
@@ -27,7 +27,7 @@ struct Setting {
 
 pub(super) async fn node_config(context: &Context, store: Option<u64>) -> Result<(), Failure> {
     let deadline = context.runtime.now().saturating_add(context.global.timeout());
-    let check = Check::run(context, Patience::None).await;
+    let check = Check::run(context, WaitFor::None).await;
     let survey = &check.survey;
     let is_member = |address: &str| survey.members().any(|(at, _)| at == address);
     let found = survey.contacts.iter().find(|contact| match store {
@@ -36,7 +36,7 @@ pub(super) async fn node_config(context: &Context, store: Option<u64>) -> Result
     });
     let contact = found.ok_or_else(|| match store.filter(|_| survey.cluster().is_some()) {
         Some(store) if survey.nodes().iter().any(|node| node.store == store) => {
-            no_answer(format!("store {store} is not responding"))
+            not_responding(format!("store {store} is not responding"))
         }
         Some(store) => {
             let hint = "list the stores with `cribwork nodes`";
@@ -45,9 +45,10 @@ pub(super) async fn node_config(context: &Context, store: Option<u64>) -> Result
         None => check.failure(),
     })?;
     let address = &contact.address;
-    let limit = ANSWER_LIMIT.min(deadline.saturating_sub(context.runtime.now()));
+    let limit = RESPONSE_TIMEOUT.min(deadline.saturating_sub(context.runtime.now()));
     let report = Prober::new(context.runtime.clone()).settings(address, limit).await;
-    let report = report.map_err(|why| no_answer(format!("{address} is not responding: {why}")))?;
+    let report =
+        report.map_err(|why| not_responding(format!("{address} is not responding: {why}")))?;
     if report.settings.is_empty() {
         let message =
             format!("the node at {address} runs a build that does not report its settings");
@@ -59,7 +60,7 @@ pub(super) async fn node_config(context: &Context, store: Option<u64>) -> Result
     print(context.global.output, &config, settings_table)
 }
 
-fn no_answer(message: String) -> Failure {
+fn not_responding(message: String) -> Failure {
     let hint = "start the node, or pass its listen address in --endpoints";
     Failure { retryable: true, ..Failure::new("CW-CLI-UNHEALTHY", message, hint) }
 }

@@ -5,7 +5,7 @@ use cribwork_server::health::Contact;
 use cribwork_types::FeatureLevel;
 use serde::Serialize;
 
-use super::check::{Check, Patience};
+use super::check::{Check, WaitFor};
 use super::report::Endpoint;
 use crate::args::Format;
 use crate::context::Context;
@@ -40,7 +40,7 @@ impl<'c> NodeVersion<'c> {
 }
 
 pub(super) async fn version(context: &Context) -> Result<(), Failure> {
-    let Check { survey, .. } = Check::run(context, Patience::None).await;
+    let Check { survey, .. } = Check::run(context, WaitFor::None).await;
     let mut nodes: Vec<_> = survey.contacts.iter().map(NodeVersion::new).collect();
     nodes.sort_by_key(|node| (node.store.is_none(), node.store));
     let (version, feature_level) = (env!("CARGO_PKG_VERSION"), FeatureLevel::OWN.0);

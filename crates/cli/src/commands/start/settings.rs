@@ -2,7 +2,7 @@
 
 use cribwork_server::{Config, LogFormat, ServerError, parse_size};
 
-use crate::args::{Global, LogForm, Start};
+use crate::args::{Global, LogStyle, Start};
 use crate::output::failure::Failure;
 
 /// The minimum for `--memory`. A smaller number probably lacks its unit.
@@ -38,8 +38,8 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
     set(&mut config.rebuild_damaged, rebuild);
     set(&mut config.log.level, value("log-level", &global.log_level, Config::parse_log_level)?);
     config.log.format = match global.log_format {
-        Some(LogForm::Human) => LogFormat::Text,
-        Some(LogForm::Json) => LogFormat::Json,
+        Some(LogStyle::Human) => LogFormat::Text,
+        Some(LogStyle::Json) => LogFormat::Json,
         None => config.log.format,
     };
     config.check()?;
@@ -133,32 +133,32 @@ mod tests {
 
     /// Each environment gets its own child process, which runs this same test.
     #[test]
-    fn flags_go_over_the_environment_and_that_over_the_file() {
+    fn flags_override_the_environment_which_overrides_the_file() {
         if let Ok(source) = std::env::var(UP_TO) {
             return check_winner(source.parse().unwrap());
         }
         // A blank variable counts as not set, so the file wins.
         for (source, blank) in [(0, None), (0, Some("")), (0, Some(" ")), (1, None), (2, None)] {
-            let mut own = std::process::Command::new(std::env::current_exe().unwrap());
-            let name = "flags_go_over_the_environment_and_that_over_the_file";
-            own.arg(name).env(UP_TO, source.to_string());
+            let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+            let name = "flags_override_the_environment_which_overrides_the_file";
+            child.arg(name).env(UP_TO, source.to_string());
             let others = ["endpoints", "config", "memory"].map(|key| (key, None));
             let given = SETTINGS.map(|(key, values)| (key, Some(values[1]).filter(|_| source > 0)));
             for (key, value) in given.into_iter().chain(others) {
                 let name = format!("CRIBWORK_{}", key.replace(['.', '-'], "_").to_uppercase());
                 match value.or(blank) {
-                    Some(value) => own.env(name, value),
-                    None => own.env_remove(name),
+                    Some(value) => child.env(name, value),
+                    None => child.env_remove(name),
                 };
             }
-            let ended = own.output().unwrap();
-            let said = String::from_utf8_lossy(&ended.stdout);
-            assert!(ended.status.success() && said.contains("1 passed"), "{source}: {said}");
+            let ended = child.output().unwrap();
+            let stdout = String::from_utf8_lossy(&ended.stdout);
+            assert!(ended.status.success() && stdout.contains("1 passed"), "{source}: {stdout}");
         }
     }
 
     #[test]
-    fn what_is_given_nowhere_has_its_default() {
+    fn unset_settings_have_their_defaults() {
         let config = settings_of("--join a:1,b:2 --rebuild-damaged").unwrap();
         assert_eq!(config.join, ["a:1", "b:2"]);
         assert!(config.rebuild_damaged, "the bare flag means true");
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wildcard_needs_an_address_for_others() {
+    fn a_wildcard_listen_address_requires_advertise() {
         let failure = settings_of("--listen 0.0.0.0:20160").unwrap_err();
         assert_eq!(failure.exit, exit::USAGE);
         assert!(failure.message.contains("advertise"), "{failure:?}");
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_not_there_is_named() {
+    fn a_missing_config_file_is_named() {
         let failure = settings_of("--config /nonexistent/cribwork.toml").unwrap_err();
         assert!(failure.message.contains("/nonexistent/cribwork.toml"), "{failure:?}");
     }

@@ -7,7 +7,7 @@ use cribwork_multiraft::{Comparison, Outcome, RangeComparison, StoreView, compar
 use cribwork_types::{CodedError, RangeId};
 use serde::Serialize;
 
-use super::open::{Opened, check_mix, name};
+use super::open::{OpenedStore, check_same_cluster, name};
 use crate::args::Format;
 use crate::output::failure::{Failure, exit};
 use crate::output::{print, table};
@@ -90,14 +90,14 @@ impl Compared {
     /// Describes the first few ranges that have this result.
     fn evidence(&self, result: &str) -> String {
         let wrong = self.ranges.iter().filter(|range| range.result == result);
-        let told = wrong.take(EVIDENCE_MAX).map(|range| {
+        let descriptions = wrong.take(EVIDENCE_MAX).map(|range| {
             let why = range.why.as_deref().unwrap_or_default();
             format!("{} at index {}: {why}", name(RangeId(range.id)), range.index)
         });
-        told.collect::<Vec<_>>().join("; ")
+        descriptions.collect::<Vec<_>>().join("; ")
     }
 
-    fn judge(&self) -> Result<(), Failure> {
+    fn check(&self) -> Result<(), Failure> {
         let all = self.ranges.len();
         match self.verdict {
             "equal" => Ok(()),
@@ -128,8 +128,8 @@ impl Compared {
 }
 
 pub(super) fn compare_all(format: Format, dirs: &[PathBuf]) -> Result<(), Failure> {
-    let opened = dirs.iter().map(|dir| Opened::new(dir)).collect::<Result<Vec<_>, _>>()?;
-    check_mix(&opened)?;
+    let opened = dirs.iter().map(|dir| OpenedStore::new(dir)).collect::<Result<Vec<_>, _>>()?;
+    check_same_cluster(&opened)?;
     let views: Vec<_> = opened.iter().map(|it| it.store.view()).collect();
     let stores: Vec<_> = opened
         .iter()
@@ -144,7 +144,7 @@ pub(super) fn compare_all(format: Format, dirs: &[PathBuf]) -> Result<(), Failur
         .map(|it| ComparedStore { store: it.identity.store.get(), dir: it.dir.clone() });
     let compared = Compared::new(&comparison, stores.collect());
     print(format, &compared, compared_table)?;
-    compared.judge()?;
+    compared.check()?;
     let replayed: u64 =
         compared.ranges.iter().flat_map(|it| &it.replicas).map(|it| it.replayed).sum();
     eprintln!(
@@ -196,15 +196,15 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_compared_in_full_and_is_equal_is_a_success() {
+    fn success_requires_every_range_to_be_compared_and_equal() {
         let different = || Outcome::Different("key 0x61".to_owned());
         let skipped = || Outcome::NotCompared("store 2 is late".to_owned());
-        assert_eq!(compared(&[Outcome::Equal]).judge(), Ok(()));
-        let failure = compared(&[Outcome::Equal, skipped(), different()]).judge().unwrap_err();
+        assert_eq!(compared(&[Outcome::Equal]).check(), Ok(()));
+        let failure = compared(&[Outcome::Equal, skipped(), different()]).check().unwrap_err();
         assert_eq!(failure.exit, exit::VIOLATED);
         assert!(failure.message.contains("range 7 at index 12: key 0x61"), "{failure:?}");
         for outcomes in [&[Outcome::Equal, skipped()][..], &[]] {
-            assert_eq!(compared(outcomes).judge().unwrap_err().exit, exit::FAILED);
+            assert_eq!(compared(outcomes).check().unwrap_err().exit, exit::FAILED);
         }
     }
 

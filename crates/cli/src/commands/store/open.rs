@@ -9,16 +9,16 @@ use cribwork_types::{CodedError, RangeId, StoreId};
 use crate::output::failure::Failure;
 
 /// A stopped node's store, opened read-only.
-pub(super) struct Opened {
+pub(super) struct OpenedStore {
     pub(super) dir: PathBuf,
     pub(super) identity: StoreIdentity,
     pub(super) store: StoppedStore,
 }
 
-impl Opened {
+impl OpenedStore {
     pub(super) fn new(dir: &Path) -> Result<Self, Failure> {
-        let store = StoppedStore::open(dir).map_err(|error| about(dir, &error))?;
-        let identity = store.identity().map_err(|error| about(dir, &error))?;
+        let store = StoppedStore::open(dir).map_err(|error| dir_failure(dir, &error))?;
+        let identity = store.identity().map_err(|error| dir_failure(dir, &error))?;
         let identity = identity.ok_or_else(|| {
             let message = format!("{}: this store has not joined a cluster yet", dir.display());
             Failure::new("CW-CLI-STORES", message, "pass the data directory of a cluster member")
@@ -28,7 +28,7 @@ impl Opened {
 }
 
 /// Converts an error to a failure whose message names the directory.
-pub(super) fn about(dir: &Path, error: &impl CodedError) -> Failure {
+pub(super) fn dir_failure(dir: &Path, error: &impl CodedError) -> Failure {
     let mut message = error.to_string();
     if !message.contains(&dir.display().to_string()) {
         message = format!("{}: {message}", dir.display());
@@ -44,35 +44,35 @@ pub(super) fn name(range: RangeId) -> String {
     }
 }
 
-fn mixed(message: String) -> Failure {
+fn wrong_stores(message: String) -> Failure {
     let hint = "pass each node's directory once; all must belong to the same cluster";
     Failure::new("CW-CLI-STORES", message, hint)
 }
 
 /// Checks that the stores are distinct and belong to the same cluster.
-pub(super) fn check_mix(opened: &[Opened]) -> Result<(), Failure> {
+pub(super) fn check_same_cluster(opened: &[OpenedStore]) -> Result<(), Failure> {
     for it in opened {
         let (first, dir) = (&opened[0], it.dir.display());
         if it.identity.cluster != first.identity.cluster {
             let (ours, theirs) = (first.identity.cluster, it.identity.cluster);
-            return Err(mixed(format!(
+            return Err(wrong_stores(format!(
                 "{} belongs to cluster {ours}, {dir} to cluster {theirs}",
                 first.dir.display()
             )));
         }
     }
-    check_once(opened.iter().map(|it| (it.identity.store, &*it.dir)))
+    check_distinct(opened.iter().map(|it| (it.identity.store, &*it.dir)))
 }
 
 /// Checks that no store appears twice.
-pub(super) fn check_once<'a>(
+pub(super) fn check_distinct<'a>(
     stores: impl IntoIterator<Item = (StoreId, &'a Path)>,
 ) -> Result<(), Failure> {
     let mut seen: BTreeMap<StoreId, &Path> = BTreeMap::new();
     for (store, dir) in stores {
         if let Some(other) = seen.insert(store, dir) {
             let (dir, other) = (dir.display(), other.display());
-            return Err(mixed(format!("{other} and {dir} are both store {store}")));
+            return Err(wrong_stores(format!("{other} and {dir} are both store {store}")));
         }
     }
     Ok(())

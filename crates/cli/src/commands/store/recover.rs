@@ -11,14 +11,14 @@ use cribwork_server::{ClusterRecovery, ServerError, TokioRuntime, tokio_runtime}
 use cribwork_types::{RangeId, StoreId};
 use serde::Serialize;
 
-use super::open::{Opened, about, check_once, name};
+use super::open::{OpenedStore, check_distinct, dir_failure, name};
 use crate::args::Format;
 use crate::output::failure::Failure;
 use crate::output::hex;
 use crate::output::{print, table};
 
 /// A surviving store.
-struct Left {
+struct Survivor {
     dir: PathBuf,
     store: StoreId,
     snapshot: Arc<dyn EngineSnapshot>,
@@ -26,17 +26,17 @@ struct Left {
     engine: Option<Arc<dyn Engine>>,
 }
 
-impl Left {
+impl Survivor {
     fn open(dir: &Path, to_write: bool) -> Result<Self, Failure> {
         // Open read-only first, which does not create a store if there is none.
-        let Opened { dir, identity, store: stopped } = Opened::new(dir)?;
+        let OpenedStore { dir, identity, store: stopped } = OpenedStore::new(dir)?;
         let store = identity.store;
         if !to_write {
             return Ok(Self { dir, store, snapshot: stopped.view(), engine: None });
         }
         drop(stopped);
         let engine = RocksEngine::open(&dir, EngineOptions::default());
-        let engine = engine.map_err(|error| about(&dir, &error))?;
+        let engine = engine.map_err(|error| dir_failure(&dir, &error))?;
         Ok(Self { dir, store, snapshot: engine.snapshot(), engine: Some(engine) })
     }
 }
@@ -44,23 +44,24 @@ impl Left {
 pub(crate) fn recover(format: Format, dirs: &[PathBuf], yes: bool) -> Result<(), Failure> {
     let tokio = tokio_runtime(1).map_err(|error| Failure::system("runtime", &error))?;
     let runtime = TokioRuntime::new(tokio.handle().clone());
-    let left = dirs.iter().map(|dir| Left::open(dir, yes)).collect::<Result<Vec<_>, _>>()?;
-    check_once(left.iter().map(|it| (it.store, &*it.dir)))?;
+    let survivors =
+        dirs.iter().map(|dir| Survivor::open(dir, yes)).collect::<Result<Vec<_>, _>>()?;
+    check_distinct(survivors.iter().map(|it| (it.store, &*it.dir)))?;
     let views: Vec<_> =
-        left.iter().map(|it| StoreView { store: it.store, snapshot: &*it.snapshot }).collect();
+        survivors.iter().map(|it| StoreView { store: it.store, snapshot: &*it.snapshot }).collect();
     let recovery = ClusterRecovery::plan(&views, &runtime)?;
     if yes {
-        let engines = left.iter().filter_map(|it| Some((it.store, it.engine.clone()?)));
-        recovery.write(&engines.collect::<BTreeMap<_, _>>()).map_err(half_done)?;
+        let engines = survivors.iter().filter_map(|it| Some((it.store, it.engine.clone()?)));
+        recovery.write(&engines.collect::<BTreeMap<_, _>>()).map_err(partly_written)?;
     }
-    let recovered = Recovered::new(&recovery, &left, yes);
+    let recovered = Recovered::new(&recovery, &survivors, yes);
     print(format, &recovered, recovered_table)?;
     eprintln!("{}", recovered.advice());
     Ok(())
 }
 
 /// After a failed write, only some stores may belong to the new cluster, so the hint says to keep all nodes stopped.
-fn half_done(error: ServerError) -> Failure {
+fn partly_written(error: ServerError) -> Failure {
     let hint = "do not start any of these nodes; fix the cause and run the same command again";
     Failure { hint: hint.to_owned(), ..Failure::from(error) }
 }
@@ -73,13 +74,13 @@ struct Recovered {
     cluster_id: u64,
     /// The new cluster ID; null for a dry run.
     new_cluster_id: Option<u64>,
-    stores: Vec<LeftStore>,
+    stores: Vec<SurvivingStore>,
     lost_stores: Vec<u64>,
     ranges: Vec<Range>,
 }
 
 #[derive(Debug, Serialize)]
-struct LeftStore {
+struct SurvivingStore {
     store: u64,
     dir: PathBuf,
 }
@@ -94,11 +95,11 @@ struct Range {
     store: Option<u64>,
     may_be_lost: &'static str,
     /// The surviving replicas.
-    replicas: Vec<Found>,
+    replicas: Vec<SurvivingReplica>,
 }
 
 #[derive(Debug, Serialize)]
-struct Found {
+struct SurvivingReplica {
     store: u64,
     last_term: u64,
     last_index: u64,
@@ -108,7 +109,7 @@ impl From<&RecoveredRange> for Range {
     fn from(range: &RecoveredRange) -> Self {
         let RecoveredRange { descriptor, goes_on, loss, found } = range;
         let only = descriptor.replicas.first().filter(|_| *goes_on != Continuation::Unchanged);
-        let found = found.iter().map(|(store, last_term, last_index)| Found {
+        let found = found.iter().map(|(store, last_term, last_index)| SurvivingReplica {
             store: store.get(),
             last_term: *last_term,
             last_index: *last_index,
@@ -126,8 +127,10 @@ impl From<&RecoveredRange> for Range {
 }
 
 impl Recovered {
-    fn new(recovery: &ClusterRecovery, left: &[Left], written: bool) -> Self {
-        let stores = left.iter().map(|it| LeftStore { store: it.store.get(), dir: it.dir.clone() });
+    fn new(recovery: &ClusterRecovery, survivors: &[Survivor], written: bool) -> Self {
+        let stores = survivors
+            .iter()
+            .map(|it| SurvivingStore { store: it.store.get(), dir: it.dir.clone() });
         Self {
             written,
             cluster_id: recovery.former.get(),
@@ -160,14 +163,15 @@ impl Recovered {
 fn recovered_table(recovered: &Recovered) -> Table {
     let mut rows = table(["RANGE", "START", "RESULT", "STORE", "SURVIVORS", "MAY BE LOST"]);
     for range in &recovered.ranges {
-        let left = range.replicas.iter();
-        let left = left.map(|it| format!("{}:{}.{}", it.store, it.last_term, it.last_index));
+        let survivors = range.replicas.iter();
+        let survivors =
+            survivors.map(|it| format!("{}:{}.{}", it.store, it.last_term, it.last_index));
         rows.add_row(vec![
             name(RangeId(range.id)).trim_start_matches("range ").to_owned(),
             range.start_hex.clone(),
             range.result.to_owned(),
             range.store.map_or("-".to_owned(), |store| store.to_string()),
-            left.collect::<Vec<_>>().join(" "),
+            survivors.collect::<Vec<_>>().join(" "),
             range.may_be_lost.replace('_', " "),
         ]);
     }
@@ -198,7 +202,7 @@ mod tests {
             written: false,
             cluster_id: 5,
             new_cluster_id: None,
-            stores: vec![LeftStore { store: 3, dir: "d3".into() }],
+            stores: vec![SurvivingStore { store: 3, dir: "d3".into() }],
             lost_stores: vec![1, 2],
             ranges: vec![
                 range(Continuation::Alone, Loss::Newest),
@@ -209,7 +213,7 @@ mod tests {
             serde_json::to_string(&recovered).unwrap(),
             r#"{"written":false,"cluster_id":5,"new_cluster_id":null,"stores":[{"store":3,"dir":"d3"}],"lost_stores":[1,2],"ranges":[{"id":7,"start_hex":"61","end_hex":"","result":"alone","store":3,"may_be_lost":"newest","replicas":[{"store":3,"last_term":2,"last_index":12}]},{"id":7,"start_hex":"61","end_hex":"","result":"unchanged","store":null,"may_be_lost":"nothing","replicas":[{"store":3,"last_term":2,"last_index":12}]}]}"#
         );
-        let said = recovered.advice();
-        assert!(said.contains("1 of 2 ranges") && said.contains("--yes"), "{said}");
+        let advice = recovered.advice();
+        assert!(advice.contains("1 of 2 ranges") && advice.contains("--yes"), "{advice}");
     }
 }

@@ -9,7 +9,7 @@ use cribwork_multiraft::{Fingerprint, fingerprints};
 use cribwork_types::{Cf, KeyRange, RangeId};
 use serde::Serialize;
 
-use super::open::{Opened, about, name};
+use super::open::{OpenedStore, dir_failure, name};
 use crate::args::Format;
 use crate::output::failure::Failure;
 use crate::output::{hex, print, table};
@@ -54,33 +54,33 @@ struct ShownRange {
 }
 
 impl From<Fingerprint> for ShownRange {
-    fn from(print: Fingerprint) -> Self {
+    fn from(checksum: Fingerprint) -> Self {
         Self {
-            id: print.range().get(),
-            replica: print.replica.get(),
-            start_hex: hex(&print.descriptor.span.start),
-            end_hex: hex(&print.descriptor.span.end),
-            conf_ver: print.descriptor.epoch.conf_ver,
-            version: print.descriptor.epoch.version,
-            applied_index: print.applied_index,
-            applied_term: print.applied_term,
-            rows: print.rows(),
-            fingerprint: format!("{:016x}", print.hash),
+            id: checksum.range().get(),
+            replica: checksum.replica.get(),
+            start_hex: hex(&checksum.descriptor.span.start),
+            end_hex: hex(&checksum.descriptor.span.end),
+            conf_ver: checksum.descriptor.epoch.conf_ver,
+            version: checksum.descriptor.epoch.version,
+            applied_index: checksum.applied_index,
+            applied_term: checksum.applied_term,
+            rows: checksum.rows(),
+            fingerprint: format!("{:016x}", checksum.hash),
         }
     }
 }
 
 pub(super) fn show(format: Format, dir: &Path) -> Result<(), Failure> {
-    let Opened { identity, store, .. } = Opened::new(dir)?;
+    let OpenedStore { identity, store, .. } = OpenedStore::new(dir)?;
     let view = store.view();
     let mut files: BTreeMap<Cf, Vec<TableFile>> = BTreeMap::new();
-    for file in store.table_files().map_err(|error| about(dir, &error))? {
+    for file in store.table_files().map_err(|error| dir_failure(dir, &error))? {
         files.entry(file.cf).or_default().push(file);
     }
     let mut families = Vec::new();
     for cf in Cf::ALL {
         let files = files.remove(&cf).unwrap_or_default().into_iter();
-        let (rows, bytes) = count(&*view, cf).map_err(|error| about(dir, &error))?;
+        let (rows, bytes) = count(&*view, cf).map_err(|error| dir_failure(dir, &error))?;
         families.push(Family {
             name: cf.name(),
             rows,
@@ -88,14 +88,14 @@ pub(super) fn show(format: Format, dir: &Path) -> Result<(), Failure> {
             files: files.map(|file| File { name: file.name, bytes: file.bytes }).collect(),
         });
     }
-    let prints = fingerprints(&*view).map_err(|error| about(dir, &error))?;
+    let checksums = fingerprints(&*view).map_err(|error| dir_failure(dir, &error))?;
     let shown = Shown {
         store: identity.store.get(),
         cluster_id: identity.cluster.get(),
         boot_count: identity.boot_count,
         log_bytes: store.log_bytes(),
         families,
-        ranges: prints.into_iter().map(ShownRange::from).collect(),
+        ranges: checksums.into_iter().map(ShownRange::from).collect(),
     };
     let (store, cluster) = (identity.store, identity.cluster);
     eprintln!("store {store} of cluster {cluster}: all rows read, all checksums valid");

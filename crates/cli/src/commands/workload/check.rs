@@ -18,7 +18,7 @@ const QUOTED_MAX: usize = 3;
 pub(crate) fn check(path: &Path, options: &Options, format: Format) -> Result<(), Failure> {
     let report = check_all(&read(path)?, None, options);
     print_fields(format, &report)?;
-    judge(&report)
+    check_verdict(&report)
 }
 
 fn read(path: &Path) -> Result<History, Failure> {
@@ -28,16 +28,16 @@ fn read(path: &Path) -> Result<History, Failure> {
         .map_err(|error| Failure::new(error.code(), format!("{name}: {error}"), error.hint()))
 }
 
-fn judge(report: &Report) -> Result<(), Failure> {
+fn check_verdict(report: &Report) -> Result<(), Failure> {
     let mut violations = Vec::new();
-    let mut doubts = Vec::new();
+    let mut inconclusive = Vec::new();
     for verdict in &report.verdicts {
         let checker = verdict.checker;
         for violation in verdict.violations.iter().take(QUOTED_MAX) {
             violations.push(format!("{checker}: {}", violation.what));
         }
         if verdict.exhausted {
-            doubts.push(format!("{checker} gave up"));
+            inconclusive.push(format!("{checker} gave up"));
         }
     }
     if !violations.is_empty() {
@@ -46,14 +46,15 @@ fn judge(report: &Report) -> Result<(), Failure> {
         let failure = Failure::new("CW-CLI-VIOLATED", message, hint);
         return Err(Failure { exit: exit::VIOLATED, ..failure });
     }
-    doubts.extend(report.missing.iter().map(|checker| format!("{checker} had nothing to check")));
-    if doubts.is_empty() && report.verdicts.iter().all(|verdict| verdict.checked == 0) {
-        doubts.push("no checker had anything to check".to_owned());
+    inconclusive
+        .extend(report.missing.iter().map(|checker| format!("{checker} had nothing to check")));
+    if inconclusive.is_empty() && report.verdicts.iter().all(|verdict| verdict.checked == 0) {
+        inconclusive.push("no checker had anything to check".to_owned());
     }
-    if doubts.is_empty() {
+    if inconclusive.is_empty() {
         return Ok(());
     }
-    let message = format!("the result is inconclusive: {}", doubts.join("; "));
+    let message = format!("the result is inconclusive: {}", inconclusive.join("; "));
     let hint = "check that the recording is complete; if a checker gave up, raise --steps";
     Err(Failure::new("CW-CLI-UNCHECKED", message, hint))
 }
@@ -92,20 +93,20 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_history_proves_nothing() {
+    fn an_empty_history_is_inconclusive() {
         let failure = checked(&[], &Options::default()).unwrap_err();
         assert_eq!((failure.code.as_str(), failure.exit), ("CW-CLI-UNCHECKED", exit::FAILED));
     }
 
     #[test]
-    fn a_required_checker_must_judge_something() {
+    fn a_required_checker_must_check_something() {
         let options = Options { required: ["bank".to_owned()].into(), ..Options::default() };
         let failure = checked(&[PUT, GET], &options).unwrap_err();
         assert_eq!(failure.message, "the result is inconclusive: bank had nothing to check");
     }
 
     #[test]
-    fn a_checker_that_gives_up_proves_nothing() {
+    fn a_checker_that_gives_up_is_inconclusive() {
         let options = Options { steps_max: 1, ..Options::default() };
         let failure = checked(&[PUT, PUT, GET], &options).unwrap_err();
         assert_eq!(failure.message, "the result is inconclusive: linearizable gave up");

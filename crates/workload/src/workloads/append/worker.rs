@@ -12,7 +12,7 @@ use rand::{RngExt, SeedableRng};
 use super::Lists;
 use crate::drive::gaps::Touched;
 use crate::drive::{Outcome, Worker};
-use crate::history::recorder::{Program, Recorder};
+use crate::history::recorder::{Recorder, TransactionBody};
 use crate::keyspace::scramble;
 
 /// Maximum number of steps in a transaction. The minimum is one.
@@ -30,23 +30,23 @@ pub(super) struct Planned {
 /// Whether a transaction locks a list when it reads it. A pessimistic transaction locks the lists that it appends to.
 /// Under snapshot isolation it must then lock all other lists too: a plain read sees the start timestamp and a locking
 /// read the latest version, and a mix of the two is not a snapshot.
-fn locks(terms: TransactionOptions, plan: &[Planned], list: u32) -> bool {
-    let all = terms.isolation == Isolation::Snapshot;
+fn locks(txn_options: TransactionOptions, plan: &[Planned], list: u32) -> bool {
+    let all = txn_options.isolation == Isolation::Snapshot;
     let appends = plan.iter().any(|planned| planned.appends && (all || planned.list == list));
-    terms.mode == Mode::Pessimistic && appends
+    txn_options.mode == Mode::Pessimistic && appends
 }
 
 /// Runs one transaction at a time.
-pub(super) struct Scribe {
+pub(super) struct AppendWorker {
     recorder: Recorder,
     lists: Arc<Lists>,
     worker: u32,
     random: StdRng,
     /// Number of elements generated so far.
-    made: u64,
+    generated: u64,
 }
 
-impl Scribe {
+impl AppendWorker {
     pub(super) fn new(
         client: &Client,
         runtime: &Arc<dyn Runtime>,
@@ -55,11 +55,11 @@ impl Scribe {
         seed: u64,
     ) -> Self {
         Self {
-            recorder: Recorder::new(client, runtime, lists.terms, u64::from(worker)),
+            recorder: Recorder::new(client, runtime, lists.txn_options, u64::from(worker)),
             lists: lists.clone(),
             worker,
             random: StdRng::seed_from_u64(scramble(seed) ^ u64::from(worker)),
-            made: 0,
+            generated: 0,
         }
     }
 
@@ -68,7 +68,7 @@ impl Scribe {
     }
 }
 
-impl Worker for Scribe {
+impl Worker for AppendWorker {
     type Job = Vec<Planned>;
 
     fn next(&mut self) -> (Vec<Planned>, Touched) {
@@ -86,20 +86,20 @@ impl Worker for Scribe {
     }
 
     async fn run(&mut self, plan: Vec<Planned>) -> Outcome {
-        let (lists, worker, made) = (&*self.lists, self.worker, &mut self.made);
-        self.recorder.transact(&mut Writing { lists, worker, made, plan: &plan }).await
+        let (lists, worker, generated) = (&*self.lists, self.worker, &mut self.generated);
+        self.recorder.transact(&mut AppendTxn { lists, worker, generated, plan: &plan }).await
     }
 }
 
 /// One transaction of the load.
-struct Writing<'a> {
+struct AppendTxn<'a> {
     lists: &'a Lists,
     worker: u32,
-    made: &'a mut u64,
+    generated: &'a mut u64,
     plan: &'a [Planned],
 }
 
-impl Program for Writing<'_> {
+impl TransactionBody for AppendTxn<'_> {
     async fn run(
         &mut self,
         transaction: &Transaction,
@@ -107,11 +107,11 @@ impl Program for Writing<'_> {
     ) -> Result<(), ClientError> {
         for Planned { list: number, appends } in self.plan {
             let key = self.lists.begin(*number);
-            let locked = locks(self.lists.terms, self.plan, *number);
+            let locked = locks(self.lists.txn_options, self.plan, *number);
             let mut elements = list(transaction, &key, locked, done).await?;
             if *appends {
-                *self.made += 1;
-                let element = u64::from(self.worker) << WORKER_SHIFT | *self.made;
+                *self.generated += 1;
+                let element = u64::from(self.worker) << WORKER_SHIFT | *self.generated;
                 elements.push(element);
                 transaction.put(key.clone(), encode_list(&elements))?;
                 done.push(Step::Append { key: key.into(), element });
@@ -122,9 +122,9 @@ impl Program for Writing<'_> {
 }
 
 /// The final read of a list.
-pub(super) struct Reading(pub(super) Bytes);
+pub(super) struct FinalRead(pub(super) Bytes);
 
-impl Program for Reading {
+impl TransactionBody for FinalRead {
     async fn run(
         &mut self,
         transaction: &Transaction,
@@ -163,8 +163,8 @@ mod tests {
         let plan = [(1, false), (2, true), (3, false)];
         let plan = plan.map(|(list, appends)| Planned { list, appends });
         let locked = |mode, isolation, plan: &[Planned]| {
-            let terms = TransactionOptions { mode, isolation, ..Default::default() };
-            [1, 2, 3].map(|list| locks(terms, plan, list))
+            let txn_options = TransactionOptions { mode, isolation, ..Default::default() };
+            [1, 2, 3].map(|list| locks(txn_options, plan, list))
         };
         let (snapshot, serializable) = (Isolation::Snapshot, Isolation::Serializable);
         assert_eq!(locked(Mode::Optimistic, snapshot, &plan), [false; 3]);

@@ -16,11 +16,11 @@ use crate::retry::retry;
 /// Delay between snapshots.
 const SNAPSHOT_PERIOD: Duration = Duration::from_millis(500);
 /// Number of accounts read per batch.
-const READ_AT_ONCE: u32 = 4096;
+const READ_BATCH: u32 = 4096;
 /// Number of accounts scanned concurrently.
 const SCAN_CONCURRENCY: usize = 16;
 /// How long to retry the final read of the ledger.
-const AUDIT_LIMIT: Duration = Duration::from_secs(60);
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of wrong totals to keep.
 const WRONG_MAX: usize = 5;
 
@@ -34,7 +34,7 @@ pub(super) struct SnapshotTotals {
 }
 
 impl SnapshotTotals {
-    fn take(&mut self, ts: Timestamp, total: i64, expected: i64) {
+    fn add(&mut self, ts: Timestamp, total: i64, expected: i64) {
         self.read += 1;
         if total != expected && self.wrong.len() < WRONG_MAX {
             self.wrong.push((ts, total));
@@ -51,7 +51,7 @@ pub(super) async fn watch_totals(
 ) -> Infallible {
     loop {
         match total(client, ledger).await {
-            Ok((ts, total)) => totals.take(ts, total, ledger.total()),
+            Ok((ts, total)) => totals.add(ts, total, ledger.total()),
             // The cluster may be temporarily unavailable; the next snapshot may succeed.
             Err(error) => tracing::debug!(%error, "a snapshot could not be read"),
         }
@@ -63,8 +63,8 @@ async fn total(client: &Client, ledger: &Ledger) -> Result<(Timestamp, i64), Cli
     let ts = client.timestamp().await?;
     let snapshot = client.snapshot(ts);
     let mut total = 0;
-    for first in (0..ledger.accounts()).step_by(READ_AT_ONCE as usize) {
-        let last = (first + READ_AT_ONCE).min(ledger.accounts());
+    for first in (0..ledger.accounts()).step_by(READ_BATCH as usize) {
+        let last = (first + READ_BATCH).min(ledger.accounts());
         let keys = (first..last).map(|account| ledger.account_key(account));
         for (key, value) in snapshot.batch_get(keys).await? {
             if let Some(Row::Balance(balance)) = Ledger::parse(&key, &value) {
@@ -86,7 +86,7 @@ pub(super) async fn audit(
     records: &[Record],
     receipts: bool,
 ) -> Result<Findings, ClientError> {
-    let deadline = runtime.now() + AUDIT_LIMIT;
+    let deadline = runtime.now() + AUDIT_TIMEOUT;
     // Each retry starts over, because a partial ledger cannot be checked.
     retry(runtime, deadline, || async {
         let snapshot = client.snapshot(client.timestamp().await?);
@@ -122,8 +122,8 @@ mod tests {
     #[test]
     fn a_wrong_total_is_kept() {
         let mut totals = SnapshotTotals::default();
-        totals.take(Timestamp(1), 3000, 3000);
-        totals.take(Timestamp(2), 2995, 3000);
+        totals.add(Timestamp(1), 3000, 3000);
+        totals.add(Timestamp(2), 2995, 3000);
         assert_eq!(totals, SnapshotTotals { read: 2, wrong: vec![(Timestamp(2), 2995)] });
     }
 }

@@ -2,7 +2,7 @@
 //! time. It needs one byte per attempt and a few machine words per account.
 
 use super::ledger::{AttemptId, Ledger, OPENING_BALANCE, Row, Transfer};
-use super::worker::{Known, Record};
+use super::worker::{AttemptOutcome, Record};
 
 /// Maximum number of evidence lines to keep. The counts are not limited.
 const EVIDENCE_MAX: usize = 20;
@@ -21,7 +21,7 @@ pub(super) struct Findings {
 }
 
 impl Findings {
-    fn tell(&mut self, evidence: String) {
+    fn add_evidence(&mut self, evidence: String) {
         if self.evidence.len() < EVIDENCE_MAX {
             self.evidence.push(evidence);
         }
@@ -68,37 +68,42 @@ impl<'a> Checker<'a> {
                 self.accounts[account as usize].observed = Some(balance);
                 if balance < 0 {
                     self.findings.others += 1;
-                    self.findings.tell(format!("account {account} is overdrawn: {balance}"));
+                    self.findings
+                        .add_evidence(format!("account {account} is overdrawn: {balance}"));
                 }
             }
             Some(Row::Receipt(id, transfer)) => self.receipt(account, id, transfer),
             None => {
                 self.findings.others += 1;
-                self.findings.tell(format!("account {account} has a row that no worker wrote"));
+                self.findings
+                    .add_evidence(format!("account {account} has a row that no worker wrote"));
             }
         }
     }
 
     fn receipt(&mut self, account: u32, id: AttemptId, transfer: Transfer) {
         let (worker, number) = (id.worker as usize, id.number as usize);
-        let known = self.records.get(worker).and_then(|record| record.attempts.get(number));
-        match known {
-            Some(Known::Acknowledged | Known::Unknown) => self.found[worker][number] = true,
-            Some(Known::Aborted) => {
+        let outcome = self.records.get(worker).and_then(|record| record.attempts.get(number));
+        match outcome {
+            Some(AttemptOutcome::Acknowledged | AttemptOutcome::Unknown) => {
+                self.found[worker][number] = true
+            }
+            Some(AttemptOutcome::Aborted) => {
                 self.findings.aborted_but_applied += 1;
-                let told = format!("attempt {id} failed, but its receipt exists: {transfer:?}");
-                self.findings.tell(told);
+                let evidence = format!("attempt {id} failed, but its receipt exists: {transfer:?}");
+                self.findings.add_evidence(evidence);
             }
             None => {
                 self.findings.others += 1;
-                self.findings.tell(format!("receipt {id} belongs to no attempt: {transfer:?}"));
+                self.findings
+                    .add_evidence(format!("receipt {id} belongs to no attempt: {transfer:?}"));
             }
         }
         let parties = [transfer.from, transfer.to].map(|party| party as usize);
         if transfer.from != account || parties.iter().any(|party| *party >= self.accounts.len()) {
             self.findings.others += 1;
-            let told = format!("receipt {id} under account {account} is invalid: {transfer:?}");
-            self.findings.tell(told);
+            let evidence = format!("receipt {id} under account {account} is invalid: {transfer:?}");
+            self.findings.add_evidence(evidence);
             return;
         }
         self.accounts[parties[0]].replayed -= transfer.amount;
@@ -113,34 +118,34 @@ impl<'a> Checker<'a> {
         for (number, account) in self.accounts.iter().enumerate() {
             let Some(observed) = account.observed else {
                 self.findings.others += 1;
-                self.findings.tell(format!("account {number} is missing"));
+                self.findings.add_evidence(format!("account {number} is missing"));
                 continue;
             };
             self.findings.total_observed += observed;
             if self.replays && observed != account.replayed {
                 self.findings.replay_mismatch += 1;
                 let replayed = account.replayed;
-                self.findings.tell(format!(
+                self.findings.add_evidence(format!(
                     "account {number} holds {observed}, but its receipts add up to {replayed}"
                 ));
             }
         }
         let (total, expected) = (self.findings.total_observed, self.expected);
         if total != expected {
-            self.findings.tell(format!("the total is {total}, not {expected}"));
+            self.findings.add_evidence(format!("the total is {total}, not {expected}"));
         }
         self.findings
     }
 
     fn find_lost(&mut self) {
         for (worker, (record, found)) in self.records.iter().zip(&self.found).enumerate() {
-            for (number, (known, found)) in record.attempts.iter().zip(found).enumerate() {
-                if *known == Known::Acknowledged && !found {
+            for (number, (outcome, found)) in record.attempts.iter().zip(found).enumerate() {
+                if *outcome == AttemptOutcome::Acknowledged && !found {
                     self.findings.acknowledged_lost += 1;
-                    let told = format!(
+                    let evidence = format!(
                         "attempt {worker}/{number} was acknowledged, but its receipt is missing"
                     );
-                    self.findings.tell(told);
+                    self.findings.add_evidence(evidence);
                 }
             }
         }
@@ -158,7 +163,7 @@ mod tests {
         Ledger::new(KeySpace::new(*b"bank", 4), Timestamp(1), 3)
     }
 
-    fn records(attempts: &[Known]) -> Vec<Record> {
+    fn records(attempts: &[AttemptOutcome]) -> Vec<Record> {
         vec![Record::default(), Record { attempts: attempts.to_vec(), conflicts: 0 }]
     }
 
@@ -168,8 +173,8 @@ mod tests {
         Some(Row::Receipt(id, Transfer { from: 0, to: 1, amount }))
     }
 
-    fn check(known: &[Known], receipts: &[Option<Row>], balances: [i64; 3]) -> Findings {
-        let records = records(known);
+    fn check(outcome: &[AttemptOutcome], receipts: &[Option<Row>], balances: [i64; 3]) -> Findings {
+        let records = records(outcome);
         let mut checker = Checker::new(&ledger(), &records, true);
         receipts.iter().for_each(|row| checker.row(0, *row));
         for (account, balance) in (0..).zip(balances) {
@@ -188,30 +193,35 @@ mod tests {
     };
 
     #[test]
-    fn what_was_said_is_what_is_stored() {
-        let known = [Known::Acknowledged, Known::Aborted, Known::Unknown, Known::Unknown];
-        assert_eq!(check(&known, &[receipt(0, 5), receipt(2, 7)], [988, 1012, 1000]), GOOD);
+    fn a_consistent_ledger_has_no_findings() {
+        let outcome = [
+            AttemptOutcome::Acknowledged,
+            AttemptOutcome::Aborted,
+            AttemptOutcome::Unknown,
+            AttemptOutcome::Unknown,
+        ];
+        assert_eq!(check(&outcome, &[receipt(0, 5), receipt(2, 7)], [988, 1012, 1000]), GOOD);
         assert_eq!(check(&[], &[], [1000; 3]), GOOD);
     }
 
     #[test]
     fn an_acknowledged_transfer_that_vanished() {
-        let known = [Known::Acknowledged, Known::Acknowledged];
-        let findings = check(&known, &[receipt(0, 5)], [995, 1005, 1000]);
+        let outcome = [AttemptOutcome::Acknowledged, AttemptOutcome::Acknowledged];
+        let findings = check(&outcome, &[receipt(0, 5)], [995, 1005, 1000]);
         let evidence = vec!["attempt 1/1 was acknowledged, but its receipt is missing".to_owned()];
         assert_eq!(findings, Findings { acknowledged_lost: 1, evidence, ..GOOD });
     }
 
     #[test]
     fn a_failed_transfer_that_took_effect() {
-        let findings = check(&[Known::Aborted], &[receipt(0, 5)], [995, 1005, 1000]);
+        let findings = check(&[AttemptOutcome::Aborted], &[receipt(0, 5)], [995, 1005, 1000]);
         assert_eq!((findings.aborted_but_applied, findings.replay_mismatch), (1, 0));
         assert_eq!(findings.evidence.len(), 1);
     }
 
     #[test]
     fn half_a_transfer() {
-        let findings = check(&[Known::Acknowledged], &[receipt(0, 5)], [995, 1000, 1000]);
+        let findings = check(&[AttemptOutcome::Acknowledged], &[receipt(0, 5)], [995, 1000, 1000]);
         assert_eq!((findings.replay_mismatch, findings.total_observed), (1, 2995));
         assert_eq!(findings.evidence.len(), 2, "{:?}", findings.evidence);
     }
@@ -219,13 +229,13 @@ mod tests {
     /// A lost update preserves the total, so only the replay detects it.
     #[test]
     fn a_lost_update_that_keeps_the_total() {
-        let known = [Known::Acknowledged, Known::Acknowledged];
-        let findings = check(&known, &[receipt(0, 5), receipt(1, 7)], [993, 1007, 1000]);
+        let outcome = [AttemptOutcome::Acknowledged, AttemptOutcome::Acknowledged];
+        let findings = check(&outcome, &[receipt(0, 5), receipt(1, 7)], [993, 1007, 1000]);
         assert_eq!((findings.replay_mismatch, findings.total_observed), (2, 3000));
     }
 
     #[test]
-    fn a_receipt_that_nobody_wrote() {
+    fn a_receipt_without_an_attempt() {
         assert_eq!(check(&[], &[receipt(0, 0)], [1000; 3]).others, 1);
         assert_eq!(check(&[], &[None], [1000; 3]).others, 1);
     }
@@ -235,12 +245,16 @@ mod tests {
         let id = AttemptId { worker: 1, number: 0 };
         for (from, to) in [(2, 1), (0, 3)] {
             let row = Some(Row::Receipt(id, Transfer { from, to, amount: 0 }));
-            assert_eq!(check(&[Known::Acknowledged], &[row], [1000; 3]).others, 1, "{from} {to}");
+            assert_eq!(
+                check(&[AttemptOutcome::Acknowledged], &[row], [1000; 3]).others,
+                1,
+                "{from} {to}"
+            );
         }
     }
 
     #[test]
-    fn an_account_that_is_gone_or_overdrawn() {
+    fn a_missing_or_overdrawn_account() {
         let records = records(&[]);
         let mut checker = Checker::new(&ledger(), &records, true);
         checker.row(0, Some(Row::Balance(1000)));
@@ -252,7 +266,7 @@ mod tests {
 
     #[test]
     fn without_receipts_only_the_total_counts() {
-        let records = records(&[Known::Acknowledged]);
+        let records = records(&[AttemptOutcome::Acknowledged]);
         let mut checker = Checker::new(&ledger(), &records, false);
         for (account, balance) in (0..).zip([500, 1500, 1000]) {
             checker.row(account, Some(Row::Balance(balance)));
@@ -262,7 +276,7 @@ mod tests {
 
     #[test]
     fn evidence_is_bounded_and_counts_are_not() {
-        let findings = check(&[Known::Acknowledged; 100], &[], [1000; 3]);
+        let findings = check(&[AttemptOutcome::Acknowledged; 100], &[], [1000; 3]);
         assert_eq!((findings.acknowledged_lost, findings.evidence.len()), (100, EVIDENCE_MAX));
     }
 }

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn what_bank_never_writes_is_no_row() {
+    fn malformed_rows_are_rejected() {
         let ledger = ledger(10);
         let receipt = ledger.receipt_key(3, AttemptId { worker: 0, number: 0 });
         for value in ["", "1 2", "1 2 x", "1 2 3 4", "-1 2 3"] {

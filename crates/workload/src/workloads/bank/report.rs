@@ -6,8 +6,8 @@ use serde::Serialize;
 use super::audit::SnapshotTotals;
 use super::checker::Findings;
 use super::ledger::Ledger;
-use super::worker::{Known, Record};
-use crate::{Summary, Terms, Verdict};
+use super::worker::{AttemptOutcome, Record};
+use crate::{Summary, TransactionSettings, Verdict};
 
 /// The result of a bank run. The JSON form omits `evidence` if it is empty.
 #[derive(Clone, Debug, Serialize)]
@@ -17,7 +17,7 @@ pub struct BankReport {
     pub summary: Summary,
     /// The mode and isolation level of the transfers.
     #[serde(flatten)]
-    pub terms: Terms,
+    pub terms: TransactionSettings,
     /// Transfers that were acknowledged.
     pub committed: u64,
     /// Attempts that lost a conflict with another transaction and were retried.
@@ -47,7 +47,7 @@ pub struct BankReport {
 impl BankReport {
     pub(super) fn new(
         summary: Summary,
-        terms: Terms,
+        terms: TransactionSettings,
         ledger: &Ledger,
         records: &[Record],
         totals: SnapshotTotals,
@@ -55,13 +55,13 @@ impl BankReport {
     ) -> Self {
         let count = |wanted| {
             let attempts = records.iter().flat_map(|record| &record.attempts);
-            attempts.filter(|known| **known == wanted).count() as u64
+            attempts.filter(|outcome| **outcome == wanted).count() as u64
         };
         let mut report = Self {
             terms,
-            committed: count(Known::Acknowledged),
+            committed: count(AttemptOutcome::Acknowledged),
             conflicts: records.iter().map(|record| record.conflicts).sum(),
-            unknown: count(Known::Unknown),
+            unknown: count(AttemptOutcome::Unknown),
             total_expected: ledger.total(),
             total_observed: None,
             acknowledged_lost: 0,
@@ -82,7 +82,7 @@ impl BankReport {
             report.evidence.push("no transfer was committed".to_owned());
         }
         match findings {
-            Ok(findings) => violated |= report.take(findings),
+            Ok(findings) => violated |= report.add(findings),
             Err(error) => {
                 checked = false;
                 report.evidence.push(format!("the ledger could not be read: {error}"));
@@ -98,7 +98,7 @@ impl BankReport {
     }
 
     /// Adds the findings to the report. Returns true if they include a violation.
-    fn take(&mut self, findings: Findings) -> bool {
+    fn add(&mut self, findings: Findings) -> bool {
         self.total_observed = Some(findings.total_observed);
         self.acknowledged_lost = findings.acknowledged_lost;
         self.aborted_but_applied = findings.aborted_but_applied;
@@ -121,7 +121,8 @@ mod tests {
 
     fn report(findings: Result<Findings, ClientError>, wrong: &[(Timestamp, i64)]) -> BankReport {
         let ledger = Ledger::new(KeySpace::new(*b"bank", 4), Timestamp(1), 3);
-        let attempts = vec![Known::Acknowledged, Known::Aborted, Known::Unknown];
+        let attempts =
+            vec![AttemptOutcome::Acknowledged, AttemptOutcome::Aborted, AttemptOutcome::Unknown];
         let records = [Record { attempts, conflicts: 1 }];
         let totals = SnapshotTotals { read: 1, wrong: wrong.to_vec() };
         let summary = Summary { workload: "bank", ..Default::default() };

@@ -16,15 +16,15 @@ use super::ledger::{AttemptId, Ledger, Transfer, balance_value, receipt_value};
 use crate::drive::gaps::Touched;
 use crate::drive::{Outcome, Worker};
 use crate::keyspace::scramble;
-use crate::options::OPERATION_LIMIT;
-use crate::retry::{Pauses, passes};
+use crate::options::OPERATION_TIMEOUT;
+use crate::retry::{Backoff, is_transient};
 
 /// Maximum amount of one transfer.
 const AMOUNT_MAX: i64 = 100;
 
 /// The outcome of one attempt, as its worker saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Known {
+pub(super) enum AttemptOutcome {
     /// The commit was acknowledged.
     Acknowledged,
     /// The cluster rejected the attempt, or the worker never committed it.
@@ -36,21 +36,21 @@ pub(super) enum Known {
 /// One worker's record, with one byte per attempt: attempt `n` is `attempts[n]`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Record {
-    pub(super) attempts: Vec<Known>,
+    pub(super) attempts: Vec<AttemptOutcome>,
     /// Attempts that lost a conflict with another transaction.
     pub(super) conflicts: u64,
 }
 
 impl Record {
     /// Records a transfer that took `runs` attempts. Every attempt but the last has definitely failed.
-    fn note(&mut self, runs: u64, error: Option<&ClientError>) {
+    fn add_transfer(&mut self, runs: u64, error: Option<&ClientError>) {
         let last = match error {
-            None => Known::Acknowledged,
-            Some(ClientError::Unknown { .. }) => Known::Unknown,
-            Some(_) => Known::Aborted,
+            None => AttemptOutcome::Acknowledged,
+            Some(ClientError::Unknown { .. }) => AttemptOutcome::Unknown,
+            Some(_) => AttemptOutcome::Aborted,
         };
         let earlier = runs.saturating_sub(1);
-        self.attempts.extend((0..earlier).map(|_| Known::Aborted));
+        self.attempts.extend((0..earlier).map(|_| AttemptOutcome::Aborted));
         // There is no attempt if the transaction could not begin.
         self.attempts.extend((runs > 0).then_some(last));
         let lost = error.is_some_and(ClientError::is_transaction_retryable);
@@ -59,18 +59,18 @@ impl Record {
 }
 
 /// Runs one transfer at a time.
-pub(super) struct Teller {
+pub(super) struct TransferWorker {
     client: Client,
     runtime: Arc<dyn Runtime>,
     ledger: Arc<Ledger>,
     worker: u32,
     receipts: bool,
-    terms: TransactionOptions,
+    txn_options: TransactionOptions,
     random: StdRng,
     record: Record,
 }
 
-impl Teller {
+impl TransferWorker {
     pub(super) fn new(
         client: &Client,
         runtime: &Arc<dyn Runtime>,
@@ -84,7 +84,7 @@ impl Teller {
             ledger: ledger.clone(),
             worker,
             receipts: options.receipts,
-            terms: options.transaction,
+            txn_options: options.transaction,
             random: StdRng::seed_from_u64(scramble(seed) ^ u64::from(worker)),
             record: Record::default(),
         }
@@ -99,19 +99,19 @@ impl Teller {
         let options = TransactOptions {
             attempts_max: u32::MAX,
             timeout: limit,
-            transaction: self.terms,
+            transaction: self.txn_options,
             ..Default::default()
         };
-        let (teller, first) = (&*self, self.record.attempts.len() as u64);
+        let (this, first) = (&*self, self.record.attempts.len() as u64);
         let mut runs = 0_u64;
         let body = |transaction: Transaction| {
             // Each attempt has its own receipt, so that the receipt of a failed attempt can be detected.
-            let id = AttemptId { worker: teller.worker, number: first + runs };
+            let id = AttemptId { worker: this.worker, number: first + runs };
             runs += 1;
-            async move { teller.write(&transaction, wanted, id).await }
+            async move { this.write(&transaction, wanted, id).await }
         };
-        let outcome = teller.client.transact(options, body).await;
-        self.record.note(runs, outcome.as_ref().err());
+        let outcome = this.client.transact(options, body).await;
+        self.record.add_transfer(runs, outcome.as_ref().err());
         outcome.map(|_| ())
     }
 
@@ -143,7 +143,7 @@ impl Teller {
         keys: [&Bytes; 2],
     ) -> Result<[i64; 2], ClientError> {
         let mut rows = Vec::new();
-        match self.terms.mode {
+        match self.txn_options.mode {
             Mode::Optimistic => rows = transaction.batch_get(keys.map(Bytes::clone)).await?,
             Mode::Pessimistic => {
                 for key in keys {
@@ -164,7 +164,7 @@ impl Teller {
     }
 }
 
-impl Worker for Teller {
+impl Worker for TransferWorker {
     type Job = Transfer;
 
     fn next(&mut self) -> (Transfer, Touched) {
@@ -178,8 +178,8 @@ impl Worker for Teller {
     }
 
     async fn run(&mut self, wanted: Transfer) -> Outcome {
-        let deadline = self.runtime.now() + OPERATION_LIMIT;
-        let mut pauses = Pauses::default();
+        let deadline = self.runtime.now() + OPERATION_TIMEOUT;
+        let mut backoff = Backoff::default();
         loop {
             let left = deadline.saturating_sub(self.runtime.now());
             let Err(error) = self.transfer(&wanted, left).await else { return Outcome::Done };
@@ -187,11 +187,11 @@ impl Worker for Teller {
                 tracing::info!(worker = self.worker, %error, "the outcome of a transfer is unknown");
                 return Outcome::Unknown;
             }
-            if !passes(&error) || self.runtime.now() >= deadline {
+            if !is_transient(&error) || self.runtime.now() >= deadline {
                 return Outcome::Failed(error.to_string());
             }
             tracing::debug!(worker = self.worker, %error, "retrying a transfer");
-            pauses.wait(&*self.runtime).await;
+            backoff.wait(&*self.runtime).await;
         }
     }
 }
@@ -201,17 +201,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_attempt_is_written_down_once() {
+    fn each_attempt_is_recorded_once() {
         let mut record = Record::default();
         let unknown = ClientError::Unknown { what: "commit", why: String::new() };
         let aborted = ClientError::Aborted { why: String::new() };
         let down = ClientError::Connect { why: String::new() };
-        record.note(3, None);
-        record.note(1, Some(&unknown));
-        record.note(2, Some(&aborted));
-        record.note(0, Some(&down));
-        record.note(1, None);
-        use Known::{Aborted, Acknowledged, Unknown};
+        record.add_transfer(3, None);
+        record.add_transfer(1, Some(&unknown));
+        record.add_transfer(2, Some(&aborted));
+        record.add_transfer(0, Some(&down));
+        record.add_transfer(1, None);
+        use AttemptOutcome::{Aborted, Acknowledged, Unknown};
         let ended = [Aborted, Aborted, Acknowledged, Unknown, Aborted, Aborted, Acknowledged];
         assert_eq!(record.attempts, ended);
         assert_eq!(record.conflicts, 2 + 2);

@@ -17,8 +17,8 @@ use crate::drive::gaps::Touched;
 use crate::drive::progress::keys_bar;
 use crate::drive::{Outcome, Worker};
 use crate::keyspace::scramble;
-use crate::options::OPERATION_LIMIT;
-use crate::retry::{Pauses, passes, retry};
+use crate::options::OPERATION_TIMEOUT;
+use crate::retry::{Backoff, is_transient, retry};
 use crate::zipfian::Zipfian;
 
 /// Maximum number of keys per preload request.
@@ -40,7 +40,7 @@ pub(crate) struct Mix {
     /// Read up to [`SCAN_MAX`] keys in order.
     pub(crate) scans: u32,
     /// Read a key, then overwrite it.
-    pub(crate) changes: u32,
+    pub(crate) read_modify_writes: u32,
 }
 
 /// One operation.
@@ -51,7 +51,7 @@ pub(super) enum Job {
     /// Key number, key and value.
     Insert(u32, Bytes, Bytes),
     Scan(KeyRange, u32),
-    Change(Bytes, Bytes),
+    ReadModifyWrite(Bytes, Bytes),
 }
 
 /// Runs operations through one API.
@@ -75,7 +75,7 @@ impl Access {
             Job::Get(key) => raw.get(key).await.map(|_| ()),
             Job::Put(key, value) | Job::Insert(_, key, value) => raw.put(key, value).await,
             Job::Scan(span, limit) => raw.scan(span, limit).await.map(|_| ()),
-            Job::Change(key, value) => {
+            Job::ReadModifyWrite(key, value) => {
                 raw.get(key.clone()).await?;
                 raw.put(key, value).await
             }
@@ -88,7 +88,7 @@ impl Access {
             Job::Get(key) => return transaction.get(key).await.map(|_| ()),
             Job::Scan(span, limit) => return transaction.scan(span, limit).await.map(|_| ()),
             Job::Put(key, value) | Job::Insert(_, key, value) => transaction.put(key, value)?,
-            Job::Change(key, value) => {
+            Job::ReadModifyWrite(key, value) => {
                 transaction.get(key.clone()).await?;
                 transaction.put(key, value)?;
             }
@@ -117,7 +117,7 @@ impl Access {
 }
 
 /// Runs one operation of the mix at a time.
-pub(super) struct Hand {
+pub(super) struct KvWorker {
     access: Access,
     runtime: Arc<dyn Runtime>,
     table: Arc<Table>,
@@ -128,7 +128,7 @@ pub(super) struct Hand {
     random: StdRng,
 }
 
-impl Hand {
+impl KvWorker {
     pub(super) fn new(
         client: &Client,
         runtime: &Arc<dyn Runtime>,
@@ -162,11 +162,11 @@ impl Hand {
     }
 }
 
-impl Worker for Hand {
+impl Worker for KvWorker {
     type Job = Job;
 
     fn next(&mut self) -> (Job, Touched) {
-        let Mix { reads, inserts, scans, changes } = self.mix;
+        let Mix { reads, inserts, scans, read_modify_writes } = self.mix;
         let choice = self.random.random_range(0..100);
         let number = match (reads..reads + inserts).contains(&choice) {
             true => self.table.next.fetch_add(1, Ordering::Relaxed),
@@ -180,15 +180,17 @@ impl Worker for Hand {
             _ if choice < reads + inserts + scans => {
                 Job::Scan(self.table.span_from(number), self.random.random_range(1..=SCAN_MAX))
             }
-            _ if choice < reads + inserts + scans + changes => Job::Change(key, value()),
+            _ if choice < reads + inserts + scans + read_modify_writes => {
+                Job::ReadModifyWrite(key, value())
+            }
             _ => Job::Put(key, value()),
         };
         (job, Touched::one(self.table.slot(number)))
     }
 
     async fn run(&mut self, job: Job) -> Outcome {
-        let deadline = self.runtime.now() + OPERATION_LIMIT;
-        let mut pauses = Pauses::default();
+        let deadline = self.runtime.now() + OPERATION_TIMEOUT;
+        let mut backoff = Backoff::default();
         loop {
             let error = match self.access.run(job.clone()).await {
                 Ok(()) => {
@@ -199,10 +201,10 @@ impl Worker for Hand {
                 }
                 Err(error) => error,
             };
-            if !passes(&error) || self.runtime.now() >= deadline {
+            if !is_transient(&error) || self.runtime.now() >= deadline {
                 return Outcome::Failed(error.to_string());
             }
-            pauses.wait(&*self.runtime).await;
+            backoff.wait(&*self.runtime).await;
         }
     }
 }
@@ -223,16 +225,16 @@ pub(super) async fn preload(
 ) -> Result<(), WorkloadError> {
     let access = Access { client: client.clone(), api: options.api };
     let pair_bytes = options.key_bytes + options.value_bytes;
-    let at_once = (PRELOAD_BYTES / pair_bytes).clamp(1, PRELOAD_KEYS);
+    let batch_keys = (PRELOAD_BYTES / pair_bytes).clamp(1, PRELOAD_KEYS);
     let bar = keys_bar(table.keys);
-    let written = stream::iter((0..table.keys).step_by(at_once as usize))
+    let written = stream::iter((0..table.keys).step_by(batch_keys as usize))
         .map(|first| {
             let mut random = StdRng::seed_from_u64(scramble(seed) ^ scramble(u64::from(first)));
-            let last = first.saturating_add(at_once).min(table.keys);
+            let last = first.saturating_add(batch_keys).min(table.keys);
             let pairs: Vec<_> = (first..last)
                 .map(|number| (table.key(number), value(&mut random, options.value_bytes as usize)))
                 .collect();
-            let (access, deadline) = (&access, runtime.now() + 3 * OPERATION_LIMIT);
+            let (access, deadline) = (&access, runtime.now() + 3 * OPERATION_TIMEOUT);
             let put = retry(runtime, deadline, move || access.put_all(pairs.clone()));
             put.map_ok(move |()| last - first)
         })

@@ -41,21 +41,21 @@ impl Job {
 }
 
 /// Runs one operation at a time and records it.
-pub(super) struct Clerk {
+pub(super) struct RegisterWorker {
     client: Client,
     runtime: Arc<dyn Runtime>,
     registers: Registers,
     worker: u32,
     random: StdRng,
     /// Number of values generated so far.
-    made: u64,
+    generated: u64,
     /// The last value of each key that this worker saw. A compare-and-swap expects that value: it is often current, and
     /// when it is stale the swap must fail.
     seen: Vec<Option<Bytes>>,
     record: Vec<Operation>,
 }
 
-impl Clerk {
+impl RegisterWorker {
     pub(super) fn new(
         client: &Client,
         runtime: &Arc<dyn Runtime>,
@@ -69,7 +69,7 @@ impl Clerk {
             registers,
             worker,
             random: StdRng::seed_from_u64(scramble(seed) ^ u64::from(worker)),
-            made: 0,
+            generated: 0,
             seen: vec![None; registers.keys as usize],
             record: Vec::new(),
         }
@@ -88,8 +88,8 @@ impl Clerk {
         if choice < READS + DELETES {
             return Job::Delete(number);
         }
-        self.made += 1;
-        let value = Bytes::from(format!("{}.{}", self.worker, self.made));
+        self.generated += 1;
+        let value = Bytes::from(format!("{}.{}", self.worker, self.generated));
         match choice < READS + DELETES + PUTS {
             true => Job::Put(number, value),
             false => Job::Swap(number, value),
@@ -124,17 +124,17 @@ impl Clerk {
                     swapped: done.as_ref().ok().map(|outcome| outcome.swapped),
                     previous: done.as_ref().ok().map(|outcome| blob(&outcome.previous)),
                 };
-                let holds = done.map(|outcome| match outcome.swapped {
+                let current = done.map(|outcome| match outcome.swapped {
                     true => Some(value.clone()),
                     false => outcome.previous,
                 });
-                (op, holds)
+                (op, current)
             }
         }
     }
 }
 
-impl Worker for Clerk {
+impl Worker for RegisterWorker {
     type Job = Job;
 
     fn next(&mut self) -> (Job, Touched) {
@@ -145,8 +145,8 @@ impl Worker for Clerk {
 
     async fn run(&mut self, job: Job) -> Outcome {
         let invoke = nanos(self.runtime.now());
-        let (op, answer) = self.attempt(&job).await;
-        let outcome = recorded(&job, &answer);
+        let (op, result) = self.attempt(&job).await;
+        let outcome = recorded(&job, &result);
         self.record.push(Operation {
             process: u64::from(self.worker),
             invoke,
@@ -155,9 +155,9 @@ impl Worker for Clerk {
             is_final: false,
             op,
         });
-        match answer {
-            Ok(holds) => {
-                self.seen[job.number() as usize] = holds;
+        match result {
+            Ok(current) => {
+                self.seen[job.number() as usize] = current;
                 Outcome::Done
             }
             Err(error) if outcome == Recorded::Unknown => {
@@ -169,8 +169,8 @@ impl Worker for Clerk {
     }
 }
 
-fn recorded(job: &Job, answer: &Result<Option<Bytes>, ClientError>) -> Recorded {
-    match (job, answer) {
+fn recorded(job: &Job, result: &Result<Option<Bytes>, ClientError>) -> Recorded {
+    match (job, result) {
         (_, Ok(_)) => Recorded::Ok,
         (Job::Get(_), Err(_)) => Recorded::Failed,
         (_, Err(ClientError::Unknown { .. })) => Recorded::Unknown,

@@ -9,7 +9,7 @@ use crate::Anomalies;
 
 /// The items of its case that one acknowledged transaction read and wrote.
 #[derive(Debug, Default)]
-struct Visited {
+struct Observation {
     /// The transaction's index in the history.
     index: usize,
     present: Vec<u32>,
@@ -20,64 +20,67 @@ struct Visited {
 /// The anomalies in one history.
 #[derive(Debug, Default)]
 pub(super) struct Found {
-    visits: u64,
-    by_place: Vec<(Kind, Violation)>,
+    txns: u64,
+    by_case: Vec<(Kind, Violation)>,
 }
 
 /// Checks every case of a history.
 pub(super) fn find(history: &History) -> Found {
     let mut found = Found::default();
-    let mut places: BTreeMap<u32, Vec<Visited>> = BTreeMap::new();
+    let mut cases: BTreeMap<u32, Vec<Observation>> = BTreeMap::new();
     for (index, _, txn) in history.transactions().filter(|(_, operation, _)| operation.is_ok()) {
-        if let Some((place, visited)) = visited(index, txn) {
-            found.visits += 1;
-            places.entry(place).or_default().push(visited);
+        if let Some((case, observation)) = observe(index, txn) {
+            found.txns += 1;
+            cases.entry(case).or_default().push(observation);
         }
     }
-    for (place, visits) in places {
-        let kind = Kind::of(place);
-        found.by_place.extend(judge(kind, place, &visits).map(|violation| (kind, violation)));
+    for (case, txns) in cases {
+        let kind = Kind::of(case);
+        found.by_case.extend(check_case(kind, case, &txns).map(|violation| (kind, violation)));
     }
     found
 }
 
 /// Returns the case of a transaction, which touches only one, and what it read and wrote there.
-fn visited(index: usize, txn: &Txn) -> Option<(u32, Visited)> {
-    let (mut place, mut visited) = (None, Visited { index, ..Visited::default() });
+fn observe(index: usize, txn: &Txn) -> Option<(u32, Observation)> {
+    let (mut case, mut observation) = (None, Observation { index, ..Observation::default() });
     for step in &txn.steps {
         let (Step::Get { key, .. } | Step::Put { key, .. }) = step else { continue };
         let (at, item) = item_of(key)?;
-        place = Some(at);
+        case = Some(at);
         match step {
-            Step::Get { value: Some(_), .. } => visited.present.push(item),
-            Step::Get { value: None, .. } => visited.absent.push(item),
-            _ => visited.wrote = Some(item),
+            Step::Get { value: Some(_), .. } => observation.present.push(item),
+            Step::Get { value: None, .. } => observation.absent.push(item),
+            _ => observation.wrote = Some(item),
         }
     }
-    Some((place?, visited))
+    Some((case?, observation))
 }
 
-fn judge(kind: Kind, place: u32, visits: &[Visited]) -> Option<Violation> {
-    let writers = visits.iter().filter(|visited| visited.wrote.is_some());
+fn check_case(kind: Kind, case: u32, txns: &[Observation]) -> Option<Violation> {
+    let writers = txns.iter().filter(|observation| observation.wrote.is_some());
     match kind {
-        Kind::Pair | Kind::Room => {
-            let witness = visits.iter().find(|visited| visited.present.len() > 1)?;
+        Kind::WriteSkew | Kind::Phantom => {
+            let witness = txns.iter().find(|observation| observation.present.len() > 1)?;
             let (name, what) = match kind {
-                Kind::Room => ("phantom", "keys were each inserted into an empty span"),
+                Kind::Phantom => ("phantom", "keys were each inserted into an empty span"),
                 _ => ("write skew", "mutually exclusive keys were written"),
             };
             let count = witness.present.len();
-            let ops = writers.map(|visited| visited.index).chain([witness.index]).collect();
-            Some(Violation { what: format!("{name}: {count} {what} (case {place})"), ops })
+            let ops = writers.map(|observation| observation.index).chain([witness.index]).collect();
+            Some(Violation { what: format!("{name}: {count} {what} (case {case})"), ops })
         }
-        Kind::Statement => {
-            let blind =
-                |visited: &&Visited| visited.wrote == Some(0) && visited.absent.contains(&1);
-            let early = |visited: &&Visited| visited.present == [1] && visited.absent == [0];
-            let (writer, reader) = (visits.iter().find(blind)?, visits.iter().find(early)?);
+        Kind::ReadOnlyAnomaly => {
+            let blind = |observation: &&Observation| {
+                observation.wrote == Some(0) && observation.absent.contains(&1)
+            };
+            let early = |observation: &&Observation| {
+                observation.present == [1] && observation.absent == [0]
+            };
+            let (writer, reader) = (txns.iter().find(blind)?, txns.iter().find(early)?);
             let what = format!(
                 "read-only anomaly: a reader saw the second key without the first, but the writer of the \
-                 first did not see the second (case {place})"
+                 first did not see the second (case {case})"
             );
             Some(Violation { what, ops: vec![writer.index, reader.index] })
         }
@@ -86,21 +89,21 @@ fn judge(kind: Kind, place: u32, visits: &[Visited]) -> Option<Violation> {
 
 impl Found {
     pub(super) fn count(&self) -> Anomalies {
-        let of = |kind| self.by_place.iter().filter(|(found, _)| *found == kind).count() as u64;
+        let of = |kind| self.by_case.iter().filter(|(found, _)| *found == kind).count() as u64;
         Anomalies {
-            write_skews: of(Kind::Pair),
-            read_only_anomalies: of(Kind::Statement),
-            phantoms: of(Kind::Room),
+            write_skews: of(Kind::WriteSkew),
+            read_only_anomalies: of(Kind::ReadOnlyAnomaly),
+            phantoms: of(Kind::Phantom),
         }
     }
 
     /// The verdict for serializable transactions, where every anomaly is a violation.
     pub(super) fn into_verdict(self) -> Verdict {
-        let unlisted = self.by_place.len().saturating_sub(VIOLATIONS_MAX) as u64;
-        let violations = self.by_place.into_iter().map(|(_, violation)| violation);
+        let unlisted = self.by_case.len().saturating_sub(VIOLATIONS_MAX) as u64;
+        let violations = self.by_case.into_iter().map(|(_, violation)| violation);
         Verdict {
             checker: super::NAME,
-            checked: self.visits,
+            checked: self.txns,
             violations: violations.take(VIOLATIONS_MAX).collect(),
             unlisted,
             exhausted: false,
@@ -115,14 +118,14 @@ mod tests {
     use super::*;
 
     /// The items read, with whether each was present, and the item written.
-    type Visit<'a> = (&'a [(u32, bool)], Option<u32>);
+    type CaseTxn<'a> = (&'a [(u32, bool)], Option<u32>);
 
-    fn operation(place: u32, number: usize, visit: &Visit<'_>, outcome: Outcome) -> Operation {
-        let key = |item: u32| [place.to_be_bytes(), item.to_be_bytes()].concat().into();
+    fn operation(case: u32, number: usize, case_txn: &CaseTxn<'_>, outcome: Outcome) -> Operation {
+        let key = |item: u32| [case.to_be_bytes(), item.to_be_bytes()].concat().into();
         let value = |found: bool| found.then(|| "v".into());
-        let reads = visit.0.iter();
+        let reads = case_txn.0.iter();
         let reads = reads.map(|(item, found)| Step::Get { key: key(*item), value: value(*found) });
-        let write = visit.1.map(|item| Step::Put { key: key(item), value: "v".into() });
+        let write = case_txn.1.map(|item| Step::Put { key: key(item), value: "v".into() });
         let steps = reads.chain(write).collect();
         let (start_ts, isolation) = (number as u64 + 1, Isolation::Serializable);
         let txn = Txn { start_ts, commit_ts: None, steps, isolation, pessimistic: false };
@@ -130,18 +133,19 @@ mod tests {
         Operation { process, invoke: 0, complete: Some(9), outcome, is_final: false, op }
     }
 
-    fn found(place: u32, visits: &[Visit<'_>]) -> Found {
-        let operations = visits.iter().enumerate();
-        let operations = operations.map(|(at, visit)| operation(place, at, visit, Outcome::Ok));
+    fn found(case: u32, txns: &[CaseTxn<'_>]) -> Found {
+        let operations = txns.iter().enumerate();
+        let operations =
+            operations.map(|(at, case_txn)| operation(case, at, case_txn, Outcome::Ok));
         find(&History::try_from(operations.collect::<Vec<_>>()).unwrap())
     }
 
     #[test]
-    fn a_pair_has_one_key() {
-        let one: Visit<'_> = (&[(0, false), (1, false)], Some(0));
-        let other: Visit<'_> = (&[(1, false), (0, false)], Some(1));
-        let late: Visit<'_> = (&[(1, false), (0, true)], None);
-        let both: Visit<'_> = (&[(0, true), (1, true)], None);
+    fn write_skew_is_detected() {
+        let one: CaseTxn<'_> = (&[(0, false), (1, false)], Some(0));
+        let other: CaseTxn<'_> = (&[(1, false), (0, false)], Some(1));
+        let late: CaseTxn<'_> = (&[(1, false), (0, true)], None);
+        let both: CaseTxn<'_> = (&[(0, true), (1, true)], None);
         assert_eq!(found(0, &[one, late]).count(), Anomalies::default());
         let skew = found(3, &[one, other, both]);
         assert_eq!(skew.count(), Anomalies { write_skews: 1, ..Anomalies::default() });
@@ -151,12 +155,12 @@ mod tests {
     }
 
     #[test]
-    fn who_only_reads_sees_a_state_that_was() {
-        let blind: Visit<'_> = (&[(0, false), (1, false)], Some(0));
-        let knows: Visit<'_> = (&[(0, false), (1, true)], Some(0));
-        let second: Visit<'_> = (&[(1, false)], Some(1));
-        let early: Visit<'_> = (&[(1, true), (0, false)], None);
-        let both: Visit<'_> = (&[(0, true), (1, true)], None);
+    fn the_read_only_anomaly_is_detected() {
+        let blind: CaseTxn<'_> = (&[(0, false), (1, false)], Some(0));
+        let knows: CaseTxn<'_> = (&[(0, false), (1, true)], Some(0));
+        let second: CaseTxn<'_> = (&[(1, false)], Some(1));
+        let early: CaseTxn<'_> = (&[(1, true), (0, false)], None);
+        let both: CaseTxn<'_> = (&[(0, true), (1, true)], None);
         assert_eq!(found(1, &[blind, second, both]).count(), Anomalies::default());
         assert_eq!(found(1, &[knows, second, early, both]).count(), Anomalies::default());
         let wrong = found(4, &[blind, second, early, both]);
@@ -165,19 +169,19 @@ mod tests {
     }
 
     #[test]
-    fn a_room_has_one_key() {
-        let first: Visit<'_> = (&[(3, false)], Some(3));
-        let second: Visit<'_> = (&[(7, false)], Some(7));
-        let late: Visit<'_> = (&[(3, true), (8, false)], None);
-        let both: Visit<'_> = (&[(3, true), (7, true), (9, false)], None);
+    fn phantoms_are_detected() {
+        let first: CaseTxn<'_> = (&[(3, false)], Some(3));
+        let second: CaseTxn<'_> = (&[(7, false)], Some(7));
+        let late: CaseTxn<'_> = (&[(3, true), (8, false)], None);
+        let both: CaseTxn<'_> = (&[(3, true), (7, true), (9, false)], None);
         assert_eq!(found(2, &[first, late]).count(), Anomalies::default());
         let phantom = found(5, &[first, second, both]).count();
         assert_eq!(phantom, Anomalies { phantoms: 1, ..Anomalies::default() });
     }
 
     #[test]
-    fn what_failed_saw_nothing() {
-        let both: Visit<'_> = (&[(0, true), (1, true)], None);
+    fn unacknowledged_transactions_are_ignored() {
+        let both: CaseTxn<'_> = (&[(0, true), (1, true)], None);
         for (outcome, count) in [(Outcome::Ok, 1), (Outcome::Failed, 0), (Outcome::Unknown, 0)] {
             let history = History::try_from(vec![operation(0, 0, &both, outcome)]).unwrap();
             assert_eq!(find(&history).count().write_skews, count, "{outcome:?}");

@@ -9,38 +9,38 @@ use cribwork_types::Runtime;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::{Kind, Places, VISITS};
+use super::{Cases, Kind, TXNS_PER_CASE};
 use crate::drive::gaps::Touched;
 use crate::drive::{Outcome, Worker};
-use crate::history::recorder::{Program, Recorder};
+use crate::history::recorder::{Recorder, TransactionBody};
 use crate::keyspace::scramble;
 
 /// Percentage of read-only transactions.
-const LOOKS: u32 = 35;
+const READ_ONLY_PERCENT: u32 = 35;
 /// How many times the writer of a read-only anomaly case's first key reads the second. The delay gives other
 /// transactions time to write the second key and read both.
-const READS: u32 = 4;
+const REPEATED_READS: u32 = 4;
 
 /// Runs one transaction at a time.
-pub(super) struct Visitor {
+pub(super) struct SkewWorker {
     recorder: Recorder,
-    places: Arc<Places>,
-    terms: TransactionOptions,
+    cases: Arc<Cases>,
+    txn_options: TransactionOptions,
     random: StdRng,
 }
 
-impl Visitor {
+impl SkewWorker {
     pub(super) fn new(
         client: &Client,
         runtime: &Arc<dyn Runtime>,
-        places: &Arc<Places>,
-        terms: TransactionOptions,
+        cases: &Arc<Cases>,
+        txn_options: TransactionOptions,
         (seed, worker): (u64, u32),
     ) -> Self {
         Self {
-            recorder: Recorder::new(client, runtime, terms, u64::from(worker)),
-            places: places.clone(),
-            terms,
+            recorder: Recorder::new(client, runtime, txn_options, u64::from(worker)),
+            cases: cases.clone(),
+            txn_options,
             random: StdRng::seed_from_u64(scramble(seed) ^ u64::from(worker)),
         }
     }
@@ -50,59 +50,59 @@ impl Visitor {
     }
 }
 
-impl Worker for Visitor {
-    type Job = Visit;
+impl Worker for SkewWorker {
+    type Job = CaseTxn;
 
-    fn next(&mut self) -> (Visit, Touched) {
-        let (place, number) = self.places.begin();
-        let looks = self.random.random_range(0..100) < LOOKS;
-        let (places, terms) = (self.places.clone(), self.terms);
-        let touched = Touched::two(self.places.slot(place, 0), self.places.slot(place, 1));
-        (Visit { places, terms, place, number, looks, attempts: 0 }, touched)
+    fn next(&mut self) -> (CaseTxn, Touched) {
+        let (case, number) = self.cases.begin();
+        let read_only = self.random.random_range(0..100) < READ_ONLY_PERCENT;
+        let (cases, txn_options) = (self.cases.clone(), self.txn_options);
+        let touched = Touched::two(self.cases.slot(case, 0), self.cases.slot(case, 1));
+        (CaseTxn { cases, txn_options, case, number, read_only, attempts: 0 }, touched)
     }
 
-    async fn run(&mut self, mut visit: Visit) -> Outcome {
-        self.recorder.transact(&mut visit).await
+    async fn run(&mut self, mut case_txn: CaseTxn) -> Outcome {
+        self.recorder.transact(&mut case_txn).await
     }
 }
 
 /// One transaction on one case.
-pub(super) struct Visit {
-    places: Arc<Places>,
-    terms: TransactionOptions,
-    place: u32,
+pub(super) struct CaseTxn {
+    cases: Arc<Cases>,
+    txn_options: TransactionOptions,
+    case: u32,
     /// The transaction's number within its case. The final read has a number above all others.
     number: u32,
     /// Whether the transaction only reads.
-    looks: bool,
+    read_only: bool,
     /// Number of attempts so far. Each writes a distinct value.
     attempts: u32,
 }
 
-impl Visit {
+impl CaseTxn {
     /// The final read after the load.
-    pub(super) fn last(places: &Arc<Places>, terms: TransactionOptions, place: u32) -> Self {
-        let (places, number) = (places.clone(), VISITS);
-        Self { places, terms, place, number, looks: true, attempts: 0 }
+    pub(super) fn last(cases: &Arc<Cases>, txn_options: TransactionOptions, case: u32) -> Self {
+        let (cases, number) = (cases.clone(), TXNS_PER_CASE);
+        Self { cases, txn_options, case, number, read_only: true, attempts: 0 }
     }
 
     /// Reads an item and returns whether it exists. A pessimistic transaction locks an item that it may write. Under
     /// snapshot isolation such a read is not recorded, because it sees the latest version rather than the snapshot.
-    async fn sees(
+    async fn read_item(
         &self,
         transaction: &Transaction,
         item: u32,
         may_write: bool,
         done: &mut Vec<Step>,
     ) -> Result<bool, ClientError> {
-        let key = self.places.key(self.place, item);
-        let locks = may_write && self.terms.mode == Mode::Pessimistic;
+        let key = self.cases.key(self.case, item);
+        let locks = may_write && self.txn_options.mode == Mode::Pessimistic;
         let value = match locks {
             true => transaction.get_for_update(key.clone()).await?,
             false => transaction.get(key.clone()).await?,
         };
         let found = value.is_some();
-        if !locks || self.terms.isolation == Isolation::Serializable {
+        if !locks || self.txn_options.isolation == Isolation::Serializable {
             done.push(read(key, value));
         }
         Ok(found)
@@ -114,7 +114,7 @@ impl Visit {
         item: u32,
         done: &mut Vec<Step>,
     ) -> Result<(), ClientError> {
-        let key = self.places.key(self.place, item);
+        let key = self.cases.key(self.case, item);
         let value = Bytes::from(format!("{}.{}", self.number, self.attempts));
         transaction.put(key.clone(), value.clone())?;
         done.push(Step::Put { key: key.into(), value: value.into() });
@@ -126,34 +126,34 @@ impl Visit {
         transaction: &Transaction,
         done: &mut Vec<Step>,
     ) -> Result<(), ClientError> {
-        let is_pair = Kind::of(self.place) == Kind::Pair;
+        let is_pair = Kind::of(self.case) == Kind::WriteSkew;
         let mine = self.number % 2;
-        let taken = self.sees(transaction, mine, !self.looks, done).await?;
+        let taken = self.read_item(transaction, mine, !self.read_only, done).await?;
         // In a read-only anomaly case, the second key is written without reading the first.
-        let reads = match (self.looks || is_pair, mine) {
+        let reads = match (self.read_only || is_pair, mine) {
             (true, _) => 1,
-            (false, 0) => READS,
+            (false, 0) => REPEATED_READS,
             (false, _) => 0,
         };
         let mut other = false;
         for _ in 0..reads {
-            other = self.sees(transaction, 1 - mine, false, done).await?;
+            other = self.read_item(transaction, 1 - mine, false, done).await?;
         }
-        if self.looks || taken || is_pair && other {
+        if self.read_only || taken || is_pair && other {
             return Ok(());
         }
         self.write(transaction, mine, done)
     }
 
-    async fn room(
+    async fn phantom(
         &self,
         transaction: &Transaction,
         done: &mut Vec<Step>,
     ) -> Result<(), ClientError> {
-        let rows = transaction.scan(self.places.span(self.place), VISITS).await?;
-        let is_last = self.number == VISITS;
-        for item in 0..VISITS {
-            let key = self.places.key(self.place, item);
+        let rows = transaction.scan(self.cases.span(self.case), TXNS_PER_CASE).await?;
+        let is_last = self.number == TXNS_PER_CASE;
+        for item in 0..TXNS_PER_CASE {
+            let key = self.cases.key(self.case, item);
             let value =
                 rows.iter().find(|(found, _)| *found == key).map(|(_, value)| value.clone());
             // Of the absent keys, record only the transaction's own. Otherwise the checkers would see dozens of reads
@@ -162,7 +162,7 @@ impl Visit {
                 done.push(read(key, value));
             }
         }
-        if self.looks || !rows.is_empty() {
+        if self.read_only || !rows.is_empty() {
             return Ok(());
         }
         self.write(transaction, self.number, done)
@@ -173,16 +173,16 @@ fn read(key: Bytes, value: Option<Bytes>) -> Step {
     Step::Get { key: key.into(), value: value.map(Into::into) }
 }
 
-impl Program for Visit {
+impl TransactionBody for CaseTxn {
     async fn run(
         &mut self,
         transaction: &Transaction,
         done: &mut Vec<Step>,
     ) -> Result<(), ClientError> {
         self.attempts += 1;
-        match Kind::of(self.place) {
-            Kind::Pair | Kind::Statement => self.two_keys(transaction, done).await,
-            Kind::Room => self.room(transaction, done).await,
+        match Kind::of(self.case) {
+            Kind::WriteSkew | Kind::ReadOnlyAnomaly => self.two_keys(transaction, done).await,
+            Kind::Phantom => self.phantom(transaction, done).await,
         }
     }
 }
