@@ -1,4 +1,4 @@
-//! Administration: any node answers, so every endpoint is tried until one does.
+//! The admin API. Any node can serve it, so the client tries the endpoints in turn.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use crate::{ClientError, ClientOptions, GrpcConnector, Probed};
 
 /// Ranges in one page.
 const PAGE: u32 = 1024;
-/// The name of the call that makes a cluster.
+/// The name of the call that initialises a cluster.
 const INIT: &str = "init";
 
-/// Asks nodes what they know and tells them what to do. Cheap to clone.
+/// A client for inspecting and administering a cluster. Cheap to clone.
 #[derive(Clone)]
 pub struct AdminClient {
     options: Arc<ClientOptions>,
@@ -33,14 +33,15 @@ pub struct AdminClient {
 }
 
 impl AdminClient {
-    /// Over gRPC. Connects when asked something.
+    /// Creates a gRPC client with the clock, randomness and tasks of `runtime`. Each call opens its own connection. In
+    /// a tokio program, [`Self::from_endpoints`] is simpler.
     pub fn new(options: ClientOptions, runtime: Arc<dyn Runtime>) -> Self {
         let connector =
             GrpcConnector::new(runtime.clone(), options.connect_timeout, options.attempt_timeout);
         Self::with_connector(options, Arc::new(connector), runtime)
     }
 
-    /// Over channels of another kind.
+    /// Creates a client that uses a custom [`Connector`].
     pub fn with_connector(
         options: ClientOptions,
         connector: Arc<dyn Connector>,
@@ -55,13 +56,13 @@ impl AdminClient {
         }
     }
 
-    /// The same with another limit on the time of a call.
+    /// Returns a clone with a different timeout per call.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         let options = ClientOptions { timeout, ..(*self.options).clone() };
         Self { options: Arc::new(options), ..self.clone() }
     }
 
-    /// The same with a time, on the clock of [`Runtime::now`], by which every call ends.
+    /// Returns a clone whose calls all end by `deadline`, a time on the clock of [`Self::now`].
     pub fn with_deadline(&self, deadline: Option<Duration>) -> Self {
         Self { deadline, ..self.clone() }
     }
@@ -74,7 +75,7 @@ impl AdminClient {
         probed.await.unwrap_or(Probed::Inconclusive)
     }
 
-    /// Makes a cluster out of the node at the first endpoint and those on its join list.
+    /// Initialises a cluster from the node at the first endpoint and the nodes on its join list.
     ///
     /// # Errors
     /// [`ClientError`]; nothing was written unless it is [`ClientError::Unknown`].
@@ -83,7 +84,7 @@ impl AdminClient {
         self.ask(INIT, Effect::Once, |node| async move { node.init(request).await }).await
     }
 
-    /// The cluster in numbers.
+    /// Returns a summary of the cluster.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -91,7 +92,7 @@ impl AdminClient {
         self.ask("status", Effect::Read, |node| async move { node.status().await }).await
     }
 
-    /// Every node.
+    /// Lists all nodes.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -100,7 +101,7 @@ impl AdminClient {
         Ok(answer.await?.nodes)
     }
 
-    /// Every range, in key order; page by page, so that splits meanwhile may show or not.
+    /// Lists all ranges in key order. They are fetched in pages, so concurrent splits may or may not appear.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -124,7 +125,7 @@ impl AdminClient {
         }
     }
 
-    /// One range; `None` if there is none of this id.
+    /// Returns one range; `None` if no range has this id.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -134,7 +135,7 @@ impl AdminClient {
         Ok(answer.await?.range)
     }
 
-    /// The range whose bounds contain `key`: a raw key as it is, a transactional key
+    /// Returns the range that contains `key`: a raw key as it is, a transactional key
     /// [encoded](cribwork_types::key::encode). `None` while a split of that range is not fully reported.
     ///
     /// # Errors
@@ -151,7 +152,7 @@ impl AdminClient {
         Ok(page.await?.ranges.into_iter().find(holds))
     }
 
-    /// Makes a plain user key a bound: the ranges left and right of it.
+    /// Splits a range at a user key. Returns the ranges on either side.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -164,7 +165,7 @@ impl AdminClient {
         .await
     }
 
-    /// Makes the replica at store `to` lead a range.
+    /// Transfers the leadership of a range to its replica on store `to`.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -175,8 +176,7 @@ impl AdminClient {
         .await
     }
 
-    /// Begins to move the replica of a range from one store to another; with `watch`, says only how far
-    /// that is.
+    /// Starts moving a range's replica from one store to another. With `watch`, only reports the progress.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -201,8 +201,8 @@ impl AdminClient {
         .await
     }
 
-    /// Begins to merge a range with its right neighbour; with `watched`, the neighbour that the first answer
-    /// named, says only how far that is.
+    /// Starts merging a range with its right neighbour. To only report the progress, set `watched` to the neighbour
+    /// that the first response named.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -213,13 +213,12 @@ impl AdminClient {
     ) -> Result<admin::Progress, ClientError> {
         let watched = watched.map_or(0, RangeId::get);
         let request = admin::MergeRequest { range: range.get(), watched };
-        // Asked a second time, it would take the next neighbour.
+        // A repeated request would merge the next neighbour too.
         let effect = if watched != 0 { Effect::Read } else { Effect::Once };
         self.ask("merge", effect, move |node| async move { node.merge(request).await }).await
     }
 
-    /// Begins to move `ranges`, or all if there are none, apart from each other; with `watch`, says only how far
-    /// that is.
+    /// Starts spreading `ranges` (all ranges if empty) over the stores. With `watch`, only reports the progress.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -238,7 +237,7 @@ impl AdminClient {
         .await
     }
 
-    /// Has the replicas of a range compared at one entry of its log.
+    /// Runs a consistency check: every replica of the range checksums its data at the same log index.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -254,7 +253,7 @@ impl AdminClient {
         .await
     }
 
-    /// Has the leaders of a store move away, or puts it back in service with `undo`; how far that is.
+    /// Starts moving leaders off a store, or returns the store to service with `undo`. Returns the progress.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -264,7 +263,7 @@ impl AdminClient {
             .await
     }
 
-    /// Has the replicas of a store move away for good; how far that is.
+    /// Starts moving all replicas off a store permanently. Returns the progress.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -276,7 +275,7 @@ impl AdminClient {
         .await
     }
 
-    /// What placement has decided about a range or a store, and why.
+    /// Returns the placement driver's decisions about a range or a store, with their reasons.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -289,8 +288,7 @@ impl AdminClient {
             .await
     }
 
-    /// The settings of the cluster, or the one named `key` (empty for all), after it was set to `value`
-    /// if there is one.
+    /// Returns the cluster setting `key`, or all settings if `key` is empty. If `value` is given, sets it first.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -308,7 +306,7 @@ impl AdminClient {
         Ok(answer.await?.settings)
     }
 
-    /// Tries the endpoints in turn, and again with pauses, until one answers or the time is up.
+    /// Tries the endpoints in turn, with backoff between rounds, until one responds or the call times out.
     async fn ask<T, F>(
         &self,
         what: &'static str,
@@ -320,7 +318,7 @@ impl AdminClient {
     {
         let deadline = self.call_deadline();
         let mut backoff = Backoff::default();
-        let (mut lost, mut why) = (false, "no endpoint answered".to_owned());
+        let (mut lost, mut why) = (false, "no endpoint responded".to_owned());
         loop {
             let endpoints = self.endpoints(deadline).await;
             let mut endpoints =
@@ -362,13 +360,13 @@ impl AdminClient {
         })
     }
 
-    /// When a call that begins now must end.
+    /// Returns the deadline of a call that starts now.
     fn call_deadline(&self) -> Duration {
         let own = self.runtime.now().saturating_add(self.options.timeout);
         self.deadline.map_or(own, |deadline| deadline.min(own))
     }
 
-    /// The endpoints, known members first. Probes all of them until one is a known member.
+    /// Returns the endpoints, known members first. Probes all of them until one is a known member.
     async fn endpoints(&self, deadline: Duration) -> Result<Vec<&String>, ChannelError> {
         let all = &self.options.endpoints;
         if self.survey.lock().cluster().is_none() {
@@ -389,8 +387,8 @@ impl AdminClient {
         self.options.connect_timeout.min(deadline.saturating_sub(self.runtime.now()) / 2)
     }
 
-    /// Checks the cluster of an endpoint that did not answer when the others did. A recovered cluster has a new id, so
-    /// another id is refused only if two clusters answer now.
+    /// Checks the cluster id of an endpoint that did not respond to the survey. A recovered cluster has a new id, so a
+    /// different id is rejected only if two clusters respond now.
     async fn check_late(&self, endpoint: &str, deadline: Duration) -> Result<(), ChannelError> {
         let is_late = {
             let survey = self.survey.lock();
@@ -402,7 +400,7 @@ impl AdminClient {
         let cluster = match self.with_deadline(Some(deadline)).probe(endpoint).await {
             Probed::Member(cluster) => cluster,
             Probed::Inconclusive => {
-                return Err(ChannelError::Unsent("it does not answer".to_owned()));
+                return Err(ChannelError::Unsent("no response".to_owned()));
             }
             _ => return Ok(()),
         };

@@ -1,4 +1,4 @@
-//! The handle that everything begins with.
+//! [`Client`], the entry point of the SDK.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -26,10 +26,12 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects over gRPC.
+    /// Connects over gRPC, with the clock, randomness and tasks of `runtime`. In a tokio program, [`Self::connect_to`]
+    /// is simpler.
     ///
     /// # Errors
-    /// [`ClientError::Connect`] if no endpoint answers in time.
+    /// [`ClientError::Connect`] if no endpoint responds in time; [`ClientError::Invalid`] if there are no endpoints;
+    /// [`ClientError::Refused`] if they belong to different clusters.
     pub async fn connect(
         options: ClientOptions,
         runtime: Arc<dyn Runtime>,
@@ -40,7 +42,7 @@ impl Client {
         Self::connect_with(options, Arc::new(connector), runtime).await
     }
 
-    /// Connects over channels of another kind.
+    /// Connects through a custom [`Connector`].
     ///
     /// # Errors
     /// As [`Self::connect`].
@@ -57,12 +59,12 @@ impl Client {
         &self.core
     }
 
-    /// The raw API.
+    /// Returns a handle for the raw API.
     pub fn raw(&self) -> RawClient {
         RawClient::new(self.core.clone())
     }
 
-    /// Administration, by the same endpoints.
+    /// Returns an admin client for the same endpoints.
     pub fn admin(&self) -> AdminClient {
         let core = &self.core;
         AdminClient::with_connector(
@@ -73,15 +75,15 @@ impl Client {
         .with_deadline(core.deadline())
     }
 
-    /// Makes every call that this client or a clone begins from now on end by `deadline`, a time on the clock of
-    /// [`Runtime::now`]. This bounds a sequence of calls, where [`ClientOptions::timeout`] bounds each. `None` removes
-    /// the deadline. A commit gets four fifths of the time left; the rest is for finding out its outcome and removing
-    /// its locks.
+    /// Sets a deadline, on the clock of [`Self::now`], for every call that this client or a clone starts from now on.
+    /// This bounds a sequence of calls, whereas [`ClientOptions::timeout`] bounds each call. `None` removes the
+    /// deadline. A commit gets four fifths of the time left; the rest is reserved for determining its outcome and
+    /// removing its locks.
     pub fn set_deadline(&self, deadline: Option<Duration>) {
         self.core.set_deadline(deadline);
     }
 
-    /// A timestamp above every one handed out so far.
+    /// Returns a timestamp greater than all allocated so far.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -92,12 +94,12 @@ impl Client {
     /// Begins an optimistic transaction with snapshot isolation.
     ///
     /// # Errors
-    /// [`ClientError`] if there is no timestamp to be had.
+    /// [`ClientError`] if no start timestamp could be fetched.
     pub async fn begin(&self) -> Result<Transaction, ClientError> {
         self.begin_with(TransactionOptions::default()).await
     }
 
-    /// Begins a transaction.
+    /// Begins a transaction with `options`.
     ///
     /// # Errors
     /// As [`Self::begin`].
@@ -108,34 +110,36 @@ impl Client {
         let call = self.core.call("begin", Effect::Read);
         let start_ts = self.core.start_timestamp(&call).await?;
         let kept = match options.lives_for {
-            // Whoever began at the safe point itself could not write any more.
+            // A transaction that starts exactly at the GC safe point cannot write, so hold GC just below it.
             Some(limit) => Some(self.keep_versions(start_ts.prev(), limit).await?),
             None => None,
         };
         Ok(Transaction::new(self.core.clone(), start_ts, options, kept))
     }
 
-    /// Waits until the locks are gone that this client's transactions have left: commits and rollbacks are answered
-    /// before. A program that ends right after one should wait for this, or others wait for the same keys until the
-    /// locks expire ([`ClientOptions::lock_ttl`]). Transactions that are still open do not count, but those that end
-    /// meanwhile do: it is for when no new ones begin.
+    /// Waits until this client's finished transactions have released their locks. Commits and rollbacks return before
+    /// that.
+    ///
+    /// Call this before the program exits. Otherwise other clients may have to wait until the locks expire
+    /// ([`ClientOptions::lock_ttl`]). It does not wait for open transactions, but does wait for those that finish in
+    /// the meantime, so stop starting transactions first.
     pub async fn settled(&self) {
         self.core.settled().await;
     }
 
-    /// Reads at `ts`, which must not be above the timestamps handed out so far: what commits later
-    /// below it would be missed.
+    /// Returns a read-only snapshot at `ts`. `ts` must not exceed the latest allocated timestamp: the snapshot would
+    /// miss transactions that later commit below it.
     pub fn snapshot(&self, ts: Timestamp) -> Snapshot {
         Snapshot::new(self.core.clone(), ts)
     }
 
-    /// Keeps what can be read at `ts` from garbage collection until the handle is dropped, `at_most` so long: for
-    /// snapshots that are read for longer than the cluster's `gc_life_time`. If this client dies, that ends after a
-    /// minute. Transactions have [`TransactionOptions::lives_for`].
+    /// Protects the snapshot at `ts` from garbage collection until the handle is dropped, for up to `at_most`. Use it
+    /// for snapshots that are read for longer than the cluster's `gc_life_time`. If this client dies, the protection
+    /// expires after a minute. For transactions, see [`TransactionOptions::lives_for`].
     ///
     /// # Errors
-    /// [`ClientError::Invalid`] if versions of then may be gone already; [`ClientError::Refused`] if too many others
-    /// hold garbage collection back.
+    /// [`ClientError::Invalid`] if the GC safe point has passed `ts`; [`ClientError::Refused`] if the cluster has too
+    /// many service safe points.
     pub async fn keep_versions(
         &self,
         ts: Timestamp,
@@ -144,14 +148,14 @@ impl Client {
         KeptVersions::new(&self.core, ts, at_most).await
     }
 
-    /// Looks for what the transaction that began at `start_ts` has left on plain `keys`: its locks, and the records
-    /// of its end. Reads everything there, a part of a range at a time. It takes servers that know the call
+    /// Scans the user keys in `keys` for the locks and the commit and rollback records of the transaction that started
+    /// at `start_ts`. This reads the whole span, part of a range at a time. The servers must support
     /// `cribwork.txn.Txn/Traces`.
     pub fn traces(&self, start_ts: Timestamp, keys: &KeyRange) -> TracesWalk {
         TracesWalk::new(self.core.clone(), start_ts, keys)
     }
 
-    /// The cluster's id.
+    /// Returns the cluster id.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -161,7 +165,7 @@ impl Client {
         Ok(ask.await?.cluster)
     }
 
-    /// The first `limit` ranges (0: all) that overlap `span` (encoded bounds), in order.
+    /// Returns the first `limit` ranges (0: all) that overlap `span` (encoded bounds), in key order.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -175,8 +179,8 @@ impl Client {
             .await
     }
 
-    /// Makes plain user keys bounds; those that are bounds already stay as they are. The ranges
-    /// that the splits made or shrank.
+    /// Splits ranges at the given user keys; keys that already are range bounds are skipped. Returns the ranges that
+    /// the splits created or shrank.
     ///
     /// # Errors
     /// [`ClientError`]; any of the splits may have happened.
@@ -190,7 +194,7 @@ impl Client {
         let mut call = self.core.call("split", Effect::Idempotent);
         let (mut keys, mut ranges) = (keys?, HashMap::new());
         while !keys.is_empty() {
-            // The rest may belong to ranges that these make, so it is not sent beside them.
+            // The remaining keys may fall into ranges that these splits create, so they are sent afterwards.
             let next = keys[..keys.len().min(SPLIT_KEYS_MAX)].to_vec();
             let answers = self
                 .core
@@ -210,13 +214,13 @@ impl Client {
                     ranges.insert(range.id, range);
                 }
             }
-            // A store that got stuck on the way names what it has made, and is asked for the rest.
+            // A store that could not finish returns the ranges that it did create. Retry the remaining keys.
             let starts: HashSet<Bytes> =
                 ranges.values().map(|range| range.span.start.clone()).collect();
             let asked = keys.len();
             keys.retain(|key| !starts.contains(&txn_route_key(&key.0)));
             if keys.len() == asked {
-                return Err(wrong("none of the keys is a bound now".to_owned()));
+                return Err(wrong("no range was split at any of the keys".to_owned()));
             }
         }
         let mut ranges: Vec<_> = ranges.into_values().collect();
@@ -224,11 +228,11 @@ impl Client {
         Ok(ranges)
     }
 
-    /// Drops every version and lock of every plain key in `span` on all stores at once, without
-    /// regard to transactions. For data that nobody uses any more.
+    /// Deletes every version and lock of every user key in `span` on all stores, bypassing transactions. Use it only
+    /// for data that is no longer accessed.
     ///
     /// # Errors
-    /// [`ClientError`]; any part may have happened.
+    /// [`ClientError`]; any part of the span may have been deleted.
     pub async fn unsafe_destroy_range(&self, span: KeyRange) -> Result<(), ClientError> {
         let mut call = self.core.call("destroy range", Effect::Idempotent);
         let stores =
@@ -256,11 +260,11 @@ impl Client {
         match answer.map_err(|error| ClientError::from_channel(what, error))? {
             UnaryAnswer::UnsafeDestroyRange(answer) if answer.error.is_empty() => Ok(()),
             UnaryAnswer::UnsafeDestroyRange(answer) => Err(ClientError::server(answer.error)),
-            _ => Err(ClientError::Protocol { what, why: "another answer".to_owned() }),
+            _ => Err(ClientError::Protocol { what, why: "wrong response type".to_owned() }),
         }
     }
 
-    /// Versions below this timestamp may be gone.
+    /// Returns the GC safe point. Versions below it may have been deleted.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -269,7 +273,7 @@ impl Client {
         self.core.ask_pd(&mut call, |pd| async move { pd.gc_safe_point().await }).await
     }
 
-    /// Raises the safe point; what holds now.
+    /// Raises the GC safe point to `ts`. Returns the current safe point, which may be higher.
     ///
     /// # Errors
     /// [`ClientError`].

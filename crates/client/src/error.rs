@@ -1,4 +1,4 @@
-//! What can go wrong for a user of the client.
+//! The errors that the client returns.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,63 +10,62 @@ use cribwork_types::{CodedError, Timestamp};
 
 use crate::ChannelError;
 
-/// With this a node begins an answer that says that it does not know what became of a write: it
-/// may have taken effect, or may yet.
+/// Prefix of a node's error text when the outcome of a write is unknown: it may have taken effect, or may do so later.
 const UNDETERMINED: &str = "undetermined: ";
 
-/// The error of an answer whose text says that the outcome is not known.
+/// Returns [`ClientError::Unknown`] if `message` reports an unknown outcome.
 pub(crate) fn undetermined(what: &'static str, message: &str) -> Option<ClientError> {
     let why = message.strip_prefix(UNDETERMINED)?.to_owned();
     Some(ClientError::Unknown { what, why })
 }
 
-/// Why a node does not know what became of a write, if that is what it says of a key and it may know more later.
+/// Returns the reason if `error` reports an unknown outcome that a retry may resolve.
 pub(crate) fn key_in_doubt(error: &kvrpcpb::KeyError) -> Option<String> {
     let why = error.abort.strip_prefix(UNDETERMINED)?;
     (why != RECORD_GONE).then(|| why.to_owned())
 }
 
-/// The error of an answer whose text says that the request is refused for good.
+/// Returns [`ClientError::Refused`] if `message` reports a permanent rejection.
 pub(crate) fn refused(message: &str) -> Option<ClientError> {
     Some(ClientError::server(message.strip_prefix(REFUSED)?.to_owned()))
 }
 
-/// Why a call failed. Every variant but [`ClientError::Unknown`] means that a write certainly did
-/// not take effect as a whole (a batch of raw writes that spans ranges may have done so in part).
+/// Why a call failed. Every variant except [`ClientError::Unknown`] means that a write did not take effect as a whole.
+/// A raw batch write that spans ranges may still have been applied in part.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
     /// No endpoint could be reached.
-    #[error("no endpoint answers: {why}")]
+    #[error("no endpoint is reachable: {why}")]
     Connect {
-        /// What happened at the last one.
+        /// The error from the last endpoint tried.
         why: String,
     },
-    /// The call's time is up.
-    #[error("{what}: out of time: {why}")]
+    /// The call timed out.
+    #[error("{what}: timed out: {why}")]
     Timeout {
-        /// The call.
+        /// The name of the call.
         what: &'static str,
-        /// What the last attempt met.
+        /// Why the last attempt failed.
         why: String,
     },
-    /// A write was sent and its outcome could not be learnt.
+    /// A write was sent, and the client could not determine whether it took effect.
     #[error("{what}: outcome unknown: {why}")]
     Unknown {
-        /// The call.
+        /// The name of the call.
         what: &'static str,
-        /// What happened to the answer.
+        /// Why no response was received.
         why: String,
     },
-    /// Another transaction wrote a key first, or one that this one has read.
+    /// Another transaction committed a key that this one wrote or, under serializable isolation, read.
     #[error("{0}")]
     Conflict(Box<Conflict>),
-    /// A key that was to be inserted exists.
-    #[error("key {} exists", .key.escape_ascii())]
+    /// An inserted key already exists.
+    #[error("key {} already exists", .key.escape_ascii())]
     AlreadyExists {
         /// The key.
         key: Bytes,
     },
-    /// A lock of another live transaction outlasted the call.
+    /// The key is locked by another live transaction, and the call stopped waiting for it.
     #[error(
         "key {} is locked by transaction {holder}, which began {} ms ago and has the primary key {}",
         .key.escape_ascii(), .age.as_millis(), .primary.escape_ascii()
@@ -74,35 +73,35 @@ pub enum ClientError {
     Locked {
         /// The key.
         key: Bytes,
-        /// Start timestamp of the transaction that holds it.
+        /// Start timestamp of the transaction that holds the lock.
         holder: Timestamp,
-        /// The key that decides about that transaction.
+        /// The primary key of that transaction.
         primary: Bytes,
-        /// How long that transaction has been open, by the clock of this machine.
+        /// How long that transaction has been open, by the local clock.
         age: Duration,
     },
-    /// Waiting for a lock would never have ended: transactions wait for each other in a circle.
+    /// Transactions wait for each other's locks in a cycle.
     #[error("deadlock: {}", describe_waits(.waits))]
     Deadlock {
-        /// Who waits for whom, the transaction that was refused first.
+        /// The wait-for cycle, starting with the transaction that was rejected.
         waits: Vec<Wait>,
     },
     /// The transaction was rolled back.
     #[error("transaction aborted: {why}")]
     Aborted {
-        /// By what.
+        /// The reason.
         why: String,
     },
-    /// The transaction was committed or rolled back before.
-    #[error("the transaction is over")]
+    /// The transaction has already been committed or rolled back.
+    #[error("the transaction has already ended")]
     Finished,
-    /// A store has no room for writes.
+    /// A store has no disk space for writes.
     #[error("disk full: {why}")]
     DiskFull {
-        /// The store's words.
+        /// The store's error message.
         why: String,
     },
-    /// An argument that no server would take.
+    /// An argument is invalid. No server would accept it.
     #[error("{what}: {why}")]
     Invalid {
         /// The argument.
@@ -110,36 +109,36 @@ pub enum ClientError {
         /// What is wrong with it.
         why: String,
     },
-    /// The server said no.
+    /// The server rejected the request.
     #[error("{message}")]
     Refused {
-        /// The server's stable code; may be empty.
+        /// The server's stable error code; may be empty.
         server_code: String,
-        /// The reason in words.
+        /// The server's error message.
         message: String,
-        /// What the server advises; may be empty.
+        /// The server's hint; may be empty.
         advice: String,
         /// True if the same request may succeed later.
         retryable: bool,
     },
-    /// The server answered what no server should.
-    #[error("{what}: unexpected answer: {why}")]
+    /// The server's response violates the protocol.
+    #[error("{what}: unexpected response: {why}")]
     Protocol {
-        /// The call.
+        /// The name of the call.
         what: &'static str,
-        /// What is wrong with the answer.
+        /// What is wrong with the response.
         why: String,
     },
 }
 
-/// One transaction waits for another.
+/// One edge of a deadlock's wait-for cycle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wait {
-    /// Start timestamp of the one that waits.
+    /// Start timestamp of the waiting transaction.
     pub waiter: Timestamp,
-    /// Start timestamp of the one that it waits for.
+    /// Start timestamp of the transaction that holds the lock.
     pub holder: Timestamp,
-    /// The key that both want to lock.
+    /// The locked key.
     pub key: Bytes,
 }
 
@@ -150,20 +149,20 @@ fn describe_waits(waits: &[Wait]) -> String {
     waits.iter().map(wait).collect::<Vec<_>>().join(", ")
 }
 
-/// Which key, and which transaction won.
+/// Details of a conflict: the key, and the transaction that won.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
     /// The key.
     pub key: Bytes,
-    /// Start of the transaction that lost.
+    /// Start timestamp of the transaction that lost.
     pub start_ts: Timestamp,
-    /// Start of the transaction that won; zero if unknown.
+    /// Start timestamp of the transaction that won; zero if unknown.
     pub winner_start_ts: Timestamp,
-    /// Its commit; zero if unknown.
+    /// Commit timestamp of the transaction that won; zero if unknown.
     pub winner_commit_ts: Timestamp,
-    /// True if the loser had only read the key: what it has seen was out of date when it wanted to commit.
+    /// True if the losing transaction only read the key, and the value had changed by its commit.
     pub read_only: bool,
-    /// Which check found it.
+    /// The check that detected the conflict.
     pub reason: kvrpcpb::write_conflict::Reason,
 }
 
@@ -172,26 +171,27 @@ impl fmt::Display for Conflict {
         let (key, loser, winner) = (self.key.escape_ascii(), self.start_ts, self.winner_start_ts);
         match self.read_only {
             true => write!(f, "key {key} has changed since transaction {loser} read it: ")?,
-            false => write!(f, "write conflict on key {key}: transaction {loser} came too late: ")?,
+            false => write!(f, "write conflict on key {key}: transaction {loser} lost: ")?,
         }
         let commit = self.winner_commit_ts;
         let after = |ts: Timestamp| commit.physical_ms().saturating_sub(ts.physical_ms());
         match winner {
-            Timestamp::ZERO => write!(f, "another one")?,
+            Timestamp::ZERO => write!(f, "another transaction")?,
             _ => write!(f, "transaction {winner}")?,
         }
         if commit == Timestamp::ZERO {
-            return write!(f, " was first");
+            return write!(f, " wrote it first");
         }
         if winner != Timestamp::ZERO {
             write!(f, ", open for {} ms,", after(winner))?;
         }
-        write!(f, " committed at {commit}, {} ms after the other began", after(loser))
+        write!(f, " committed at {commit}, {} ms after {loser} began", after(loser))
     }
 }
 
 impl ClientError {
-    /// The same error for a transaction that is certainly not committed, whatever became of its parts.
+    /// Turns `Unknown` into `Timeout`. For a transaction that is known not to have committed, even if some of its
+    /// requests have an unknown outcome.
     pub(crate) fn without_doubt(self) -> Self {
         match self {
             ClientError::Unknown { what, why } => ClientError::Timeout { what, why },
@@ -199,7 +199,7 @@ impl ClientError {
         }
     }
 
-    /// Builds the error of a refusal or a failure to send; `Unknown` stays unknown.
+    /// Converts a channel error. An unknown outcome stays unknown.
     pub(crate) fn from_channel(what: &'static str, error: ChannelError) -> Self {
         match error {
             ChannelError::Unsent(why) => ClientError::Connect { why },
@@ -211,7 +211,7 @@ impl ClientError {
         }
     }
 
-    /// A refusal in the words of the raw API.
+    /// Builds a non-retryable rejection from a server's error string.
     pub(crate) fn server(message: String) -> Self {
         ClientError::Refused {
             server_code: String::new(),
@@ -221,13 +221,12 @@ impl ClientError {
         }
     }
 
-    /// True if a store would serve the same request for less at a time.
+    /// True if the response was too large, so that a request for fewer rows may succeed.
     pub(crate) fn is_too_much(&self) -> bool {
         matches!(self, ClientError::Refused { message, .. } if message.starts_with(ANSWER_TOO_LARGE))
     }
 
-    /// True if the transaction that met it may be run again from its beginning: it certainly had no
-    /// effect, and the cause passes.
+    /// True if the transaction can be run again from the start: it had no effect, and the cause is transient.
     pub fn is_transaction_retryable(&self) -> bool {
         matches!(
             self,
@@ -268,25 +267,25 @@ impl CodedError for ClientError {
 
     fn hint(&self) -> &'static str {
         match self {
-            ClientError::Connect { .. } => "check the endpoints and that the nodes run",
+            ClientError::Connect { .. } => "check the endpoints and that the nodes are running",
             ClientError::Timeout { .. } => {
-                "a majority of some range may be down: see `cribwork status`; or allow more time"
+                "a range may have lost its quorum: check `cribwork status`, or increase the timeout"
             }
             ClientError::Unknown { .. } => {
                 "the write may or may not have taken effect: read before writing it again"
             }
             ClientError::Conflict(_)
             | ClientError::Deadlock { .. }
-            | ClientError::Aborted { .. } => "run the transaction again from its beginning",
+            | ClientError::Aborted { .. } => "retry the transaction from the start",
             ClientError::AlreadyExists { .. } => "use put to overwrite",
             ClientError::Locked { .. } => {
                 "wait for the other transaction, or for its lock to expire, and try again"
             }
             ClientError::Finished => "begin a new transaction",
-            ClientError::DiskFull { .. } => "delete data or add room; reads and deletes still work",
+            ClientError::DiskFull { .. } => "delete data or add disk space; reads and deletes still work",
             ClientError::Invalid { .. } => "correct the argument",
-            ClientError::Refused { .. } => "the message names the cause",
-            ClientError::Protocol { .. } => "compare the versions of client and server",
+            ClientError::Refused { .. } => "see the error message for the cause",
+            ClientError::Protocol { .. } => "check that the client and server versions are compatible",
         }
     }
 }

@@ -1,31 +1,30 @@
-//! What a client can be told.
+//! Client settings.
 
 use std::time::Duration;
 
 /// Settings of a [`crate::Client`].
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// gRPC addresses of any nodes of the cluster, `host:port`.
+    /// gRPC addresses (`host:port`) of one or more nodes of the cluster.
     pub endpoints: Vec<String>,
-    /// How long one call may take, repairs and retries included. The commit of a transaction is one call: tens of
-    /// megabytes may need more than the default.
+    /// Timeout of one call, including retries. Committing a transaction is one call: tens of megabytes may need more
+    /// than the default.
     pub timeout: Duration,
-    /// How long one request to one store may stay without an answer before the store is taken for
-    /// dead and another replica is asked. A store that answers nothing at all is left after 0.6 s by requests that
-    /// can be sent again.
+    /// Timeout of one request to one store. After it, the client treats the store as failed and tries another replica.
+    /// Requests that are safe to retry move on after 0.6 s if the store does not respond to a health probe either.
     pub attempt_timeout: Duration,
-    /// How long opening one connection may take, but no longer than `timeout`.
+    /// Timeout for opening one connection. Capped by `timeout`.
     pub connect_timeout: Duration,
-    /// How long a lock of a transaction outlives the last sign of its client.
+    /// How long a transaction's locks stay valid after its last heartbeat.
     pub lock_ttl: Duration,
-    /// Serializable transactions commit without another look at what they have read, which breaks the promise. For
-    /// tests that show that this is noticed.
+    /// Skips read validation in serializable transactions, which breaks serializability. Only for tests that show that
+    /// the checkers detect this.
     #[doc(hidden)]
     pub without_refresh: bool,
 }
 
 impl ClientOptions {
-    /// The defaults: 10 s a call, 3 s an attempt, 1 s a connection, locks of 3 s.
+    /// Returns the defaults: 10 s per call, 3 s per attempt, 1 s to connect, and a lock TTL of 3 s.
     pub fn new(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self {
             endpoints: endpoints.into_iter().map(Into::into).collect(),

@@ -1,5 +1,4 @@
-//! What tests run against: a runtime on tokio's (paused) clock, and a cluster in memory with
-//! scripted faults.
+//! Test support: a runtime on tokio's (paused) clock, and an in-memory cluster with scripted faults.
 
 mod cluster;
 mod data;

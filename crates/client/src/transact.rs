@@ -1,10 +1,9 @@
-//! Running a transaction again until it commits.
+//! The retry loop for transactions: [`Client::transact`].
 //!
-//! The first run of an optimistic transaction locks nothing ahead: mostly nobody is in its way. Where many write the
-//! same few keys, trying that again and again would leave it to chance who gets through, and when. So one lost run is
-//! enough: the next one holds the keys before it reads anything. Servers hand locks on to the oldest first, and nobody
-//! can take these keys from it any more. To wait for a second loss would save little: locks cost a round trip or two,
-//! and another lost run costs all of it.
+//! The first attempt of an optimistic transaction takes no locks up front, because conflicts are rare. On hot keys,
+//! however, optimistic retries can starve. So after one conflict, the next attempt locks the keys before it reads
+//! anything. Servers grant locks to the oldest transaction first, so it cannot lose these keys again. Waiting for a
+//! second conflict would save little: the locks cost one or two round trips, while a conflict costs a whole attempt.
 
 use std::future::Future;
 use std::pin::pin;
@@ -19,28 +18,31 @@ use super::transaction::Transaction;
 use crate::backoff::Backoff;
 use crate::{Client, ClientError};
 
-/// Longest pause before a run that gets its keys in turn: all it does is to keep quick errors from a busy loop.
+/// Longest backoff before an attempt that queues for its locks. It only prevents a busy loop on errors that return
+/// quickly.
 const PAUSE_IN_LINE_MAX: Duration = Duration::from_millis(50);
 
-/// How long [`Client::transact`] tries, and how.
+/// Options of [`Client::transact`].
 #[derive(Clone, Copy, Debug)]
 pub struct TransactOptions {
-    /// Most runs of the body; at least one happens.
+    /// Most attempts. At least one is made.
     pub attempts_max: u32,
-    /// No run begins later than this after the first.
+    /// No attempt starts later than this after the first.
     pub timeout: Duration,
-    /// How long one run of the body may take, if not as long as it likes: after that it is dropped where it waits,
-    /// and its locks are let go.
+    /// Timeout of the body in one attempt; unlimited if `None`. When it passes, the body's future is dropped and its
+    /// locks are released.
     pub body_timeout: Option<Duration>,
-    /// Whether a run whose commit has lost to somebody else is followed by one that first locks what the lost one was
-    /// to write. It waits for its turn there, and cannot lose the same keys again, however many others want them. All
-    /// that it reads is as of when it had the last lock, so that an [optimistic](Mode::Optimistic) transaction sees one
-    /// state of the data as ever, only a later one than its start. The first run of such a transaction does not wait
-    /// for locks when it commits, whatever [`TransactionOptions::lock_wait`] says: who has them is about to win.
+    /// If true, the attempt after a conflict first locks the keys that the failed attempt tried to write. It queues for
+    /// these locks, and so cannot lose the same keys again, however contended they are.
     ///
-    /// To be turned off where each run writes other keys: the locks would be in the way of others, and of no use.
+    /// That attempt reads at a timestamp taken after its last lock. An [optimistic](Mode::Optimistic) transaction
+    /// therefore still sees one consistent snapshot, only a later one than its start. Its first attempt does not wait
+    /// for locks during the commit, regardless of [`TransactionOptions::lock_wait`], because the lock holder is about
+    /// to win.
+    ///
+    /// Turn this off if each attempt writes different keys: the locks would only block other transactions.
     pub locks_after_conflict: bool,
-    /// How each run's transaction begins.
+    /// The options of each attempt's transaction.
     pub transaction: TransactionOptions,
 }
 
@@ -57,21 +59,21 @@ impl Default for TransactOptions {
     }
 }
 
-/// A transaction that committed.
+/// The result of a successful [`Client::transact`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transacted<T> {
-    /// What the body returned in the run that committed.
+    /// What the body returned in the attempt that committed.
     pub value: T,
-    /// From when on the writes are visible.
+    /// The timestamp from which the writes are visible.
     pub commit_ts: Timestamp,
-    /// Runs that failed before, all without effect.
+    /// The number of failed attempts, none of which had any effect.
     pub retries: u32,
 }
 
 impl Client {
-    /// Runs `body` in a new transaction and commits it; again from the beginning while it fails for
-    /// a reason that passes (a conflict, a lock, a rollback by somebody else). After a conflict the next run
-    /// [begins with locks](TransactOptions::locks_after_conflict). `body` must have no effect but on its transaction:
+    /// Runs `body` in a new transaction and commits it. Retries from the start after a transient failure: a conflict, a
+    /// lock, or a rollback by another client. After a conflict, the next attempt [locks its keys
+    /// first](TransactOptions::locks_after_conflict). `body` must have no side effects outside its transaction.
     ///
     /// ```no_run
     /// # async fn example(client: cribwork_client::Client) -> Result<(), cribwork_client::ClientError> {
@@ -88,8 +90,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The error of the last run; [`ClientError::Timeout`] if its body was given up. [`ClientError::Unknown`] ends
-    /// it at once: running again could write twice.
+    /// The error of the last attempt; [`ClientError::Timeout`] if the body timed out. [`ClientError::Unknown`] is never
+    /// retried, because a retry could apply the writes twice.
     pub async fn transact<T, F, Fut>(
         &self,
         options: TransactOptions,
@@ -115,7 +117,7 @@ impl Client {
                         }
                         Err(error) => error,
                     };
-                    // Others must not wait for its locks while it waits for the next run.
+                    // Release the locks before the backoff, so that they do not block other transactions.
                     transaction.rollback();
                     if options.locks_after_conflict {
                         note_lost(&mut lost, &transaction, &error);
@@ -125,7 +127,7 @@ impl Client {
                 Err(error) => error,
             };
             let TransactionOptions { mode, lock_wait, .. } = options.transaction;
-            // Who does not wait for locks stands in no line.
+            // An attempt that does not wait for locks does not queue, so it needs the full backoff.
             let locks = !lost.is_empty() || mode == Mode::Pessimistic;
             let pause = match locks && lock_wait != Some(Duration::ZERO) {
                 true => backoff.next_within(runtime, PAUSE_IN_LINE_MAX),
@@ -142,7 +144,7 @@ impl Client {
         }
     }
 
-    /// Begins the transaction of one run. It holds `lost`, the keys that an earlier one has lost.
+    /// Begins the transaction of one attempt, and locks `lost`, the keys of an earlier attempt that hit a conflict.
     async fn begin_run(
         &self,
         options: &TransactOptions,
@@ -154,15 +156,15 @@ impl Client {
             return Box::pin(self.begin_with(terms).await?.holding(lost)).await;
         }
         if options.locks_after_conflict && !is_last && terms.mode == Mode::Optimistic {
-            // Who has locked a key that this run has read commits it later than that, so the run has lost already. In
-            // line for that key stands the next one.
+            // The holder of a lock on a key that this attempt read will commit after that read, so this attempt has
+            // already lost. Fail fast, and let the next attempt queue for the key.
             terms.lock_wait = Some(Duration::ZERO);
         }
         self.begin_with(terms).await
     }
 }
 
-/// One run: the body, and the commit.
+/// Runs the body and commits.
 async fn carry_out<T>(
     runtime: &dyn Runtime,
     transaction: &Transaction,
@@ -176,15 +178,15 @@ async fn carry_out<T>(
     Ok((value, transaction.commit().await?))
 }
 
-/// Takes down which keys the next run is to hold.
+/// Records the keys that the next attempt must lock.
 fn note_lost(lost: &mut Vec<Bytes>, transaction: &Transaction, error: &ClientError) {
     let written = transaction.take_lost();
     if written.is_empty() {
-        // Its body failed, and what is known from before still holds.
+        // The body failed before the commit. Keep the keys from the earlier attempt.
         return;
     }
     *lost = written;
-    // One that the run had only read is not among them.
+    // A conflict on a key that was only read is not in the write set.
     if let ClientError::Conflict(conflict) = error
         && let Err(place) = lost.binary_search(&conflict.key)
     {
@@ -192,7 +194,7 @@ fn note_lost(lost: &mut Vec<Bytes>, transaction: &Transaction, error: &ClientErr
     }
 }
 
-/// Runs a body for as long as `limit`.
+/// Runs a body with a timeout.
 async fn run_within<T>(
     runtime: &dyn Runtime,
     limit: Duration,

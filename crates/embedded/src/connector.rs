@@ -1,8 +1,7 @@
-//! Channels to nodes of this process: commands go to the node's service without gRPC, timestamps to
-//! its placement host. What is rare (administration, routes, unary requests) goes over gRPC.
+//! Channels to nodes in this process. Commands go to the node's key-value service and timestamp requests to its
+//! placement driver, both without gRPC. Infrequent requests (admin calls, route lookups, unary requests) use gRPC.
 //!
-//! Every call runs on the runtime of the node that serves it, so that a node does its own work on its
-//! own thread, as if the request had come over the network.
+//! Every call runs on the runtime of the node that serves it, as if the request had arrived over the network.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,39 +20,40 @@ use cribwork_server::place::Place;
 use cribwork_types::{CodedError, KeyRange, RangeId, Runtime, StoreId, Timestamp};
 use tokio::sync::oneshot;
 
-/// A node of this process.
+/// A handle of a node that runs in this process.
 #[derive(Clone)]
 pub struct LocalNode {
     /// The gRPC address that it advertises.
     address: String,
     kv: KvService,
     place: Place,
-    /// The node's own.
+    /// The node's runtime.
     runtime: Arc<dyn Runtime>,
 }
 
 impl LocalNode {
-    /// Takes hold of `node`, whose store stays open as long as this is held. `None` until it is a member of a cluster.
+    /// Returns a handle of `node`, or `None` if it is not a member of a cluster yet. The node's store stays open while
+    /// the handle exists.
     pub fn of(node: &RunningNode) -> Option<Self> {
         let address = node.advertised().to_owned();
         Some(Self { address, kv: node.kv()?, place: node.place()?, runtime: node.runtime() })
     }
 
-    /// Runs `work` on the node's runtime; `None` if the node ended meanwhile.
+    /// Runs `work` on the node's runtime. Returns `None` if the node stopped first.
     async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
         let (done, outcome) = oneshot::channel();
         self.runtime.spawn(Box::pin(async move {
-            // A caller that has gone away does not want the answer.
+            // The caller may have gone away.
             let _ = done.send(work.await);
         }));
         outcome.await.ok()
     }
 }
 
-/// As [`Client::connect`], but the client calls `nodes` directly. Its own tasks run on `runtime`.
+/// Like [`Client::connect`], but the client calls `nodes` directly. Its own tasks run on `runtime`.
 ///
 /// # Errors
 /// As [`Client::connect`].
@@ -68,7 +68,7 @@ pub async fn connect(
     Client::connect_with(options, Arc::new(InProcessConnector { nodes, grpc }), runtime).await
 }
 
-/// Opens channels to the nodes of this process, and over gRPC to all others.
+/// Opens direct channels to nodes in this process, and gRPC channels to all others.
 struct InProcessConnector {
     /// By address.
     nodes: HashMap<String, LocalNode>,
@@ -88,7 +88,7 @@ impl Connector for InProcessConnector {
     async fn connect_pd(&self, endpoints: &[String]) -> Result<Arc<dyn PdChannel>, ChannelError> {
         let remote = self.grpc.connect_pd(endpoints).await?;
         let leader = remote.members().await?.leader;
-        // The one that leads placement spares a hop; any other one forwards.
+        // Prefer the placement leader, which saves a hop. Any other node forwards to it.
         let node = leader.and_then(|address| self.nodes.get(&address));
         Ok(match node.or_else(|| self.nodes.values().next()) {
             Some(node) => Arc::new(LocalPd { node: node.clone(), remote }),
@@ -115,7 +115,7 @@ impl StoreChannel for LocalStore {
     async fn call(&self, command: Command) -> Result<Answer, ChannelError> {
         let kv = self.node.kv.clone();
         let answer = self.node.run(async move { kv.execute(command).await }).await;
-        answer.ok_or_else(|| ChannelError::Unknown("the node has ended".to_owned()))
+        answer.ok_or_else(|| ChannelError::Unknown("the node has stopped".to_owned()))
     }
 
     async fn unary(&self, request: UnaryRequest) -> Result<UnaryAnswer, ChannelError> {

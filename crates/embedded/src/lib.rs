@@ -1,7 +1,8 @@
-//! For programs that run a node themselves: a [`Client`](cribwork_client::Client) that calls it without gRPC.
+//! For programs that embed a node: a [`Client`](cribwork_client::Client) that calls the node directly, without gRPC.
 //!
-//! [`LocalNode::of`] takes hold of a running node, and [`connect`] gives the client. It is the same client in all else:
-//! ranges that other processes lead are reached over the network.
+//! [`LocalNode::of`] returns a handle of a running node, and [`connect`] returns the client. It is an ordinary client
+//! in every other way: it reaches ranges led by other processes over the network. `examples/embedded` is a complete
+//! program.
 
 #![forbid(unsafe_code)]
 

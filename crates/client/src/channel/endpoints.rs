@@ -8,8 +8,8 @@ use futures::stream::FuturesUnordered;
 
 use crate::channel::{ChannelError, Connector};
 
-/// How long the other endpoints get to answer after the first member has. This is all that a hung endpoint adds to
-/// the time of connecting. A survey with a short limit waits for a quarter of that limit instead.
+/// How long the other endpoints have to respond after the first member has. This is the most that a hung endpoint adds
+/// to connecting. A survey with a short limit waits for a quarter of that limit instead.
 const GRACE_MAX: Duration = Duration::from_millis(250);
 
 /// What a probe of one endpoint found. See [`Connector::probe`].
@@ -35,15 +35,15 @@ pub enum Probed {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Survey {
     cluster: Option<ClusterId>,
-    /// The endpoints that answered as members of `cluster`.
+    /// The endpoints that responded as members of `cluster`.
     members: Vec<String>,
 }
 
 impl Survey {
-    /// Probes all endpoints at once, for at most `limit`. A single endpoint needs no probe.
+    /// Probes all endpoints concurrently, for at most `limit`. A single endpoint needs no probe.
     ///
     /// # Errors
-    /// A final refusal if two endpoints belong to different clusters.
+    /// A non-retryable rejection if two endpoints belong to different clusters.
     pub(crate) async fn take(
         runtime: &dyn Runtime,
         connector: &dyn Connector,
@@ -81,10 +81,10 @@ impl Survey {
         }
     }
 
-    /// Records that `endpoint` answered as a member of `cluster`.
+    /// Records that `endpoint` responded as a member of `cluster`.
     ///
     /// # Errors
-    /// A final refusal if an earlier endpoint belongs to another cluster.
+    /// A non-retryable rejection if an earlier endpoint belongs to another cluster.
     pub(crate) fn add(&mut self, endpoint: &str, cluster: ClusterId) -> Result<(), ChannelError> {
         if let (Some(known), Some(first)) = (self.cluster, self.members.first())
             && known != cluster

@@ -1,8 +1,7 @@
-//! Telling a slow answer from a machine that has fallen silent: paused, cut off, or gone without a word.
+//! Health probes: tell a slow response from an unresponsive server (paused, partitioned or crashed).
 //!
-//! An answer may take long for good reasons: a lock, a queue, an election. So what is long in coming is
-//! not given up; instead the other side is asked something that it answers at once. Only if that stays
-//! without an answer, too, is somebody else worth asking.
+//! A response may be slow because of a lock, a queue or an election. So the client does not cancel a slow request. It
+//! sends a probe that a healthy server handles immediately, and tries another server only if the probe times out too.
 
 use std::future::Future;
 use std::pin::pin;
@@ -12,14 +11,14 @@ use cribwork_types::{Runtime, RuntimeExt};
 
 use crate::channel::ChannelError;
 
-/// How long an answer may be in coming before the other side is probed, and how long the probe may take.
-/// Far above what a busy machine needs for an answer, and no longer than ranges need to elect another leader.
+/// How long to wait for a response before probing, and the timeout of the probe. Far above the latency of a busy
+/// server, and no longer than a leader election takes.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(300);
 
-/// Waits up to `limit` for `answer`, for as long as the other side answers `probe`.
+/// Waits up to `limit` for `response`, as long as the server responds to `probe`.
 ///
 /// # Errors
-/// That of the answer; [`ChannelError::Unknown`] if the time is up or `who` has fallen silent.
+/// The response's error, or [`ChannelError::Unknown`] on a timeout or a failed probe.
 pub(crate) async fn unless_silent<T, P>(
     runtime: &dyn Runtime,
     who: impl Fn() -> String + Send,
@@ -36,7 +35,7 @@ where
     loop {
         let left = deadline.saturating_sub(runtime.now());
         if left.is_zero() {
-            let why = format!("{} has not answered within {} ms", who(), limit.as_millis());
+            let why = format!("{} did not respond within {} ms", who(), limit.as_millis());
             return Err(ChannelError::Unknown(why));
         }
         if let Ok(answer) = runtime.timeout(left.min(PATIENCE), &mut answer).await {
@@ -47,10 +46,10 @@ where
             answer = &mut answer => return answer,
             probed = runtime.timeout(PATIENCE, Box::pin(probe())) => probed,
         };
-        // A refusal is a sign of life.
+        // A rejection proves that the server is alive.
         if !matches!(probed, Ok(Ok(()) | Err(ChannelError::Refused { .. } | ChannelError::Full(_))))
         {
-            return Err(ChannelError::Unknown(format!("{} has fallen silent", who())));
+            return Err(ChannelError::Unknown(format!("{} is unresponsive", who())));
         }
     }
 }
@@ -86,16 +85,16 @@ mod tests {
         let refused = || ready(Err(ChannelError::refused("what is that?")));
         assert_eq!(run(&runtime, LIMIT - PATIENCE, refused).await, Ok(7));
         let late = run(&runtime, LIMIT * 2, || ready(Ok(()))).await.unwrap_err();
-        assert_eq!(late.to_string(), "no answer: store 1 has not answered within 3000 ms");
+        assert_eq!(late.to_string(), "no response: store 1 did not respond within 3000 ms");
     }
 
     #[tokio::test(start_paused = true)]
     async fn who_answers_nothing_is_left_soon() {
         let runtime = TestRuntime::new();
         let silent = run(&runtime, LIMIT / 2, pending).await.unwrap_err();
-        assert_eq!(silent.to_string(), "no answer: store 1 has fallen silent");
+        assert_eq!(silent.to_string(), "no response: store 1 is unresponsive");
         assert_eq!(runtime.now(), PATIENCE * 2);
-        // The answer itself counts as long as the probe is under way.
+        // The response is still accepted while the probe is in flight.
         assert_eq!(run(&runtime, PATIENCE * 3 / 2, pending).await, Ok(7));
     }
 }

@@ -1,6 +1,5 @@
-//! The seam between the client's logic and the way its requests travel. gRPC is one implementation
-//! ([`crate::GrpcConnector`]); a program that holds a node in its own process supplies another one
-//! that calls it directly, and tests supply a scripted one.
+//! The traits between the client's logic and its transport. [`crate::GrpcConnector`] implements them over gRPC. A
+//! program that embeds a node supplies an implementation that calls the node directly, and tests supply a scripted one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,29 +14,29 @@ use cribwork_types::{
 
 use crate::Probed;
 
-/// A command that travels on the batch stream of a store.
+/// A request that is sent on a store's batch stream.
 pub type Command = tikvpb::batch_commands_request::request::Cmd;
-/// The answer to a [`Command`], of the same name.
+/// The response to a [`Command`]. It uses the variant of the same name.
 pub type Answer = tikvpb::batch_commands_response::response::Cmd;
 
-/// Why no answer came. What a caller may do depends on whether the request can have taken effect.
+/// Why a request got no response. The variant says whether the request may have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChannelError {
-    /// The request never left: it certainly had no effect.
+    /// The request was not sent, so it had no effect.
     #[error("not sent: {0}")]
     Unsent(String),
-    /// Too much is under way on this channel: the request was not sent.
-    #[error("not sent: {0} requests are under way")]
+    /// The channel has too many requests in flight. The request was not sent.
+    #[error("not sent: {0} requests are already in flight")]
     Full(usize),
-    /// The request left and no answer came: it may have taken effect, or may still do so.
-    #[error("no answer: {0}")]
+    /// The request was sent but no response arrived. It may have taken effect, or may do so later.
+    #[error("no response: {0}")]
     Unknown(String),
-    /// The other side answered that it will not do it: it had no effect.
+    /// The server rejected the request, so it had no effect.
     #[error("{message}")]
     Refused {
-        /// Stable code, empty if the other side gave none.
+        /// Stable error code; empty if the server sent none.
         code: String,
-        /// The reason in words.
+        /// The error message.
         message: String,
         /// What to do about it; may be empty.
         hint: String,
@@ -47,7 +46,7 @@ pub enum ChannelError {
 }
 
 impl ChannelError {
-    /// A refusal without a code.
+    /// Builds a non-retryable rejection without an error code.
     pub fn refused(message: impl Into<String>) -> Self {
         ChannelError::Refused {
             code: String::new(),
@@ -58,62 +57,62 @@ impl ChannelError {
     }
 }
 
-/// Requests to a store that have no place on the batch stream.
+/// Store requests that the batch stream does not support.
 #[derive(Clone, Debug, PartialEq)]
 pub enum UnaryRequest {
     /// Atomic compare and swap.
     RawCompareAndSwap(kvrpcpb::RawCasRequest),
-    /// Time to live of a raw key.
+    /// Reads the TTL of a raw key.
     RawGetKeyTtl(kvrpcpb::RawGetKeyTtlRequest),
-    /// Checksum of raw keys.
+    /// Computes a checksum of raw keys.
     RawChecksum(kvrpcpb::RawChecksumRequest),
-    /// Drops every version of every key in an interval, on one store.
+    /// Deletes every version of every key in a span, on one store.
     UnsafeDestroyRange(kvrpcpb::UnsafeDestroyRangeRequest),
     /// Splits a range.
     SplitRegion(kvrpcpb::SplitRegionRequest),
-    /// Whether reads would see the same at a later timestamp.
+    /// Checks that a transaction's reads are still valid at a later timestamp.
     Refresh(txn::RefreshRequest),
-    /// What a transaction has left behind.
+    /// Finds the locks and MVCC records of a transaction.
     Traces(txn::TracesRequest),
 }
 
-/// The answer to a [`UnaryRequest`], of the same name.
-#[allow(clippy::large_enum_variant, reason = "one lives for one call: a box would cost more")]
+/// The response to a [`UnaryRequest`]. It uses the variant of the same name.
+#[allow(clippy::large_enum_variant, reason = "short-lived: boxing would cost more")]
 #[derive(Clone, Debug, PartialEq)]
 pub enum UnaryAnswer {
-    /// Atomic compare and swap.
+    /// The result of a compare and swap.
     RawCompareAndSwap(kvrpcpb::RawCasResponse),
-    /// Time to live of a raw key.
+    /// The TTL of a raw key.
     RawGetKeyTtl(kvrpcpb::RawGetKeyTtlResponse),
-    /// Checksum of raw keys.
+    /// The checksum of raw keys.
     RawChecksum(kvrpcpb::RawChecksumResponse),
-    /// Drops every version of every key in an interval.
+    /// The result of deleting a span.
     UnsafeDestroyRange(kvrpcpb::UnsafeDestroyRangeResponse),
-    /// Splits a range.
+    /// The result of a split.
     SplitRegion(kvrpcpb::SplitRegionResponse),
-    /// Whether reads would see the same at a later timestamp.
+    /// Whether a transaction's reads are still valid.
     Refresh(txn::RefreshResponse),
-    /// What a transaction has left behind.
+    /// The locks and MVCC records of a transaction.
     Traces(txn::TracesResponse),
 }
 
-/// The way to one store.
+/// A channel to one store.
 #[async_trait]
 pub trait StoreChannel: Send + Sync + 'static {
-    /// One command; the answer has the same name.
+    /// Sends one command and returns the response of the same name.
     ///
     /// # Errors
     /// [`ChannelError`].
     async fn call(&self, command: Command) -> Result<Answer, ChannelError>;
 
-    /// One request that has no place on the batch stream.
+    /// Sends one request that the batch stream does not support.
     ///
     /// # Errors
     /// [`ChannelError`].
     async fn unary(&self, request: UnaryRequest) -> Result<UnaryAnswer, ChannelError>;
 }
 
-/// A range and who leads it, as the placement service tells it.
+/// A range and its leader, as reported by the placement driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placed {
     /// The range; bounds are encoded.
@@ -122,7 +121,7 @@ pub struct Placed {
     pub leader: Option<ReplicaDescriptor>,
 }
 
-/// Where a store is.
+/// The address of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreAddress {
     /// The store.
@@ -131,7 +130,7 @@ pub struct StoreAddress {
     pub address: String,
 }
 
-/// Who makes up the placement service.
+/// The members of the placement group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Members {
     /// The cluster.
@@ -142,71 +141,73 @@ pub struct Members {
     pub leader: Option<String>,
 }
 
-/// The way to the placement service. Every request may be repeated.
+/// A channel to the placement driver. Every request is safe to retry.
 #[async_trait]
 pub trait PdChannel: Send + Sync + 'static {
-    /// `count` consecutive timestamps: the last of them.
+    /// Allocates `count` consecutive timestamps and returns the last one.
     ///
     /// # Errors
     /// [`ChannelError`].
     async fn tso(&self, count: u32) -> Result<Timestamp, ChannelError>;
 
-    /// The range that contains `key` (compared with the bounds as bytes), if the service knows it.
+    /// Returns the range that contains `key`, if the placement driver knows it. `key` is compared bytewise with the
+    /// range bounds.
     ///
     /// # Errors
     /// [`ChannelError`].
     async fn get_region(&self, key: Bytes) -> Result<Option<Placed>, ChannelError>;
 
-    /// The range that ends where the one that contains `key` begins; none before the first.
+    /// Returns the range before the one that contains `key`; `None` if that is the first range.
     ///
     /// # Errors
     /// [`ChannelError`].
     async fn get_prev_region(&self, key: Bytes) -> Result<Option<Placed>, ChannelError>;
 
-    /// A range by its id.
+    /// Returns the range with this id.
     ///
     /// # Errors
     /// [`ChannelError`].
     async fn get_region_by_id(&self, id: RangeId) -> Result<Option<Placed>, ChannelError>;
 
-    /// The first `limit` ranges (0: all) that overlap `span`, in order.
+    /// Returns the first `limit` ranges (0: all) that overlap `span`, in key order.
     ///
     /// # Errors
     /// [`ChannelError`].
     async fn scan_regions(&self, span: KeyRange, limit: u32) -> Result<Vec<Placed>, ChannelError>;
 
-    /// Where a store is.
+    /// Returns the address of a store.
     ///
     /// # Errors
     /// [`ChannelError`].
     async fn get_store(&self, id: StoreId) -> Result<StoreAddress, ChannelError>;
 
-    /// Every store that has not left for good.
+    /// Returns every store that has not been removed from the cluster.
     ///
     /// # Errors
     /// [`ChannelError`].
     async fn get_all_stores(&self) -> Result<Vec<StoreAddress>, ChannelError>;
 
-    /// The members of the service, and the cluster that they serve.
+    /// Returns the members of the placement group and the cluster id.
     ///
     /// # Errors
     /// [`ChannelError`].
     async fn members(&self) -> Result<Members, ChannelError>;
 
-    /// Versions below this timestamp may be gone.
+    /// Returns the GC safe point. Versions below it may have been deleted.
     ///
     /// # Errors
     /// [`ChannelError`].
     async fn gc_safe_point(&self) -> Result<Timestamp, ChannelError>;
 
-    /// Raises the safe point; answers what holds now, which may be above what was asked.
+    /// Raises the GC safe point. Returns the current one, which may be above `ts`.
     ///
     /// # Errors
     /// [`ChannelError`].
     async fn update_gc_safe_point(&self, ts: Timestamp) -> Result<Timestamp, ChannelError>;
 
-    /// Keeps the safe point at or below `ts` for `ttl` (whole seconds) in the name of `service`, or no longer (zero).
-    /// Answers how far all services let it go; if that is above `ts`, it was there before and nothing is held.
+    /// Registers a service safe point: keeps the GC safe point at or below `ts` for `ttl` (whole seconds) on behalf of
+    /// `service`. A zero `ttl` removes it. Returns the minimum of all service safe points. A result above `ts` means
+    /// that GC has already passed `ts`, and nothing was registered.
     ///
     /// # Errors
     /// [`ChannelError`].
@@ -218,28 +219,28 @@ pub trait PdChannel: Send + Sync + 'static {
     ) -> Result<Timestamp, ChannelError>;
 }
 
-/// The way to one node's administration service.
+/// A channel to one node's admin service.
 #[async_trait]
 pub trait AdminChannel: Send + Sync + 'static {
-    /// Makes a cluster.
+    /// Initialises a cluster.
     ///
     /// # Errors
     /// [`ChannelError`].
     async fn init(&self, request: admin::InitRequest) -> Result<admin::InitResponse, ChannelError>;
 
-    /// The cluster in numbers.
+    /// Returns a summary of the cluster.
     ///
     /// # Errors
     /// [`ChannelError`].
     async fn status(&self) -> Result<admin::StatusResponse, ChannelError>;
 
-    /// Every node.
+    /// Lists all nodes.
     ///
     /// # Errors
     /// [`ChannelError`].
     async fn nodes(&self) -> Result<admin::NodesResponse, ChannelError>;
 
-    /// One page of ranges.
+    /// Returns one page of ranges.
     ///
     /// # Errors
     /// [`ChannelError`].
@@ -248,7 +249,7 @@ pub trait AdminChannel: Send + Sync + 'static {
         request: admin::RangesRequest,
     ) -> Result<admin::RangesResponse, ChannelError>;
 
-    /// One range.
+    /// Returns one range.
     ///
     /// # Errors
     /// [`ChannelError`].
@@ -263,13 +264,13 @@ pub trait AdminChannel: Send + Sync + 'static {
         request: admin::SplitRequest,
     ) -> Result<admin::SplitResponse, ChannelError>;
 
-    /// Moves the leadership of a range.
+    /// Transfers the leadership of a range.
     ///
     /// # Errors
     /// [`ChannelError`].
     async fn transfer_leader(&self, range: RangeId, to: StoreId) -> Result<(), ChannelError>;
 
-    /// Begins to move a replica, or says how far that is.
+    /// Starts moving a replica, or reports the progress of the move.
     ///
     /// # Errors
     /// [`ChannelError`].
@@ -278,13 +279,13 @@ pub trait AdminChannel: Send + Sync + 'static {
         request: admin::MoveReplicaRequest,
     ) -> Result<admin::Progress, ChannelError>;
 
-    /// Begins to merge a range with its right neighbour, or says how far that is.
+    /// Starts merging a range with its right neighbour, or reports the progress of the merge.
     ///
     /// # Errors
     /// [`ChannelError`].
     async fn merge(&self, request: admin::MergeRequest) -> Result<admin::Progress, ChannelError>;
 
-    /// Begins to scatter ranges, or says how far that is.
+    /// Starts scattering ranges, or reports the progress.
     ///
     /// # Errors
     /// [`ChannelError`].
@@ -293,19 +294,19 @@ pub trait AdminChannel: Send + Sync + 'static {
         request: admin::ScatterRequest,
     ) -> Result<admin::Progress, ChannelError>;
 
-    /// Compares the replicas of a range.
+    /// Runs a consistency check on the replicas of a range.
     ///
     /// # Errors
     /// [`ChannelError`].
     async fn verify_range(&self, id: RangeId) -> Result<admin::VerifyRangeResponse, ChannelError>;
 
-    /// Has leaders leave a node, or says how far that is.
+    /// Starts moving leaders off a node, or reports the progress.
     ///
     /// # Errors
     /// [`ChannelError`].
     async fn drain(&self, request: admin::DrainRequest) -> Result<admin::Progress, ChannelError>;
 
-    /// Has replicas leave a node for good, or says how far that is.
+    /// Starts moving all replicas off a node permanently, or reports the progress.
     ///
     /// # Errors
     /// [`ChannelError`].
@@ -314,7 +315,7 @@ pub trait AdminChannel: Send + Sync + 'static {
         request: admin::DecommissionRequest,
     ) -> Result<admin::Progress, ChannelError>;
 
-    /// Why placement does what it does.
+    /// Explains the placement driver's decisions.
     ///
     /// # Errors
     /// [`ChannelError`].
@@ -323,7 +324,7 @@ pub trait AdminChannel: Send + Sync + 'static {
         request: admin::ExplainRequest,
     ) -> Result<admin::ExplainResponse, ChannelError>;
 
-    /// Reads settings of the cluster, or changes one.
+    /// Reads cluster settings, or changes one.
     ///
     /// # Errors
     /// [`ChannelError`].
@@ -336,26 +337,26 @@ pub trait AdminChannel: Send + Sync + 'static {
 /// Opens channels.
 #[async_trait]
 pub trait Connector: Send + Sync + 'static {
-    /// The way to the store at `address`.
+    /// Opens a channel to the store at `address`.
     ///
     /// # Errors
-    /// [`ChannelError`] if there is none now.
+    /// [`ChannelError`] if the connection fails.
     async fn connect_store(&self, address: &str) -> Result<Arc<dyn StoreChannel>, ChannelError>;
 
-    /// The way to the placement service, by any of the nodes at `endpoints`.
+    /// Opens a channel to the placement driver through any node in `endpoints`.
     ///
     /// # Errors
-    /// [`ChannelError`] if there is none now.
+    /// [`ChannelError`] if the connection fails.
     async fn connect_pd(&self, endpoints: &[String]) -> Result<Arc<dyn PdChannel>, ChannelError>;
 
-    /// The way to the administration service of the node at `endpoint`.
+    /// Opens a channel to the admin service of the node at `endpoint`.
     ///
     /// # Errors
-    /// [`ChannelError`] if there is none now.
+    /// [`ChannelError`] if the connection fails.
     async fn connect_admin(&self, endpoint: &str) -> Result<Arc<dyn AdminChannel>, ChannelError>;
 
-    /// Finds out what runs at `endpoint`; this needs no quorum. Clients use it to refuse endpoints of different
-    /// clusters. The default finds out nothing.
+    /// Finds out what runs at `endpoint`; this needs no quorum. Clients use it to reject endpoints of different
+    /// clusters. The default returns [`Probed::Inconclusive`].
     async fn probe(&self, _endpoint: &str) -> Probed {
         Probed::Inconclusive
     }

@@ -1,9 +1,4 @@
-//! The raw API: single keys without transactions. Every operation on one key is linearizable;
-//! batches and scans are not atomic across ranges.
-//!
-//! A write whose answer was lost is *not* sent again: somebody else may have written the key in
-//! between, and a late repetition would undo that. Such a call ends with
-//! [`ClientError::Unknown`]. Whatever certainly had no effect is repeated until the time is up.
+//! [`RawClient`] and its operations.
 
 mod walk;
 
@@ -28,19 +23,19 @@ use crate::send::{Item, RawKey};
 /// A key and its value.
 pub type KvPair = (Bytes, Bytes);
 
-/// How a compare and swap ended.
+/// The result of a compare and swap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CasOutcome {
     /// True if the new value was written.
     pub swapped: bool,
-    /// The value before; `None` if the key was absent.
+    /// The previous value; `None` if the key was absent.
     pub previous: Option<Bytes>,
 }
 
-/// Keys in an interval, summed up.
+/// The checksum and size of the keys in a span.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Checksum {
-    /// Exclusive or of the CRC-64 of each key and value.
+    /// XOR of the CRC-64 of each key-value pair.
     pub crc64_xor: u64,
     /// Number of keys.
     pub keys: u64,
@@ -48,12 +43,18 @@ pub struct Checksum {
     pub bytes: u64,
 }
 
-/// Handle of the raw API for one column family. Cheap to clone.
+/// The raw API for one column family: reads and writes without transactions. Cheap to clone.
+///
+/// Every operation on one key is linearizable. Batches and scans are not atomic across ranges.
+///
+/// A write whose response was lost is *not* retried, because a late retry could overwrite another client's write. The
+/// call returns [`ClientError::Unknown`] instead. Requests that are known to have had no effect are retried until the
+/// timeout.
 #[derive(Clone)]
 pub struct RawClient {
     core: Arc<Core>,
     cf: String,
-    /// Puts and deletes wait for compare-and-swaps of the same keys.
+    /// True if puts and deletes are serialised with compare-and-swaps of the same keys.
     atomic: bool,
 }
 
@@ -76,19 +77,19 @@ impl RawClient {
         Self { core, cf: String::new(), atomic: false }
     }
 
-    /// The same for another column family: `default`, `lock` or `write`.
+    /// Returns a handle for another column family: `default`, `lock` or `write`.
     pub fn with_cf(&self, cf: impl Into<String>) -> Self {
         Self { cf: cf.into(), ..self.clone() }
     }
 
-    /// The same with puts and deletes that wait for compare-and-swaps of the same keys. A plain put
-    /// may slip in between the look and the swap of another client, which then does not see it: keys
-    /// that are swapped must be written by this handle only.
+    /// Returns a handle whose puts and deletes are serialised with compare-and-swaps of the same keys. A plain put can
+    /// land between another client's compare and its swap without being noticed, so write such keys only through an
+    /// atomic handle.
     pub fn atomic(&self) -> Self {
         Self { atomic: true, ..self.clone() }
     }
 
-    /// The value of a key; `None` if it is absent.
+    /// Returns the value of a key; `None` if it is absent.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -105,7 +106,7 @@ impl RawClient {
     /// Writes a key.
     ///
     /// # Errors
-    /// [`ClientError`]; [`ClientError::Unknown`] if the answer was lost.
+    /// [`ClientError`]; [`ClientError::Unknown`] if the response was lost.
     pub async fn put(
         &self,
         key: impl Into<Bytes>,
@@ -114,7 +115,7 @@ impl RawClient {
         self.put_with_ttl(key, value, Duration::ZERO).await
     }
 
-    /// Writes a key that vanishes after `ttl` (whole seconds, rounded up; zero: never).
+    /// Writes a key that expires after `ttl` (whole seconds, rounded up; zero: never).
     ///
     /// # Errors
     /// As [`Self::put`].
@@ -137,7 +138,7 @@ impl RawClient {
         no_error(self.core.send_key(&mut call, &key, &request).await?.error)
     }
 
-    /// Removes a key, present or not.
+    /// Deletes a key. Deleting an absent key succeeds.
     ///
     /// # Errors
     /// As [`Self::put`].
@@ -153,7 +154,7 @@ impl RawClient {
         no_error(self.core.send_key(&mut call, &key, &request).await?.error)
     }
 
-    /// The keys of `keys` that exist, with their values, in key order.
+    /// Returns the given keys that exist, with their values, in key order.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -184,7 +185,7 @@ impl RawClient {
         Ok(rows)
     }
 
-    /// Writes many keys, atomically only within a range and up to half a MiB.
+    /// Writes many keys. The write is atomic only within one range, and up to 512 KiB or 4,096 keys.
     ///
     /// # Errors
     /// As [`Self::put`]; any part may have taken effect.
@@ -223,7 +224,7 @@ impl RawClient {
         answers.into_iter().try_for_each(|(_, response)| no_error(response.error))
     }
 
-    /// Removes many keys, atomically only within a range.
+    /// Deletes many keys. The atomicity is that of [`Self::batch_put`].
     ///
     /// # Errors
     /// As [`Self::batch_put`].
@@ -245,15 +246,15 @@ impl RawClient {
         answers.into_iter().try_for_each(|(_, response)| no_error(response.error))
     }
 
-    /// The first `limit` keys of `span`, in order, with their values.
+    /// Returns the first `limit` keys of `span` with their values, in key order.
     ///
     /// # Errors
-    /// [`ClientError`]; [`ClientError::Invalid`] for a limit over [`SCAN_LIMIT_MAX`].
+    /// [`ClientError`]; [`ClientError::Invalid`] for a limit over [`crate::limits::SCAN_LIMIT_MAX`].
     pub async fn scan(&self, span: KeyRange, limit: u32) -> Result<Vec<KvPair>, ClientError> {
         self.scan_any("raw scan", span, limit, false).await
     }
 
-    /// The last `limit` keys of `span`, in descending order, with their values.
+    /// Returns the last `limit` keys of `span` with their values, in descending order.
     ///
     /// # Errors
     /// As [`Self::scan`].
@@ -282,17 +283,18 @@ impl RawClient {
         Ok(rows)
     }
 
-    /// All keys of `span`, in order, a page at a time: for more than fits into memory.
+    /// Scans all of `span` in key order, one page at a time. Use it for results that do not fit in memory.
     pub fn walk(&self, span: KeyRange) -> RawWalk {
         RawWalk::new(self.clone(), Pages::new(span, false))
     }
 
-    /// As [`Self::walk`], in descending order.
+    /// As [`Self::scan_pages`], in descending order.
     pub fn reverse_walk(&self, span: KeyRange) -> RawWalk {
         RawWalk::new(self.clone(), Pages::new(span, true))
     }
 
-    /// The next page of at most `limit` rows, and the `commit_ts` field of each. It is empty if a range holds nothing.
+    /// Reads the next page of at most `limit` rows, and the `commit_ts` field of each. The page is empty if the range
+    /// has no rows.
     async fn page(
         &self,
         call: &mut Call,
@@ -341,8 +343,8 @@ impl RawClient {
         }
     }
 
-    /// Removes every key of `span`, range by range. [`crate::ClientOptions::timeout`] bounds the request to each range;
-    /// [`crate::Client::set_deadline`] bounds the whole. After an error a part of the span may be removed.
+    /// Deletes every key in `span`, range by range. [`crate::ClientOptions::timeout`] bounds the request to each range;
+    /// [`crate::Client::set_deadline`] bounds the whole call. After an error, part of the span may have been deleted.
     ///
     /// # Errors
     /// As [`Self::batch_put`].
@@ -381,7 +383,7 @@ impl RawClient {
         }
     }
 
-    /// Writes `value` if the key's value is `expected` (`None`: if the key is absent).
+    /// Writes `value` if the key's current value is `expected` (`None`: if the key is absent).
     ///
     /// # Errors
     /// As [`Self::put`].
@@ -422,7 +424,7 @@ impl RawClient {
         Ok(CasOutcome { swapped: response.succeed, previous })
     }
 
-    /// The time until a key vanishes: `None` if the key is absent, zero if it stays for good.
+    /// Returns the time until a key expires: `None` if the key is absent, zero if it never expires.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -436,7 +438,7 @@ impl RawClient {
         Ok((!response.not_found).then(|| Duration::from_secs(response.ttl)))
     }
 
-    /// Sums up the keys of `span` (family `default` only). Concurrent writes may or may not count.
+    /// Computes the checksum of `span` (column family `default` only). Concurrent writes may or may not be included.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -474,7 +476,7 @@ impl RawClient {
     }
 }
 
-/// A key above every range bound: it lies in the last range.
+/// Returns a key above every range bound, which therefore routes to the last range.
 pub(crate) fn above_all() -> Bytes {
     Bytes::from_static(&[0xFF; 24])
 }
@@ -482,7 +484,7 @@ pub(crate) fn above_all() -> Bytes {
 pub(crate) fn checked_key(key: impl Into<Bytes>) -> Result<Bytes, ClientError> {
     let key = key.into();
     if key.is_empty() || key.len() > KEY_BYTES_MAX {
-        let why = format!("{} bytes; there must be 1 to {KEY_BYTES_MAX}", key.len());
+        let why = format!("{} bytes; the length must be 1 to {KEY_BYTES_MAX}", key.len());
         return Err(ClientError::Invalid { what: "key", why });
     }
     Ok(key)
@@ -491,7 +493,7 @@ pub(crate) fn checked_key(key: impl Into<Bytes>) -> Result<Bytes, ClientError> {
 pub(crate) fn checked_value(value: impl Into<Bytes>) -> Result<Bytes, ClientError> {
     let value = value.into();
     if value.len() > VALUE_BYTES_MAX {
-        let why = format!("{} bytes; at most {VALUE_BYTES_MAX} fit", value.len());
+        let why = format!("{} bytes; the maximum is {VALUE_BYTES_MAX}", value.len());
         return Err(ClientError::Invalid { what: "value", why });
     }
     Ok(value)
@@ -499,7 +501,7 @@ pub(crate) fn checked_value(value: impl Into<Bytes>) -> Result<Bytes, ClientErro
 
 pub(crate) fn checked_limit(limit: u32) -> Result<(), ClientError> {
     if limit > SCAN_LIMIT_MAX {
-        let why = format!("{limit} rows; at most {SCAN_LIMIT_MAX} come at once");
+        let why = format!("{limit} rows; the maximum is {SCAN_LIMIT_MAX}");
         return Err(ClientError::Invalid { what: "limit", why });
     }
     Ok(())
@@ -507,7 +509,7 @@ pub(crate) fn checked_limit(limit: u32) -> Result<(), ClientError> {
 
 pub(crate) fn checked_count(count: usize) -> Result<(), ClientError> {
     if count > BATCH_KEYS_MAX {
-        let why = format!("{count} keys; at most {BATCH_KEYS_MAX} go into one call");
+        let why = format!("{count} keys; the maximum is {BATCH_KEYS_MAX} per call");
         return Err(ClientError::Invalid { what: "batch", why });
     }
     Ok(())
@@ -535,7 +537,7 @@ fn seconds(ttl: Duration) -> u64 {
     ttl.as_secs().saturating_add(u64::from(ttl.subsec_nanos() > 0))
 }
 
-/// The rows of an answer, which has no room for an error but in one of them.
+/// Extracts the rows of a response. Such a response has no error field, so a store reports an error in a row.
 fn take_rows(pairs: Vec<kvrpcpb::KvPair>) -> Result<Vec<KvPair>, ClientError> {
     let row = |pair: kvrpcpb::KvPair| match pair.error {
         None => Ok((pair.key, pair.value)),
@@ -563,7 +565,7 @@ mod tests {
 
     #[test]
     fn a_node_that_does_not_know_is_not_taken_for_a_refusal() {
-        let unknown = no_error("undetermined: no majority in time".into());
+        let unknown = no_error("undetermined: no quorum in time".into());
         assert!(matches!(unknown, Err(ClientError::Unknown { .. })), "{unknown:?}");
         let refused = no_error("the value is too large".into());
         assert!(!matches!(refused, Err(ClientError::Unknown { .. })), "{refused:?}");

@@ -1,4 +1,4 @@
-//! How long to wait before the next attempt, and when to give up.
+//! Exponential backoff between retries.
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use cribwork_types::Runtime;
 
 const FIRST: Duration = Duration::from_millis(2);
 const LONGEST: Duration = Duration::from_millis(500);
-/// Retries without a pause (a server told us where to go) before pauses begin all the same: two
-/// servers that point at each other must not make a busy loop.
+/// Most immediate retries (after a redirect) before backoff applies. Two servers that redirect to each other must not
+/// cause a busy loop.
 const IMMEDIATE_MAX: u32 = 3;
 
-/// Exponential pauses with jitter: between half and all of 2, 4, 8 ... 500 ms.
+/// Exponential backoff with jitter: 50 to 100 % of 2, 4, 8 ... 500 ms.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Backoff {
     pauses: u32,
@@ -18,12 +18,12 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    /// The next pause.
+    /// Returns the next delay.
     pub(crate) fn next(&mut self, runtime: &dyn Runtime) -> Duration {
         self.next_within(runtime, LONGEST)
     }
 
-    /// The next pause, no longer than `longest`.
+    /// Returns the next delay, capped at `longest`.
     pub(crate) fn next_within(&mut self, runtime: &dyn Runtime, longest: Duration) -> Duration {
         let full = FIRST.saturating_mul(1 << self.pauses.min(16)).min(longest);
         self.pauses += 1;
@@ -32,7 +32,7 @@ impl Backoff {
         half + Duration::from_micros(runtime.random_u64() % spread)
     }
 
-    /// The pause before a retry that should succeed at once: none, a few times.
+    /// Returns the delay for a retry that should succeed at once: zero for the first few.
     pub(crate) fn next_immediate(&mut self, runtime: &dyn Runtime) -> Duration {
         self.immediate += 1;
         if self.immediate <= IMMEDIATE_MAX {

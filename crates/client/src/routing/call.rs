@@ -1,4 +1,4 @@
-//! One call of a user: its deadline, its pauses, and what is known about its outcome.
+//! The retry state of one API call: its deadline, its backoff, and whether an attempt may have taken effect.
 
 use std::time::Duration;
 
@@ -8,23 +8,24 @@ use crate::ClientError;
 use crate::backoff::Backoff;
 use crate::request::Effect;
 
-/// Longest pause before the next look at a lock. Nobody tells when it is gone, which mostly takes a round trip or two.
+/// Longest backoff before a lock is checked again. The client is not notified when a lock is released, which usually
+/// takes one or two round trips.
 const LOCK_PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// How long to wait before the next attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pause {
-    /// Not at all, a few times: what was wrong is repaired.
+    /// Retry immediately, a limited number of times: the route has been corrected.
     None,
-    /// Longer each time.
+    /// Exponential backoff.
     Grow,
-    /// The same for somebody else's lock.
+    /// Exponential backoff with a lower cap, for another transaction's lock.
     Lock,
-    /// At least so long, because somebody said so.
+    /// At least the backoff that the server requested.
     AtLeast(Duration),
 }
 
-/// Why an attempt has to be repeated.
+/// Why an attempt must be retried.
 #[derive(Clone, Debug)]
 pub(crate) struct Setback {
     pub(crate) pause: Pause,
@@ -34,7 +35,7 @@ pub(crate) struct Setback {
 }
 
 impl Setback {
-    /// An attempt that certainly had no effect.
+    /// For an attempt that is known to have had no effect.
     pub(crate) fn new(pause: Pause, why: impl Into<String>) -> Self {
         Self { pause, why: why.into(), lost: false }
     }
@@ -46,7 +47,7 @@ pub(crate) struct Call {
     pub(crate) what: &'static str,
     /// On the clock of [`Runtime::now`].
     pub(crate) deadline: Duration,
-    /// Attempts so far; says whose turn it is when nobody is known to lead.
+    /// Number of attempts so far. Selects the next replica when the leader is unknown.
     pub(crate) turn: usize,
     /// True if some attempt may have taken effect.
     pub(crate) lost: bool,
@@ -71,16 +72,16 @@ impl Call {
         }
     }
 
-    /// Time left.
+    /// Returns the time left.
     pub(crate) fn remaining(&self, runtime: &dyn Runtime) -> Duration {
         self.deadline.saturating_sub(runtime.now())
     }
 
-    /// Waits as long as the worst of `setbacks` asks for.
+    /// Sleeps for the longest backoff that `reasons` require.
     ///
     /// # Errors
-    /// [`ClientError::Timeout`] if the call's time would be up by then; [`ClientError::Unknown`]
-    /// instead if an earlier attempt of a write may have taken effect.
+    /// [`ClientError::Timeout`] if the backoff would pass the deadline, or [`ClientError::Unknown`] if an earlier
+    /// attempt of a write may have taken effect.
     pub(crate) async fn pause(
         &mut self,
         runtime: &dyn Runtime,
@@ -112,13 +113,13 @@ impl Call {
         Ok(())
     }
 
-    /// A part of the call is done: what delayed it says nothing about the next part.
+    /// Resets the backoff after one part of the call has succeeded.
     pub(crate) fn progressed(&mut self) {
         self.turn = 0;
         self.backoff = Backoff::default();
     }
 
-    /// The error of a call whose time is up.
+    /// Builds the error for a call that has timed out.
     pub(crate) fn out_of_time(&self, why: String) -> ClientError {
         if self.lost && self.effect != Effect::Read {
             return ClientError::Unknown { what: self.what, why };

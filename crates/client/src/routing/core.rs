@@ -1,4 +1,4 @@
-//! What all parts of one client share: routes, channels, timestamps, background work.
+//! The state that all handles of one client share: the route cache, channels, timestamps and background work.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -20,9 +20,8 @@ use crate::tso::TsoBatcher;
 use crate::txn::StatusCache;
 use crate::{ClientError, ClientOptions};
 
-/// Most finished transactions whose rest (commits of secondaries, rollbacks) is under way in the
-/// background, give or take a few that come at once; over it callers do that work themselves before they get their
-/// answer.
+/// Most background tasks (secondary commits, rollbacks) in flight; concurrent callers may exceed it slightly. At the
+/// limit, callers do that work themselves before they return.
 const BACKGROUND_MAX: usize = 256;
 
 /// Shared by every handle of one client.
@@ -36,10 +35,10 @@ pub(crate) struct Core {
     pub(crate) statuses: StatusCache,
     /// The largest commit timestamp of this client's transactions.
     newest_commit: AtomicU64,
-    /// No call outlasts this time: microseconds on the clock of the runtime.
+    /// The deadline of all calls, in microseconds on the runtime's clock.
     deadline_us: AtomicU64,
     tso: TsoBatcher,
-    /// Whatever is under way in the background holds a receiver.
+    /// Every background task holds a receiver.
     background: watch::Sender<()>,
 }
 
@@ -50,7 +49,7 @@ impl Core {
         runtime: Arc<dyn Runtime>,
     ) -> Result<Self, ClientError> {
         if options.endpoints.is_empty() {
-            let why = "there must be at least one".to_owned();
+            let why = "at least one is required".to_owned();
             return Err(ClientError::Invalid { what: "endpoints", why });
         }
         let pd = connect_pd(&options, &*connector, &*runtime).await?;
@@ -70,7 +69,7 @@ impl Core {
         })
     }
 
-    /// Begins a call with the client's time limit.
+    /// Starts a call with the client's timeout.
     pub(crate) fn call(&self, what: &'static str, effect: Effect) -> Call {
         Call::new(&*self.runtime, what, effect, self.before_deadline(self.options.timeout))
     }
@@ -85,12 +84,12 @@ impl Core {
         (micros != u64::MAX).then(|| Duration::from_micros(micros))
     }
 
-    /// `limit`, or the time until the client's deadline if that is less.
+    /// Returns `limit`, or the time until the client's deadline if that is less.
     pub(crate) fn before_deadline(&self, limit: Duration) -> Duration {
         self.deadline().map_or(limit, |at| limit.min(at.saturating_sub(self.runtime.now())))
     }
 
-    /// Asks the placement service until it answers or the call's time is up.
+    /// Sends a request to the placement driver, retrying until it succeeds or the call times out.
     pub(crate) async fn ask_pd<T, F>(
         &self,
         call: &mut Call,
@@ -109,7 +108,7 @@ impl Core {
                 }
                 Ok(Err(error)) => Setback::new(Pause::Grow, error.to_string()),
                 Err(_) => {
-                    let why = "the placement service does not answer".to_owned();
+                    let why = "the placement driver did not respond".to_owned();
                     return Err(call.out_of_time(why));
                 }
             };
@@ -117,7 +116,7 @@ impl Core {
         }
     }
 
-    /// A timestamp above every one handed out so far.
+    /// Returns a timestamp greater than all allocated so far.
     pub(crate) async fn timestamp(&self, call: &Call) -> Result<Timestamp, ClientError> {
         let left = call.remaining(&*self.runtime);
         match self.runtime.timeout(left, self.tso.timestamp()).await {
@@ -130,10 +129,10 @@ impl Core {
         }
     }
 
-    /// A timestamp to begin a transaction at, above all commits of this client.
+    /// Returns a start timestamp greater than every commit timestamp of this client.
     ///
-    /// A store that decides about a commit itself may put it at the very timestamp that is handed out next. Whoever
-    /// begins there sees it, but could not write the same keys.
+    /// With 1PC or async commit, a store may choose the very timestamp that is allocated next. A transaction that
+    /// starts there sees that commit, but gets a conflict if it writes the same keys.
     pub(crate) async fn start_timestamp(&self, call: &Call) -> Result<Timestamp, ClientError> {
         let start_ts = self.timestamp(call).await?;
         match start_ts.get() > self.newest_commit.load(Ordering::Relaxed) {
@@ -142,13 +141,13 @@ impl Core {
         }
     }
 
-    /// A transaction of this client was committed.
+    /// Records the commit timestamp of one of this client's transactions.
     pub(crate) fn note_commit(&self, commit_ts: Timestamp) {
         self.newest_commit.fetch_max(commit_ts.get(), Ordering::Relaxed);
     }
 
-    /// Takes in what the placement service says about a range. It may lag behind what stores have
-    /// said: the newer route counts.
+    /// Caches a range from the placement driver and returns its route. The placement driver may lag behind the stores,
+    /// so the newer route wins.
     pub(crate) fn learn(&self, placed: Placed) -> Route {
         let descriptor = Arc::new(placed.range);
         let mut cache = self.cache.write();
@@ -157,7 +156,7 @@ impl Core {
         known.unwrap_or(Route { descriptor, leader: placed.leader })
     }
 
-    /// The channel to a store, opened if there is none.
+    /// Returns the channel to a store, opening it if necessary.
     pub(crate) async fn open<'s>(
         &self,
         store: StoreId,
@@ -166,16 +165,16 @@ impl Core {
         let open = async {
             let address = self.pd.get_store(store).await?.address;
             let channel = self.connector.connect_store(&address).await?;
-            // A machine that is paused accepts connections, too, and a write that is sent there has an unknown
-            // outcome.
+            // A paused process still accepts connections, and a write sent to it would have an unknown outcome. Probe
+            // first.
             let probe = channel.call(Command::Empty(Default::default()));
             match self.runtime.timeout(2 * PATIENCE, probe).await {
                 Ok(Ok(_) | Err(ChannelError::Refused { .. })) => Ok(channel),
                 Ok(Err(error)) => Err(error),
-                Err(_) => Err(ChannelError::Unsent(format!("store {store} accepts and is silent"))),
+                Err(_) => Err(ChannelError::Unsent(format!("store {store} is unresponsive"))),
             }
         };
-        // Twice: one part for the address, one for the connection.
+        // Twice the timeout: once for the address lookup, once for the connection.
         let limit = self.options.connect_timeout.saturating_mul(2);
         match self.runtime.timeout(limit, slot.channel.get_or_init(|| open)).await {
             Ok(outcome) => outcome.as_ref().map_err(Clone::clone),
@@ -183,7 +182,7 @@ impl Core {
         }
     }
 
-    /// Forgets a channel that failed, and that its store leads anything.
+    /// Drops a failed channel and the cached leaders on its store.
     pub(crate) fn store_failed(&self, store: StoreId, slot: &Arc<Slot>) {
         if self.stores.fail(store, slot, self.runtime.now()) {
             tracing::debug!(%store, "store failed");
@@ -191,7 +190,7 @@ impl Core {
         }
     }
 
-    /// Runs what nobody waits for, beside its caller if there is room and before it goes on if not.
+    /// Runs cleanup work in the background, or inline if too many background tasks are in flight.
     pub(crate) async fn background(&self, work: BoxFuture<()>) {
         match self.background.receiver_count() < BACKGROUND_MAX {
             true => self.leave(work),
@@ -199,7 +198,7 @@ impl Core {
         }
     }
 
-    /// Runs what nobody waits for, whether or not there is room: for who cannot wait.
+    /// Runs work in the background regardless of the limit. For callers that cannot wait, such as `Drop`.
     pub(crate) fn leave(&self, work: impl Future<Output = ()> + Send + 'static) {
         let noted = self.background.subscribe();
         self.runtime.spawn(Box::pin(async move {
@@ -208,19 +207,19 @@ impl Core {
         }));
     }
 
-    /// Waits until nothing is under way in the background. What is there may leave more to it, as a commit does that
-    /// nobody waits for, so there is no telling what was left before.
+    /// Waits until no background task is left. A task may start further tasks, as a detached commit does, so this
+    /// cannot wait only for those that were started earlier.
     pub(crate) async fn settled(&self) {
         self.background.closed().await;
     }
 
-    /// How long one attempt of `call` may take.
+    /// Returns the timeout for one attempt of `call`.
     pub(crate) fn attempt_limit(&self, call: &Call) -> Duration {
         self.options.attempt_timeout.min(call.remaining(&*self.runtime))
     }
 }
 
-/// Tries until some node answers for a cluster: it may be starting, or without a leader.
+/// Connects to the placement driver, retrying until the timeout: the cluster may be starting or have no leader.
 async fn connect_pd(
     options: &ClientOptions,
     connector: &dyn Connector,

@@ -1,8 +1,8 @@
-//! Reads of more than one answer may hold: scans ask for pages, and batches of gets go in parts.
+//! Reads that exceed one response, raw or transactional: scans are paged, and batch gets are split.
 //!
-//! A store refuses an answer that is too large, and never cuts it short: clients take a short one for all there is.
-//! So a scan asks for as many rows as should fit, going by those that it has seen, and for half of them where that
-//! was too much. Keys say nothing about their values, so a batch begins as a whole.
+//! A store rejects a response that is too large. It never truncates one, because clients take a short response to mean
+//! the end of the data. So a scan estimates from earlier rows how many will fit, and halves that number after a
+//! rejection. A batch get cannot estimate value sizes from keys, so it starts with all keys.
 
 use bytes::Bytes;
 use cribwork_router::Route;
@@ -15,28 +15,28 @@ use crate::core::Core;
 use crate::raw::{KvPair, above_all};
 use crate::send::{Item, REQUEST_BYTES_MAX};
 
-/// Rows of the first page: nothing is known of their size.
+/// Rows in the first page, when their size is still unknown.
 const FIRST_PAGE_ROWS: u32 = 1024;
-/// Bytes that a page should come to. An answer may hold four times as much, because rows differ.
+/// Target size of a page in bytes. A response may be four times as large, which allows for varying row sizes.
 const PAGE_BYTES: usize = 4 << 20;
 
-/// Where a scan has got to, and how much it asks for at a time.
+/// The position and page size of a scan.
 #[derive(Clone)]
 pub(crate) struct Pages {
-    /// Plain keys that are left.
+    /// The user keys that remain to be scanned.
     rest: KeyRange,
-    /// None are. An empty bound stands for no bound, so `rest` alone cannot say that.
+    /// True if none remain. An empty bound means unbounded, so `rest` alone cannot express this.
     done: bool,
     reverse: bool,
-    /// Values are left out.
+    /// True if values are omitted.
     pub(crate) keys_only: bool,
-    /// No page has more rows; at least one.
+    /// Most rows in a page; at least one.
     pub(crate) rows_max: u32,
     rows: u32,
 }
 
 impl Pages {
-    /// From one end of `span` to the other.
+    /// Starts a scan of `span`.
     pub(crate) fn new(span: KeyRange, reverse: bool) -> Self {
         let (done, rows) = (span.is_empty(), FIRST_PAGE_ROWS);
         Self { rest: span, done, reverse, keys_only: false, rows_max: SCAN_LIMIT_MAX, rows }
@@ -46,17 +46,17 @@ impl Pages {
         self.reverse
     }
 
-    /// What is left of the span; none at its end.
+    /// Returns the remaining span; `None` at the end.
     pub(crate) fn rest(&self) -> Option<&KeyRange> {
         (!self.done).then_some(&self.rest)
     }
 
-    /// How many rows to ask for if `wanted` are.
+    /// Returns how many rows to request if the caller wants `wanted`.
     pub(crate) fn rows(&self, wanted: u32) -> u32 {
         self.rows.min(self.rows_max).min(wanted)
     }
 
-    /// The range that the next rows lie in. `encode` makes of a plain key what is compared with bounds.
+    /// Returns the range that contains the next rows. `encode` turns a user key into a route key.
     pub(crate) async fn route(
         &self,
         core: &Core,
@@ -70,7 +70,8 @@ impl Pages {
         }
     }
 
-    /// `found` is what there is of `asked` rows in the part of the rest that lies in `range` (plain bounds).
+    /// Advances past `found`, the result of requesting `asked` rows from the part of the remaining span inside `range`
+    /// (user keys).
     pub(crate) fn advance(&mut self, asked: u32, found: &[KvPair], range: &KeyRange) {
         let last = found.last().filter(|_| found.len() >= asked as usize);
         let bound = match (last, self.reverse) {
@@ -79,7 +80,7 @@ impl Pages {
             (None, false) => range.end.clone(),
             (None, true) => range.start.clone(),
         };
-        // Above the last range there is nothing, nor below the empty key.
+        // An empty bound is the end of the keyspace in either direction.
         self.done |= bound.is_empty();
         match self.reverse {
             false => self.rest.start = bound,
@@ -93,10 +94,10 @@ impl Pages {
         }
     }
 
-    /// Makes the next page half as large as the one of `asked` rows that failed with `error`.
+    /// Halves the page size after a request for `asked` rows failed with `error`.
     ///
     /// # Errors
-    /// `error`, if that does not mend it.
+    /// `error`, if a smaller page would not help.
     pub(crate) fn halve(&mut self, asked: u32, error: ClientError) -> Result<(), ClientError> {
         if !error.is_too_much() || asked < 2 {
             return Err(error);
@@ -106,11 +107,11 @@ impl Pages {
     }
 }
 
-/// A key whose value is asked for in a batch.
+/// One key of a batch get.
 #[derive(Clone)]
 pub(crate) struct Sought<K> {
     pub(crate) key: K,
-    /// What it counts in a request at least: the more, the fewer go into one.
+    /// The minimum size that this key counts as. A larger weight puts fewer keys into one request.
     weight: usize,
 }
 
@@ -130,10 +131,10 @@ impl<K: Item> Item for Sought<K> {
     }
 }
 
-/// The keys of a request that failed with `error`, such that no more than half of them go into one from now on.
+/// Reweights the keys of a request that failed with `error`, so that at most half of them fit into one request.
 ///
 /// # Errors
-/// `error`, if that does not mend it.
+/// `error`, if a smaller request would not help.
 pub(crate) fn halved<K>(
     mut keys: Vec<Sought<K>>,
     error: ClientError,
@@ -146,7 +147,7 @@ pub(crate) fn halved<K>(
     Ok(keys)
 }
 
-/// The smallest key above `key`.
+/// Returns the smallest key greater than `key`.
 pub(crate) fn successor(key: &[u8]) -> Bytes {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);

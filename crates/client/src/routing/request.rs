@@ -1,5 +1,4 @@
-//! What every request to a range has in common, so that routing, repair and retries are written
-//! once.
+//! A common interface for all requests to a range, so that routing and retries are written once.
 
 use cribwork_proto::cribwork::txn;
 use cribwork_proto::{errorpb, kvrpcpb};
@@ -8,32 +7,32 @@ use futures::{FutureExt, TryFutureExt};
 use crate::channel::{Answer, ChannelError, Command, StoreChannel, UnaryAnswer, UnaryRequest};
 use crate::error::key_in_doubt;
 
-/// What a repetition of a request may do.
+/// Whether a request is safe to send again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
     /// Changes nothing.
     Read,
-    /// A second execution finds the work done and changes nothing.
+    /// A second execution has no further effect.
     Idempotent,
-    /// A second execution may undo what somebody else wrote in between: never sent again unless it
-    /// certainly had no effect.
+    /// A second execution may overwrite another client's write. The request is retried only if it is known to have had
+    /// no effect.
     Once,
 }
 
-/// A request on its way.
+/// A request in the form that a channel accepts.
 pub(crate) enum Wire {
     Command(Command),
     Unary(UnaryRequest),
 }
 
-/// An answer on its way.
+/// A response in the form that a channel returns.
 pub(crate) enum WireAnswer {
     Command(Answer),
     Unary(UnaryAnswer),
 }
 
 impl Wire {
-    /// No `async fn`, which would keep room for the request in each future around it.
+    /// Not an `async fn`, which would reserve space for the request in every enclosing future.
     pub(crate) fn send(
         self,
         channel: &dyn StoreChannel,
@@ -54,11 +53,10 @@ pub(crate) trait RangeRequest: Clone + Send + Sync + 'static {
 
     fn context(&mut self) -> &mut Option<kvrpcpb::Context>;
     fn into_wire(self) -> Wire;
-    /// `None` if the answer is one to another request.
+    /// Returns `None` if the response is of the wrong type.
     fn from_wire(answer: WireAnswer) -> Option<Self::Response>;
     fn take_region_error(response: &mut Self::Response) -> Option<Box<errorpb::Error>>;
-    /// Why the store does not know what became of the request, if it says so of its keys: such an answer is as good
-    /// as a lost one.
+    /// Returns the reason if a key error reports an unknown outcome. Such a response is handled like a lost one.
     fn doubt(_: &Self::Response) -> Option<String> {
         None
     }

@@ -1,4 +1,4 @@
-//! How a request finds its range: route, send, repair the route from the region error, try again.
+//! Sending a request to its range: look up the route, send, update the route cache from the region error, and retry.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -21,41 +21,41 @@ use crate::request::{Effect, RangeRequest, WireAnswer};
 use crate::silence::unless_silent;
 use crate::stores::Slot;
 
-/// Most requests of one call that are under way at once.
+/// Most concurrent requests of one call.
 const PARALLEL_MAX: usize = 32;
-/// Most bytes of keys and values in one request to one range. Small enough that a command never
-/// comes near the limit of a log entry and that a large batch spreads over several rounds.
+/// Most bytes of keys and values in one request to one range. It keeps a command far below the size limit of a log
+/// entry, and spreads a large batch over several proposals.
 pub(crate) const REQUEST_BYTES_MAX: usize = 512 * 1024;
 /// Most keys in one request to one range.
 pub(crate) const REQUEST_KEYS_MAX: usize = 4096;
 
 /// One part of a request that may span ranges.
 pub(crate) trait Item: Clone + Send + 'static {
-    /// What is compared with the bounds of ranges.
+    /// Returns the key that is compared with range bounds.
     fn route_key(&self) -> Bytes;
-    /// Bytes of key and value.
+    /// Returns the size of the key and value in bytes.
     fn size_bytes(&self) -> usize;
-    /// Takes off what lies at or above `bound`, the end of a range that holds the route key. Single keys are
-    /// never cut.
+    /// Splits off and returns the part at or above `bound`, the end of the range that contains the route key. Single
+    /// keys are never split.
     ///
     /// # Errors
-    /// [`ClientError::Protocol`] if the bound is none that a key could have.
+    /// [`ClientError::Protocol`] if the bound is not an encoded key.
     fn cut(&mut self, _bound: &Bytes) -> Result<Option<Self>, ClientError> {
         Ok(None)
     }
 }
 
-/// How an attempt ended: an answer, or a reason to try again.
+/// The result of one attempt: a response, or a reason to retry.
 pub(crate) type Attempt<T> = Result<T, Setback>;
 
 impl Core {
-    /// The range that holds `key`, from the cache or the placement service.
+    /// Returns the range that contains `key`, from the cache or the placement driver.
     pub(crate) async fn route(&self, call: &mut Call, key: &Bytes) -> Result<Route, ClientError> {
         let cached = self.cache.read().route(key);
         match cached {
             Some(route) => Ok(route),
-            // A future is as large as the largest thing that it may wait for, and is copied as a whole. So here and
-            // on the other paths of each request, what is rare has a box of its own.
+            // A future is as large as the largest future that it awaits, and is copied as a whole. So rare paths are
+            // boxed, here and elsewhere on the request path.
             None => Box::pin(self.look_up(call, key)).await,
         }
     }
@@ -78,12 +78,12 @@ impl Core {
                     return Ok(route);
                 }
             }
-            let setback = Setback::new(Pause::Grow, "no range is known to hold the key");
+            let setback = Setback::new(Pause::Grow, "no known range contains the key");
             call.pause(&*self.runtime, vec![setback]).await?;
         }
     }
 
-    /// The range that holds the keys right below `bound`.
+    /// Returns the range that contains the keys just below `bound`.
     pub(crate) async fn route_below(
         &self,
         call: &mut Call,
@@ -107,14 +107,14 @@ impl Core {
                     return Ok(route);
                 }
             }
-            // A split or merge between the two answers.
+            // A split or merge happened between the two lookups.
             self.cache.write().on_gone(route.descriptor.id);
             let setback = Setback::new(Pause::Grow, "the ranges around the bound are changing");
             call.pause(&*self.runtime, vec![setback]).await?;
         }
     }
 
-    /// Sends one request to the range that holds `key` until it is answered.
+    /// Sends one request to the range that contains `key`, with retries.
     pub(crate) async fn send_key<R: RangeRequest>(
         &self,
         call: &mut Call,
@@ -130,8 +130,8 @@ impl Core {
         }
     }
 
-    /// As [`Core::send_grouped`], for requests that put a lock on each key. Each lock names the primary. `heed` sees
-    /// each answer when it comes.
+    /// Like [`Core::send_grouped`], for requests that lock each key. Each lock stores the primary key, which counts
+    /// towards the request size. `on_response` is called for each response as it arrives.
     pub(crate) async fn send_locking<R: RangeRequest>(
         &self,
         call: &mut Call,
@@ -143,9 +143,9 @@ impl Core {
         self.send_in_parts(call, mutations, primary.len(), build, heed).await
     }
 
-    /// Groups `items` by range, sends one request for each group, all at once, and again for the
-    /// groups that have to be repeated. Every item is in exactly one of the returned groups, or cut at
-    /// the bounds of ranges and each part in one.
+    /// Groups `items` by range, sends one request per group concurrently, and regroups and resends those that need a
+    /// retry. Every item is in exactly one returned group. A span is split at range bounds, and each part is in one
+    /// group.
     pub(crate) async fn send_grouped<I: Item, R: RangeRequest>(
         &self,
         call: &mut Call,
@@ -155,7 +155,7 @@ impl Core {
         self.send_in_parts(call, items, 0, build, |_, _| {}).await
     }
 
-    /// `extra`: bytes that each item takes in a command beside its own.
+    /// `extra` is the number of bytes that each item adds to a command on top of its own size.
     async fn send_in_parts<I: Item, R: RangeRequest>(
         &self,
         call: &mut Call,
@@ -170,7 +170,8 @@ impl Core {
             let mut attempts = Vec::with_capacity(groups.len());
             for (route, group) in groups {
                 let (shared, build) = (&*call, &build);
-                // Built when its turn comes: there may be hundreds, and what is in them may have to be fresh.
+                // Build each request just before it is sent: there may be hundreds, and fields such as the lock TTL
+                // must be current.
                 attempts.push(
                     async move { (self.attempt(shared, &route, build(&group)).await, group) },
                 );
@@ -230,7 +231,7 @@ impl Core {
         Ok(full)
     }
 
-    /// Sends one request once. The outer error ends the call.
+    /// Sends one request once. The outer error is not retryable and ends the call.
     pub(crate) async fn attempt<R: RangeRequest>(
         &self,
         call: &Call,
@@ -269,9 +270,9 @@ impl Core {
                 self.stores.forget(replica.store, &slot);
                 Err(of_placement)
             }
-            // Sent now, nobody would wait for the answer, and a write would have an unknown outcome.
+            // With no time left to wait for the response, a write would have an unknown outcome.
             _ if limit.is_zero() => {
-                let why = format!("the time was up before store {} was asked", replica.store);
+                let why = format!("no time was left to send to store {}", replica.store);
                 return Ok(Err(Setback::new(Pause::Grow, why)));
             }
             Ok(channel) => {
@@ -283,14 +284,14 @@ impl Core {
             Ok(answer) => {
                 let mut response = R::from_wire(answer).ok_or_else(|| ClientError::Protocol {
                     what: call.what,
-                    why: "the answer is one to another request".to_owned(),
+                    why: "it belongs to a different request type".to_owned(),
                 })?;
                 match (R::take_region_error(&mut response), R::doubt(&response)) {
                     (Some(error), _) => self.repair(call, R::EFFECT, route, replica, *error),
                     (None, Some(why)) => lost(call, R::EFFECT, why),
                     (None, None) => {
                         if !anywhere && route.leader != Some(replica) {
-                            // A good guess. The next one might be the store whose death made it necessary.
+                            // Cache the guessed leader. Otherwise the next guess might be the failed store.
                             self.cache.write().on_not_leader(range.id, range.epoch, Some(replica));
                         }
                         Ok(Ok(response))
@@ -301,7 +302,7 @@ impl Core {
         }
     }
 
-    /// Learns from the failure of a channel what to do next.
+    /// Handles a channel error and decides whether to retry.
     fn unanswered<T>(
         &self,
         call: &Call,
@@ -327,8 +328,8 @@ impl Core {
         }
     }
 
-    /// Waits for the answer of a store. What can be sent again is given up as soon as the store has fallen
-    /// silent; what cannot is worth waiting for, since its outcome would be unknown.
+    /// Waits for a store's response. A request that is safe to retry fails as soon as a health probe fails. Any other
+    /// request waits for the full `limit`, because giving up makes its outcome unknown.
     async fn answer(
         &self,
         channel: &dyn StoreChannel,
@@ -346,8 +347,8 @@ impl Core {
         unless_silent(&*self.runtime, || format!("store {store}"), limit, sent, probe).await
     }
 
-    /// The leader; if unknown or just found dead, the voters in turn. What `anywhere` can serve goes to any voter
-    /// first.
+    /// Picks the leader, or the voters in turn if the leader is unknown or has just failed. The first attempt of a
+    /// follower read (`anywhere`) goes to a random voter.
     fn pick(&self, call: &Call, route: &Route, anywhere: bool) -> Option<ReplicaDescriptor> {
         let spread = anywhere && call.turn == 0;
         let now = self.runtime.now();
@@ -362,7 +363,7 @@ impl Core {
         candidates.get(turn.checked_rem(candidates.len())?).copied()
     }
 
-    /// Learns from a region error what to do next.
+    /// Updates the route cache from a region error and decides whether to retry.
     fn repair<T>(
         &self,
         call: &Call,
@@ -395,7 +396,7 @@ impl Core {
             return lost(call, effect, why);
         }
         if let Some(large) = error.raft_entry_too_large {
-            let why = format!("{} bytes are too many for one command", large.entry_size);
+            let why = format!("a command of {} bytes is too large", large.entry_size);
             return Err(ClientError::Invalid { what: call.what, why });
         }
         if error.disk_full.is_some() {
@@ -409,7 +410,7 @@ impl Core {
             return grow(why);
         }
         if error.data_is_not_ready.is_some() {
-            // The leader is next.
+            // Retry at the leader.
             return Ok(Err(Setback::new(Pause::None, why)));
         }
         let passes_by_itself = error.max_timestamp_not_synced.is_some()
@@ -417,15 +418,15 @@ impl Core {
             || error.proposal_in_merging_mode.is_some()
             || error.region_not_initialized.is_some();
         if !passes_by_itself {
-            // region_not_found, key_not_in_region, stale_command, mismatch_peer_id, and whatever a
-            // newer server may say: ask the placement service again.
+            // region_not_found, key_not_in_region, stale_command, mismatch_peer_id, and errors from newer servers: look
+            // the range up again.
             self.cache.write().on_gone(id);
         }
         grow(why)
     }
 
-    /// Takes in the ranges that a replica names in the place of the one it was asked for. No pause
-    /// if that is news.
+    /// Caches the ranges from an `EpochNotMatch` error. Retries immediately unless the replica's epoch is older than
+    /// the one sent.
     fn epoch_changed(&self, route: &Route, current: Vec<metapb::Region>) -> Pause {
         let known: Result<Vec<_>, _> = current.into_iter().map(RangeDescriptor::try_from).collect();
         let id = route.descriptor.id;
@@ -468,7 +469,7 @@ fn lost<T>(call: &Call, effect: Effect, why: String) -> Result<Attempt<T>, Clien
     Ok(Err(Setback { pause: Pause::Grow, why, lost: true }))
 }
 
-/// An unknown outcome of one group makes that of the whole call unknown.
+/// Merges the errors of two groups. An unknown outcome of one group makes the outcome of the whole call unknown.
 fn worse(known: Option<ClientError>, error: ClientError) -> Option<ClientError> {
     match known {
         Some(known @ ClientError::Unknown { .. }) => Some(known),
@@ -477,7 +478,7 @@ fn worse(known: Option<ClientError>, error: ClientError) -> Option<ClientError> 
     }
 }
 
-/// The name of a region error and its message.
+/// Formats the kind and message of a region error.
 fn describe(error: &errorpb::Error) -> String {
     let kinds = [
         (error.not_leader.is_some(), "not the leader"),
@@ -486,8 +487,8 @@ fn describe(error: &errorpb::Error) -> String {
         (error.epoch_not_match.is_some(), "epoch changed"),
         (error.server_is_busy.is_some(), "busy"),
         (error.stale_command.is_some(), "stale command"),
-        (error.store_not_match.is_some(), "another store answers"),
-        (error.mismatch_peer_id.is_some(), "another replica answers"),
+        (error.store_not_match.is_some(), "store id mismatch"),
+        (error.mismatch_peer_id.is_some(), "replica id mismatch"),
         (error.max_timestamp_not_synced.is_some(), "timestamps not synchronised"),
         (error.undetermined_result.is_some(), "result undetermined"),
         (error.disk_full.is_some(), "disk full"),
@@ -496,7 +497,7 @@ fn describe(error: &errorpb::Error) -> String {
     format!("{kind}: {}", error.message)
 }
 
-/// A plain key of the raw API: compared with bounds as it is.
+/// A raw key. It is compared with range bounds as it is.
 #[derive(Clone, Debug)]
 pub(crate) struct RawKey(pub(crate) Bytes);
 
@@ -510,11 +511,11 @@ impl Item for RawKey {
     }
 }
 
-/// A plain key of the transactional API: its encoding is compared with bounds.
+/// A transactional user key. Its memcomparable encoding is compared with range bounds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TxnKey(pub(crate) Bytes);
 
-/// What is compared with the bounds of ranges for a transactional key.
+/// Encodes a transactional key for comparison with range bounds.
 pub(crate) fn txn_route_key(key: &[u8]) -> Bytes {
     cribwork_types::key::encode(key).into()
 }

@@ -9,21 +9,22 @@ use tokio::sync::OnceCell;
 
 use crate::channel::{ChannelError, StoreChannel};
 
-/// How long a store that failed is not asked while another replica may know more. Followers go on
-/// naming a dead leader until they have elected another one.
+/// How long a failed store is avoided in favour of other replicas. Followers keep reporting a dead leader until they
+/// have elected a new one.
 const SUSPECT_FOR: Duration = Duration::from_secs(1);
-/// A follower that names a suspect as its leader so long after the failure is believed: it would have noticed a broken
-/// connection, too. A node is back from a restart, and leads again, in less than [`SUSPECT_FOR`].
+/// This long after a store failed, the client trusts a follower that reports it as leader: the follower would have
+/// noticed a broken connection too. A node can restart and lead again in less than [`SUSPECT_FOR`].
 const BELIEVED_AFTER: Duration = Duration::from_millis(100);
 
-/// One store's channel, opened by whoever needs it first. Who waits meanwhile shares a failure, too: each trying in
-/// turn, the last of hundreds would wait for seconds to learn that the store is dead. A slot that failed is replaced.
+/// One store's channel, opened by the first caller that needs it. Concurrent callers share the result, even a failure:
+/// if each tried in turn, the last of hundreds would wait for seconds to learn that the store is down. A failed slot is
+/// replaced.
 #[derive(Default)]
 pub(crate) struct Slot {
     pub(crate) channel: OnceCell<Result<Arc<dyn StoreChannel>, ChannelError>>,
 }
 
-/// Channels by store. As many entries as the cluster has stores.
+/// Channels by store; at most one entry per store of the cluster.
 #[derive(Default)]
 pub(crate) struct Stores {
     slots: DashMap<StoreId, Arc<Slot>>,
@@ -39,12 +40,12 @@ impl Stores {
         self.slots.entry(store).or_default().clone()
     }
 
-    /// Drops a slot, so that the next caller opens a channel anew; false if somebody else did already.
+    /// Drops a slot, so that the next caller opens a new channel. Returns false if it was already dropped.
     pub(crate) fn forget(&self, store: StoreId, slot: &Arc<Slot>) -> bool {
         self.slots.remove_if(&store, |_, current| Arc::ptr_eq(current, slot)).is_some()
     }
 
-    /// The same where the store is to blame.
+    /// Like [`Self::forget`], and marks the store as suspect.
     pub(crate) fn fail(&self, store: StoreId, slot: &Arc<Slot>, now: Duration) -> bool {
         let is_news = self.forget(store, slot);
         if is_news {
@@ -57,7 +58,8 @@ impl Stores {
         self.suspects.get(&store).is_some_and(|failed| now < *failed + SUSPECT_FOR)
     }
 
-    /// A replica says that its leader is on `store`. False if it may not have heard of that one's failure yet.
+    /// Handles a replica's report that its leader is on `store`. Returns false if that store failed so recently that
+    /// the replica may not have noticed.
     pub(crate) fn vouch_for(&self, store: StoreId, now: Duration) -> bool {
         self.suspects.remove_if(&store, |_, failed| now >= *failed + BELIEVED_AFTER);
         !self.suspects.contains_key(&store)

@@ -1,4 +1,4 @@
-//! Timestamps, many for one round trip: whoever asks while a request is under way shares the next.
+//! Timestamp batching: all callers that arrive while a TSO request is in flight share the next request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,19 +11,19 @@ use crate::channel::{ChannelError, PdChannel};
 
 /// Most timestamps in one request; far below the 2^18 that fit into a millisecond.
 const BATCH_MAX: usize = 4096;
-/// Callers that may wait for the task to take their request.
+/// Most callers queued for the batching task.
 const QUEUE_MAX: usize = 8192;
 
 type Waiter = oneshot::Sender<Result<Timestamp, ChannelError>>;
 
-/// Handle of the task that asks for timestamps. The task ends with the last handle.
+/// Handle of the task that fetches timestamps. The task ends when the last handle is dropped.
 #[derive(Clone)]
 pub(crate) struct TsoBatcher {
     queue: mpsc::Sender<Waiter>,
 }
 
 impl TsoBatcher {
-    /// Starts the task. A batch is given up after `limit`.
+    /// Starts the task. A batch times out after `limit`.
     pub(crate) fn start(
         runtime: Arc<dyn Runtime>,
         pd: Arc<dyn PdChannel>,
@@ -35,9 +35,9 @@ impl TsoBatcher {
         Self { queue }
     }
 
-    /// A timestamp above every one that was handed out before this call.
+    /// Returns a timestamp greater than all allocated before this call.
     pub(crate) async fn timestamp(&self) -> Result<Timestamp, ChannelError> {
-        let ended = || ChannelError::Unsent("the runtime has ended".to_owned());
+        let ended = || ChannelError::Unsent("the runtime has shut down".to_owned());
         let (waiter, answer) = oneshot::channel();
         self.queue.send(waiter).await.map_err(|_| ended())?;
         answer.await.map_err(|_| ended())?
@@ -54,7 +54,7 @@ impl Task {
     async fn run(self, mut waiters: mpsc::Receiver<Waiter>) {
         let mut batch = Vec::new();
         while waiters.recv_many(&mut batch, BATCH_MAX).await > 0 {
-            // Whoever is ready to run now may join.
+            // Let other ready tasks join the batch.
             tokio::task::yield_now().await;
             while batch.len() < BATCH_MAX
                 && let Ok(waiter) = waiters.try_recv()
@@ -70,7 +70,7 @@ impl Task {
 
     async fn serve(&self, batch: Vec<Waiter>) {
         let count = batch.len() as u64;
-        // A waiter that has gone in the meantime wastes its timestamp.
+        // The timestamp of a caller that has gone away is left unused.
         match self.ask(count as u32).await {
             Ok(last) => {
                 let first = last.get().saturating_sub(count - 1);

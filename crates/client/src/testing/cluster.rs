@@ -1,5 +1,4 @@
-//! A cluster in memory: three stores that check requests as real ones do, a placement service, and
-//! faults that a test scripts.
+//! An in-memory cluster: three stores that validate requests like real ones, a placement driver, and scripted faults.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -32,13 +31,13 @@ const LIMIT: Duration = Duration::from_secs(2 * 3600);
 pub(crate) enum Fault {
     Region(Box<errorpb::Error>),
     Unsent,
-    /// The request never arrives, and nobody knows.
+    /// The request is lost; the client sees an unknown outcome.
     LostRequest,
-    /// It is executed, and nobody learns.
+    /// The request is executed, but its response is lost.
     LostAnswer,
-    /// No answer, ever.
+    /// The request hangs forever.
     Silent,
-    /// Nothing: the next fault is for the request after this one.
+    /// No fault: the next one applies to the following request.
     Spared,
 }
 
@@ -46,24 +45,24 @@ pub(crate) struct Cluster {
     pub(crate) runtime: Arc<TestRuntime>,
     pub(crate) ranges: Mutex<Vec<Placed>>,
     pub(crate) data: Mutex<Data>,
-    /// Each is used up by the next request of its name.
+    /// Each is consumed by the next request with its name.
     faults: Mutex<VecDeque<(&'static str, Fault)>>,
     /// Store and name of every request that was sent.
     pub(crate) log: Mutex<Vec<(u64, &'static str)>>,
-    /// Raised when the log gets longer, or a timestamp is kept or not any more.
+    /// Notified when the log grows or a service safe point changes.
     changed: Notify,
     pub(crate) dead: Mutex<Vec<u64>>,
     /// Connections that dead stores have refused.
     pub(crate) refusals: AtomicU64,
-    /// Paused or cut off: requests leave, and nothing comes back.
+    /// Stores that are paused or partitioned: requests to them hang.
     pub(crate) silent: Mutex<Vec<u64>>,
     pub(crate) tso: AtomicU64,
     pub(crate) tso_requests: AtomicU64,
     pub(crate) lookups: AtomicU64,
     pub(crate) safe_point: AtomicU64,
-    /// After so many splits for one request a store gets stuck.
+    /// Most splits that a store performs for one request.
     pub(crate) splits_max: AtomicUsize,
-    /// Timestamps that are kept from garbage collection, and until when.
+    /// Service safe points and their expiry times.
     kept: Mutex<BTreeMap<Bytes, (Timestamp, Duration)>>,
 }
 
@@ -86,7 +85,7 @@ fn range(id: u64, start: Bytes, end: Bytes) -> Placed {
 }
 
 impl Cluster {
-    /// Ranges up to each of `bounds` (plain keys) and one above them; leaders go round.
+    /// Creates ranges split at `bounds` (user keys). Leaders are assigned round-robin.
     pub(crate) fn new(bounds: &[&str]) -> Arc<Self> {
         let mut bounds: Vec<Bytes> =
             bounds.iter().map(|bound| key::encode(bound.as_bytes()).into()).collect();
@@ -126,7 +125,7 @@ impl Cluster {
         self.faults.lock().push_back((name, fault));
     }
 
-    /// Nothing goes wrong any more.
+    /// Clears all scripted faults.
     pub(crate) fn heal(&self) {
         self.faults.lock().clear();
     }
@@ -140,10 +139,10 @@ impl Cluster {
         self.log.lock().iter().filter(|(_, sent)| *sent == name).count()
     }
 
-    /// Waits until `holds`, which only requests change. The time that takes is simulated; false if it is too much.
+    /// Waits in simulated time until `holds`, which only requests may change. Returns false on a timeout.
     pub(crate) async fn until(&self, holds: impl Fn() -> bool + Sync) -> bool {
         let held = async {
-            // A paused clock has one thread: nothing is sent between the look and the wait.
+            // A paused clock implies one thread, so no request is sent between the check and the wait.
             while !holds() {
                 self.changed.notified().await;
             }
@@ -151,13 +150,13 @@ impl Cluster {
         self.runtime.timeout(LIMIT, held).await.is_ok()
     }
 
-    /// Waits until the log has a request of this name. The store has done its part by then, and whoever pauses before
-    /// the next attempt still does.
+    /// Waits until a request with this name is logged. By then the store has handled it, and the client is still in any
+    /// backoff that follows.
     pub(crate) async fn until_sent(&self, name: &str) {
-        assert!(self.until(|| self.sent(name) > 0).await, "nobody sends {name}");
+        assert!(self.until(|| self.sent(name) > 0).await, "{name} was never sent");
     }
 
-    /// The timestamps that garbage collection has to heed now.
+    /// Returns the service safe points that have not expired.
     pub(crate) fn kept(&self) -> Vec<Timestamp> {
         let now = self.runtime.now();
         let kept = self.kept.lock();
@@ -238,7 +237,7 @@ impl Cluster {
         kv::SplitRegionResponse { regions, ..Default::default() }
     }
 
-    /// Whoever asks about other ranges would get no answer about them.
+    /// Asserts that `spans` lie inside the request's range: a real store would not check other ranges.
     fn assert_inside(&self, context: &kv::Context, spans: &[ReadSpan]) {
         let range = self.span(context);
         for span in spans {
@@ -288,7 +287,7 @@ impl Cluster {
     }
 }
 
-/// The way to one store, or to placement.
+/// A channel to one store or to the placement driver.
 struct Link {
     cluster: Arc<Cluster>,
     store: u64,
@@ -396,7 +395,7 @@ impl StoreChannel for Link {
 impl PdChannel for Link {
     async fn tso(&self, count: u32) -> Result<Timestamp, ChannelError> {
         self.cluster.tso_requests.fetch_add(1, Ordering::Relaxed);
-        // As a round trip does: whoever asks meanwhile has to wait for the next one.
+        // Yield like a real round trip, so that callers arriving meanwhile join the next batch.
         tokio::task::yield_now().await;
         if let Some(Fault::Unsent) = self.cluster.take_fault("Tso") {
             return Err(ChannelError::Unsent("scripted".into()));
@@ -477,7 +476,7 @@ impl Connector for Link {
         let store = address.parse().unwrap();
         if self.cluster.dead.lock().contains(&store) {
             self.cluster.refusals.fetch_add(1, Ordering::Relaxed);
-            // Others come meanwhile.
+            // Yield so that other callers can arrive.
             tokio::task::yield_now().await;
             return Err(ChannelError::Unsent("connection refused".into()));
         }

@@ -1,4 +1,4 @@
-//! The data of the cluster in memory: raw keys, and just enough of Percolator.
+//! The data of the in-memory cluster: raw keys, and a minimal Percolator.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -22,19 +22,19 @@ pub(crate) struct Record {
 pub(crate) struct Data {
     pub(crate) raw: BTreeMap<Bytes, Bytes>,
     pub(crate) locks: BTreeMap<Bytes, (kv::LockInfo, Bytes)>,
-    /// Prewrites of these keys leave the commit to the client, whatever it asks for.
+    /// Prewrites of these keys decline 1PC and async commit.
     pub(crate) declines: Option<KeyRange>,
-    /// What the next pessimistic lock is refused with.
+    /// The error for the next pessimistic lock request.
     pub(crate) deadlock: Option<kv::KeyError>,
-    /// How long the last request for a pessimistic lock was willing to wait.
+    /// The wait timeout of the last pessimistic lock request.
     pub(crate) wait_timeout: i64,
-    /// Answers with more bytes of rows are refused.
+    /// Responses with more bytes of rows are rejected.
     pub(crate) answer_bytes_max: Option<usize>,
-    /// So many commits find that a reader has come first.
+    /// This many commits find that a reader has pushed them.
     pub(crate) pushes: u32,
-    /// The next request of this name gets the answer that nobody knows what became of it.
+    /// The next request with this name gets an "undetermined" response.
     pub(crate) doubted: Option<&'static str>,
-    /// Transactions are so old that nobody knows whether prewrites have committed them before.
+    /// Simulates transactions so old that the store cannot tell whether an earlier prewrite committed them.
     pub(crate) forgets: bool,
     writes: BTreeMap<Bytes, Vec<Record>>,
     /// The newest snapshot that was read.
@@ -75,7 +75,7 @@ impl Data {
         Some(kv::KeyError { abort, ..Default::default() })
     }
 
-    /// Why these rows are not sent.
+    /// Returns the error if these rows are too large to send.
     fn too_large(&self, pairs: &[kv::KvPair]) -> Option<kv::KeyError> {
         let bytes: usize = pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
         let max = self.answer_bytes_max.filter(|max| bytes > *max)?;
@@ -83,7 +83,7 @@ impl Data {
         Some(kv::KeyError { abort, ..Default::default() })
     }
 
-    /// The same for answers that have no room for an error but in a row.
+    /// The same for responses that can report an error only in a row.
     fn or_refusal(&self, pairs: Vec<kv::KvPair>) -> Vec<kv::KvPair> {
         match self.too_large(&pairs) {
             None => pairs,
@@ -207,7 +207,7 @@ impl Data {
         blocks.then(|| locked(lock))
     }
 
-    /// What a reader sees whom no lock blocks.
+    /// Returns the value that a reader sees if no lock blocks it.
     fn read_past(&self, key: &Bytes, version: u64, context: &kv::Context) -> Option<Bytes> {
         let lock = self
             .locks
@@ -392,7 +392,7 @@ impl Data {
             if held == Some(Op::PessimisticLock) {
                 self.locks.remove(&mutation.key);
             }
-            // An own lock stays as it is.
+            // The transaction's own lock is unchanged.
             let entry = self.locks.entry(mutation.key.clone());
             let (lock, _) = entry.or_insert_with(|| (lock, mutation.value.clone()));
             least = least.max(lock.min_commit_ts);
@@ -403,7 +403,7 @@ impl Data {
         done(least)
     }
 
-    /// Does not wait, and does not look for circles.
+    /// Does not wait for locks or detect deadlocks.
     pub(crate) fn pessimistic_lock(
         &mut self,
         request: &kv::PessimisticLockRequest,

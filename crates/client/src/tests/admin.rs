@@ -1,4 +1,4 @@
-//! Administration by whichever endpoint answers.
+//! Admin calls fail over between endpoints.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +16,7 @@ use crate::{
     Probed, StoreChannel,
 };
 
-/// The endpoint `down` refuses connections, `mute` loses answers, `hung` never answers, the others serve.
+/// The endpoint `down` refuses connections, `mute` loses responses, `hung` never responds, and the others work.
 struct Nodes;
 
 struct Node(String);

@@ -1,4 +1,4 @@
-//! Commits that prewrites decide: how many round trips they take, and every answer that can get lost.
+//! 1PC and async commit: their round trips, and every response that can be lost.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -34,7 +34,7 @@ async fn a_transaction_in_one_range_takes_one_round_trip_after_its_reads() {
 #[tokio::test(start_paused = true)]
 async fn a_transaction_over_ranges_takes_one_round_of_prewrites_after_its_reads() {
     let (cluster, client) = setup().await;
-    // Whoever waited for a commit record would wait for long.
+    // A commit that waited for a commit record would hang here.
     fail(&cluster, "Commit", 4, || Fault::Silent);
     let transaction = client.begin().await.unwrap();
     transaction.get("a").await.unwrap();
@@ -45,7 +45,7 @@ async fn a_transaction_over_ranges_takes_one_round_of_prewrites_after_its_reads(
     assert_eq!(sent, ["Get", "Prewrite", "Prewrite"]);
     assert_eq!(cluster.tso_requests.load(Ordering::Relaxed), 1);
     assert_eq!(cluster.runtime.now(), Duration::ZERO);
-    // Whoever comes now finishes it.
+    // The next reader resolves the locks.
     assert_eq!(get(&client, "z").await, Some(bytes("1")));
     assert_eq!(cluster.runtime.now(), Duration::ZERO);
 }
@@ -90,7 +90,7 @@ async fn a_split_in_between_changes_the_way_and_nothing_else() {
         (Some(bytes("1")), Some(bytes("1")))
     );
     cluster.log.lock().clear();
-    // The answer of the only prewrite gets lost, and the next attempt finds two ranges.
+    // The response to the only prewrite is lost, and the retry finds two ranges.
     cluster.fail_next("Prewrite", Fault::LostAnswer);
     let transaction = client.begin().await.unwrap();
     transaction.put("e", "2").unwrap();
@@ -108,11 +108,11 @@ async fn a_split_in_between_changes_the_way_and_nothing_else() {
 #[tokio::test(start_paused = true)]
 async fn a_refusal_proves_nothing_after_a_lost_answer() {
     let (cluster, client) = setup().await;
-    // One that knows nothing of the lost answer, and so does not keep away from the store.
+    // A client that did not see the lost response, and so does not avoid the store.
     let other = cluster.client().await;
     cluster.fail_next("Prewrite", Fault::LostAnswer);
     let transaction = client.begin().await.unwrap();
-    // Nothing remains of it but a check, which leaves no trace.
+    // Only an existence check remains, which leaves no record.
     transaction.insert("e", "1").unwrap();
     transaction.delete("e").unwrap();
     transaction.put("g", "1").unwrap();
@@ -123,13 +123,13 @@ async fn a_refusal_proves_nothing_after_a_lost_answer() {
     };
     let (committed, _) = tokio::join!(transaction.commit(), others);
     assert!(committed.is_ok(), "{committed:?}");
-    assert!(cluster.sent("CheckSecondaryLocks") >= 1, "the refusal was not believed");
+    assert!(cluster.sent("CheckSecondaryLocks") >= 1, "the rejection was verified");
     assert_eq!(get(&client, "g").await, Some(bytes("1")));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_decision_is_learnt() {
-    // With one range and with two; of the prewrites, so many were executed.
+    // With one range and with two, and with a given number of prewrites executed.
     for (keys, executed) in
         [(&["a"][..], 1), (&["a"], 0), (&["a", "z"], 2), (&["a", "z"], 1), (&["a", "z"], 0)]
     {
@@ -178,7 +178,7 @@ async fn a_range_that_was_never_reached_makes_no_doubt() {
     let (cluster, client) = setup().await;
     put(&client, &[("a", "0"), ("z", "0")]).await;
     unlocked(&cluster).await;
-    // Nobody leads the range of z.
+    // The range of z has no leader.
     cluster.ranges.lock()[2].leader = None;
     let transaction = client.begin().await.unwrap();
     transaction.put("a", "1").unwrap();
@@ -192,7 +192,7 @@ async fn a_range_that_was_never_reached_makes_no_doubt() {
 async fn a_commit_that_nobody_waits_for_any_more_ends_all_the_same() {
     for mode in [Mode::Optimistic, Mode::Pessimistic] {
         let (cluster, client) = setup().await;
-        // So there is a phase between the locks and the decision.
+        // Forces a second phase between the prewrites and the commit point.
         cluster.data.lock().declines = Some(KeyRange::all());
         let options = TransactionOptions { mode, ..Default::default() };
         let transaction = client.begin_with(options).await.unwrap();
@@ -226,7 +226,7 @@ async fn a_program_can_wait_for_its_locks_to_go_before_it_ends() {
     assert_eq!(cluster.data.lock().locks.len(), 1);
     client.settled().await;
     assert!(cluster.data.lock().locks.is_empty());
-    // A commit that was given up goes on, and leaves locks of its own at its end. Pauses delay both.
+    // A dropped commit continues, and starts its own cleanup when it ends. Backoffs delay both.
     for request in ["Prewrite", "Commit"] {
         cluster.refuse_next(request, errorpb::Error::default());
     }
@@ -242,7 +242,7 @@ async fn a_program_can_wait_for_its_locks_to_go_before_it_ends() {
 #[tokio::test(start_paused = true)]
 async fn a_client_is_not_in_its_own_way() {
     let (_, client) = setup().await;
-    // No time passes, so that each begins right after the commit before.
+    // No time passes, so each transaction begins right after the previous commit.
     for round in 0..5 {
         let transaction = client.begin().await.unwrap();
         let seen = transaction.get("a").await.unwrap().map_or(0, |value| value.len());

@@ -1,4 +1,4 @@
-//! The real channels, over loopback, to a server that knows just enough.
+//! The gRPC channels, over loopback, against a minimal server.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -32,14 +32,14 @@ const CLUSTER: u64 = 42;
 type Answered<'a, T> = Pin<Box<dyn Future<Output = Result<Response<T>, Status>> + Send + 'a>>;
 type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// One store and the placement service of a cluster of one range.
+/// One store and the placement driver of a cluster with one range.
 #[derive(Clone, Default)]
 struct Node {
     address: String,
     data: Arc<Mutex<BTreeMap<Bytes, Bytes>>>,
 }
 
-/// Methods of a service: those with a body answer what it says, the others that they do not exist.
+/// Implements a service: methods with a body return its result, the others return `Unimplemented`.
 macro_rules! rpcs {
     ($($name:ident($request:ty) -> $response:ty $(= |$node:ident, $argument:ident| $body:expr)?;)*) => {$(
         fn $name<'a, 'b>(&'a self, _request: Request<$request>) -> Answered<'b, $response>
@@ -213,7 +213,7 @@ impl Pd for Node {
     {
         let mut requests = request.into_inner();
         Box::pin(async move {
-            // Nothing, not even headers, before the first request, as some servers do.
+            // Like some servers, send nothing before the first request, not even headers.
             let first = requests.next().await.ok_or_else(|| Status::internal("no request"))?;
             let mut last = 0;
             let answers = stream::iter([first]).chain(requests).map(move |request| {
@@ -306,8 +306,10 @@ impl adm::admin_server::Admin for Node {
 }
 
 async fn connect() -> Client {
-    // The first endpoint is nobody's.
-    let endpoints = ["127.0.0.1:1".to_owned(), Node::serve().await];
+    // The first endpoint refuses connections: its port is reserved, but nothing listens on it.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let endpoints = [closed.local_addr().unwrap().to_string(), Node::serve().await];
     Client::connect(ClientOptions::new(endpoints), TestRuntime::new()).await.unwrap()
 }
 

@@ -1,4 +1,4 @@
-//! Large transactions: every request of them is of bounded size.
+//! Large transactions: each of their requests is bounded in size.
 
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ async fn nothing_is_locked_before_the_primary() {
 #[tokio::test(start_paused = true)]
 async fn what_the_primary_waits_for_costs_the_rest_no_patience() {
     let (cluster, client) = setup().await;
-    // Two clients have died, and the second lock is over a moment after the first one.
+    // Two clients have died, and the second lock expires just after the first.
     abandon(&cluster, &client, &["a"]).await;
     abandon(&cluster, &client, &["z"]).await;
     cluster.data.lock().locks.get_mut(&bytes("z")).unwrap().0.lock_ttl += 90;
@@ -83,7 +83,7 @@ async fn what_the_primary_waits_for_costs_the_rest_no_patience() {
     assert!(outcome.is_ok(), "{outcome:?}");
 }
 
-/// Prewriting the rest may take longer than the primary's lock lives, which nobody has prolonged for a while.
+/// Prewriting the rest may outlast the primary lock, whose last heartbeat was a while ago.
 #[tokio::test(start_paused = true)]
 async fn a_primary_that_is_locked_is_prewritten_before_the_rest() {
     let (cluster, client) = setup().await;
@@ -120,7 +120,7 @@ async fn too_much_is_refused_for_good() {
         let options = TransactionOptions { mode, ..Default::default() };
         let transaction = client.begin_with(options).await.unwrap();
         transaction.get_for_update("a").await.unwrap();
-        // All of them are one in memory.
+        // All values share one buffer.
         let value = Bytes::from(vec![0; 4 << 20]);
         let refused = (0..65).find_map(|it| transaction.put(key(it, 9), value.clone()).err());
         let is_too_large =
@@ -153,7 +153,7 @@ async fn its_progress_can_be_seen() {
         assert_eq!(transaction.progress(), Progress::default());
         let watched = transaction.clone();
         assert_eq!(transaction.commit().await.is_err(), blocked);
-        // Two ranges of three have nothing in the way.
+        // Two of the three ranges have no conflicting locks.
         let keys_locked = if blocked { 3334 } else { 5001 };
         let keys_written = if blocked && mode == Mode::Pessimistic { 0 } else { keys_locked };
         let progress = Progress { keys_total: 5001, keys_locked, keys_written };

@@ -11,14 +11,14 @@ use crate::{Client, ClientError, ClientOptions, Mode, TransactOptions, Transacti
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Somebody has locked `a` and is not heard of for `ttl`.
+/// Another client has locked `a` with `ttl` and sends no heartbeats.
 async fn lock_for(cluster: &Cluster, client: &Client, ttl: Duration) {
     abandon(cluster, client, &["a"]).await;
     let ttl_ms = ttl.as_millis() as u64;
     cluster.data.lock().locks.get_mut(&bytes("a")).unwrap().0.lock_ttl = ttl_ms;
 }
 
-/// Writes `a`, and says how long that took.
+/// Writes `a` and returns how long that took.
 async fn write(
     cluster: &Cluster,
     client: &Client,
@@ -36,7 +36,7 @@ async fn a_lock_is_waited_for_as_long_as_asked() {
     let (cluster, client) = setup().await;
     lock_for(&cluster, &client, 1000 * SECOND).await;
     for mode in [Mode::Optimistic, Mode::Pessimistic] {
-        // Less than a call may take, and more.
+        // Both below and above the call timeout.
         for wait in [Duration::ZERO, 2 * SECOND, 20 * SECOND] {
             let options = TransactionOptions { mode, lock_wait: Some(wait), ..Default::default() };
             let (outcome, took) = write(&cluster, &client, options).await;
@@ -56,13 +56,13 @@ async fn a_client_may_do_without_time_limits() {
         ..ClientOptions::new(["fake"])
     };
     let client = cluster.client_with(options).await;
-    // For longer than a call takes by default.
+    // Longer than the default call timeout.
     lock_for(&cluster, &client, 20 * SECOND).await;
     let (outcome, _) = write(&cluster, &client, TransactionOptions::default()).await;
     assert!(outcome.is_ok(), "{outcome:?}");
 }
 
-/// `transact` runs the transaction again then, and not after a mere timeout.
+/// `transact` retries after `Locked`, but not after `Timeout`.
 #[tokio::test(start_paused = true)]
 async fn a_lock_that_outlasts_the_call_is_named_whatever_got_lost_before() {
     for (mode, request) in [(Mode::Optimistic, "Prewrite"), (Mode::Pessimistic, "PessimisticLock")]
@@ -94,7 +94,7 @@ async fn who_does_not_wait_tells_the_server() {
 #[tokio::test(start_paused = true)]
 async fn a_commit_takes_as_long_as_it_may() {
     for mode in [Mode::Optimistic, Mode::Pessimistic] {
-        // The lock expires after more than a call takes by default.
+        // The lock outlasts the default call timeout.
         for (seconds, commits) in [(2, false), (30, true)] {
             let (cluster, client) = setup().await;
             lock_for(&cluster, &client, 15 * SECOND).await;

@@ -11,7 +11,7 @@ use crate::{ClientError, Mode, TransactionOptions};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Waits until nothing is kept from garbage collection any more, and says how long that took.
+/// Waits until no service safe point is left, and returns how long that took.
 async fn nothing_kept(cluster: &Cluster) -> Duration {
     let since = cluster.runtime.now();
     assert!(cluster.until(|| cluster.kept().is_empty()).await, "{:?}", cluster.kept());
@@ -48,7 +48,7 @@ async fn whoever_ends_holds_nothing_back() {
         }
         assert_eq!(nothing_kept(&cluster).await, Duration::ZERO);
     }
-    // One that is forgotten ends with its time.
+    // A leaked transaction ends at its time limit.
     let _forgotten = client.begin_with(options).await.unwrap();
     assert_eq!(nothing_kept(&cluster).await, HOUR);
 }

@@ -1,4 +1,4 @@
-//! Reads whose answers would be too large for one message.
+//! Reads whose responses would be too large for one message.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -84,7 +84,7 @@ async fn a_transaction_walks_over_its_own_writes_too() {
     let transaction = client.begin().await.unwrap();
     let mut walk = transaction.walk(KeyRange::all());
     let mut seen = walk.next().await.unwrap().expect("a page");
-    // Ahead of the walk: pages without a row, more rows than a page may hold, and a row that changes.
+    // Write ahead of the scan: empty pages, more rows than fit in a page, and a changed row.
     for (key, _) in &rows()[700..1400] {
         transaction.delete(key.clone()).unwrap();
         expected.remove(key);

@@ -85,7 +85,7 @@ async fn no_update_is_lost_that_was_written_before_its_key_was_locked() {
     put(&client, &[("a", "2")]).await;
     transaction.put("a", "1 + 1").unwrap();
     transaction.put("b", "2").unwrap();
-    assert_eq!(transaction.get_for_update("b").await, Ok(Some(bytes("2"))), "nobody else wrote it");
+    assert_eq!(transaction.get_for_update("b").await, Ok(Some(bytes("2"))), "no other transaction wrote it");
     let outcome = transaction.get_for_update("a").await;
     assert!(matches!(outcome, Err(ClientError::Conflict(_))), "{outcome:?}");
     assert_eq!(transaction.commit().await, Err(ClientError::Finished));
@@ -114,7 +114,7 @@ async fn locks_live_as_long_as_their_transaction() {
         let transaction = begin(&client).await;
         transaction.get_for_update("a").await.unwrap();
         transaction.get_for_update("z").await.unwrap();
-        // Several times as long as a lock lives without a sign of its client.
+        // Several times the lock TTL.
         cluster.runtime.sleep(Duration::from_secs(20)).await;
         let other = client.begin().await.unwrap();
         other.put("a", "other").unwrap();
@@ -129,7 +129,7 @@ async fn locks_live_as_long_as_their_transaction() {
     }
     let beats = cluster.sent("TxnHeartBeat");
     cluster.runtime.sleep(Duration::from_secs(20)).await;
-    assert_eq!(cluster.sent("TxnHeartBeat"), beats, "nobody beats for what is gone");
+    assert_eq!(cluster.sent("TxnHeartBeat"), beats, "heartbeats stop with the transaction");
 }
 
 #[tokio::test(start_paused = true)]
@@ -141,7 +141,7 @@ async fn a_commit_that_was_given_up_lets_its_locks_go() {
     cluster.fail_next("PessimisticLock", Fault::Silent);
     let commit = tokio::time::timeout(Duration::from_millis(10), transaction.commit()).await;
     assert!(commit.is_err(), "{commit:?}");
-    // Although there is still a handle of it.
+    // Even though a handle still exists.
     unlocked(&cluster).await;
     assert_eq!(transaction.commit().await, Err(ClientError::Finished));
 }

@@ -1,4 +1,4 @@
-//! Looking for what a transaction has left behind.
+//! Scanning for a transaction's locks and records.
 
 use cribwork_proto::errorpb;
 use cribwork_proto::kvrpcpb::Op;
@@ -8,7 +8,7 @@ use super::txn::{abandon, put, setup, unlocked};
 use crate::Client;
 use crate::testing::Fault;
 
-/// What is found: range, key, what was done.
+/// Returns the range, key and kind of each result.
 async fn found(client: &Client, ts: Timestamp, keys: &KeyRange) -> Vec<(u64, String, Op)> {
     let (mut walk, mut rows) = (client.traces(ts, keys), Vec::new());
     while let Some(part) = walk.next().await.unwrap() {
@@ -36,7 +36,7 @@ async fn a_walk_meets_everything_once_whatever_happens_to_ranges() {
     assert_eq!(found(&client, ts, &KeyRange::new("c", "f")).await, [row(2, "e")]);
     assert_eq!(found(&client, ts, &KeyRange::new("f", "c")).await, []);
 
-    // In the middle of a range, which is split there, moves, and does not answer at once.
+    // The scan is in the middle of a range, which then splits there, moves, and loses a response.
     let mut walk = client.traces(ts, &KeyRange::new("d", ""));
     assert_eq!(walk.next().await.unwrap().unwrap().locks[0].key, "e");
     cluster.split("f", 4);

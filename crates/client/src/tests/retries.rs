@@ -1,4 +1,4 @@
-//! What the client does about every region error and every way to lose an answer.
+//! How the client handles each region error and each way of losing a response.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -70,7 +70,7 @@ async fn a_named_leader_is_asked_at_once() {
     client.raw().put("a", "1").await.unwrap();
     assert_eq!(*cluster.log.lock(), [(1, "RawPut"), (3, "RawPut")]);
     assert_eq!(cluster.runtime.now(), Duration::ZERO);
-    assert_eq!(cluster.lookups.load(Ordering::Relaxed), 1, "the cache was repaired");
+    assert_eq!(cluster.lookups.load(Ordering::Relaxed), 1, "the cache was updated");
 }
 
 #[tokio::test(start_paused = true)]
@@ -92,7 +92,7 @@ async fn an_unknown_leader_is_sought_among_the_other_replicas() {
 async fn a_dead_leader_is_left_for_the_next_one() {
     let (cluster, client) = warm(&[]).await;
     cluster.dead.lock().push(1);
-    // Until the election is over, the others name the dead one.
+    // Until the election ends, the other replicas report the dead leader.
     let dead = cluster.ranges.lock()[0].leader.map(Into::into);
     for _ in 0..3 {
         let not_leader = Some(errorpb::NotLeader { region_id: 1, leader: dead });
@@ -163,7 +163,7 @@ async fn a_batch_is_grouped_again_after_a_split() {
     assert_eq!(cluster.sent("RawBatchPut"), 3, "one refused, then one for each range");
 }
 
-/// The store makes one bound at a time, and says so.
+/// The store performs one split per request, and reports it.
 #[tokio::test(start_paused = true)]
 async fn a_split_that_got_stuck_is_asked_for_the_rest() {
     let (cluster, client) = warm(&[]).await;
@@ -245,7 +245,7 @@ async fn a_call_ends_when_its_time_is_up() {
     assert!(took > Duration::from_secs(9) && took <= Duration::from_secs(10), "{took:?}");
 }
 
-/// Nothing is sent whose answer nobody would wait for: of a write, the outcome would be unknown.
+/// A request is not sent if there is no time to wait for its response: a write would have an unknown outcome.
 #[tokio::test(start_paused = true)]
 async fn a_call_without_time_left_sends_nothing_and_says_so() {
     let (cluster, client) = warm(&[]).await;
@@ -256,7 +256,7 @@ async fn a_call_without_time_left_sends_nothing_and_says_so() {
     let request = kvrpcpb::RawPutRequest { key: key.clone(), value, ..Default::default() };
     match core.send_key(&mut call, &key, &request).await {
         Err(ClientError::Timeout { why, .. }) => {
-            assert_eq!(why, "the time was up before store 1 was asked");
+            assert_eq!(why, "no time was left to send to store 1");
         }
         other => panic!("{other:?}"),
     }

@@ -1,4 +1,4 @@
-//! Serializable transactions: what they have read is looked at again before they commit.
+//! Serializable transactions refresh their reads before they commit.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -114,7 +114,7 @@ async fn nothing_is_paid_for_where_there_is_nothing_to_look_at() {
     assert!(cluster.log.lock().is_empty());
     assert_eq!(reader.get("a").await, Err(ClientError::Finished));
     cluster.log.lock().clear();
-    // What it writes or locks itself stays as it was.
+    // Keys that it writes or locks cannot change.
     let asked = cluster.tso_requests.load(Ordering::Relaxed);
     let writer = serializable(&client).await;
     writer.get("a").await.unwrap();
@@ -125,7 +125,7 @@ async fn nothing_is_paid_for_where_there_is_nothing_to_look_at() {
     assert_eq!(sent, ["Get", "Get", "Prewrite", "Prewrite"]);
     assert_eq!(cluster.tso_requests.load(Ordering::Relaxed), asked + 1);
     unlocked(&cluster).await;
-    // An insert that was taken back has still looked.
+    // An insert that was deleted again still counts as a read.
     let checker = serializable(&client).await;
     checker.insert("b", "1").unwrap();
     checker.delete("b").unwrap();
@@ -146,7 +146,7 @@ async fn reads_are_looked_at_wherever_their_ranges_are_now() {
     cluster.refuse_next("Refresh", errorpb::Error::default());
     transaction.commit().await.unwrap();
     assert_eq!(get(&client, "zz").await, Some(bytes("1")));
-    // The four ranges, and those that had moved or refused.
+    // One for each of the four ranges, plus retries after a move or a rejection.
     let sent = cluster.sent("Refresh");
     assert!((5..=9).contains(&sent), "{sent}");
 }
@@ -159,9 +159,9 @@ async fn a_younger_transaction_is_put_off() {
     transaction.put("b", "1").unwrap();
     abandon(&cluster, &client, &["a", "z"]).await;
     let commit_ts = transaction.commit().await.unwrap();
-    assert_eq!(cluster.runtime.now(), Duration::ZERO, "nobody was waited for");
+    assert_eq!(cluster.runtime.now(), Duration::ZERO, "it did not wait");
     let least = cluster.data.lock().locks[&bytes("a")].0.min_commit_ts;
-    assert!(least > commit_ts.get(), "its primary knows");
+    assert!(least > commit_ts.get(), "its primary lock was pushed");
 }
 
 #[tokio::test(start_paused = true)]
@@ -180,7 +180,7 @@ async fn an_older_transaction_is_waited_for_a_little() {
     assert!(took >= Duration::from_millis(100) && took < Duration::from_secs(1), "{took:?}");
     assert_eq!(get(&client, "b").await, None);
 
-    // One that is over is finished: what it has left undone has not happened.
+    // The lock of a finished transaction is resolved: its uncommitted write has no effect.
     let transaction = serializable(&client).await;
     transaction.get("z").await.unwrap();
     transaction.put("b", "1").unwrap();
@@ -213,7 +213,7 @@ async fn what_changes_before_a_later_timestamp_counts_too() {
     let transaction = serializable(&client).await;
     transaction.get("z").await.unwrap();
     transaction.put("a", "1").unwrap();
-    // All was well at the first timestamp, but its commit record never arrives.
+    // The refresh at the first timestamp succeeds, but the commit request is lost.
     cluster.fail_next("Commit", Fault::LostRequest);
     cluster.data.lock().pushes = 1;
     let other = async {
@@ -235,6 +235,6 @@ async fn a_look_that_gets_lost_leaves_no_doubt() {
     let outcome = transaction.commit().await;
     assert!(matches!(outcome, Err(ClientError::Timeout { .. })), "{outcome:?}");
     assert_eq!((cluster.sent("Commit"), get(&client, "a").await), (0, None));
-    // The stores that were silent are asked again.
+    // The unresponsive stores are retried.
     unlocked(&cluster).await;
 }

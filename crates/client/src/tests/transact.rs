@@ -1,4 +1,4 @@
-//! Runs that follow a lost one: they hold its keys from the beginning.
+//! An attempt that follows a conflict locks its keys up front.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,7 +14,7 @@ fn options(isolation: Isolation) -> TransactOptions {
     TransactOptions { transaction, ..Default::default() }
 }
 
-/// Somebody else writes a key unless it is locked; whether it was free.
+/// Writes a key from another transaction unless it is locked. Returns whether it was free.
 async fn overtake(client: &Client, key: &'static str) -> bool {
     let options = TransactionOptions { lock_wait: Some(Duration::ZERO), ..Default::default() };
     let rival = client.begin_with(options).await.unwrap();
@@ -38,7 +38,7 @@ async fn a_run_that_nobody_disturbs_costs_nothing_extra() {
 
 #[tokio::test(start_paused = true)]
 async fn nobody_loses_the_same_key_twice() {
-    // What is written is lost in any case, what is only read to a serializable transaction.
+    // A written key always conflicts; a key that is only read conflicts in a serializable transaction.
     for (isolation, key) in
         [(Isolation::Snapshot, "a"), (Isolation::Serializable, "a"), (Isolation::Serializable, "z")]
     {
@@ -76,9 +76,9 @@ async fn who_has_lost_waits_for_its_turn_and_reads_one_state_of_then() {
         holder.get_for_update("c").await.unwrap();
         cluster.log.lock().clear();
         let other = async {
-            // The first run does not ask for locks, so the second one has begun by now.
+            // The first attempt does not request locks, so the second has begun by now.
             cluster.until_sent("PessimisticLock").await;
-            // Nobody commits below what has been read: this puts the commit above the start of that run.
+            // No transaction commits below a read, so this puts the commit above the start of that attempt.
             assert_eq!(get(&client, "c").await, Some(bytes("0")));
             holder.put("c", "1").unwrap();
             holder.put("n", "1").unwrap();
@@ -157,12 +157,12 @@ async fn a_lock_that_was_lost_is_not_made_good_by_a_late_request() {
     let done = client
         .transact(options, |transaction| {
             runs += 1;
-            // The first run locks the key when it reads it, the others begin with that.
+            // The first attempt locks the key when it reads it; later ones lock it up front.
             let (cluster, client, loses) = (cluster.clone(), client.clone(), runs < 3);
             async move {
                 transaction.get_for_update("a").await?;
                 if loses {
-                    // It goes with its leader.
+                    // The lock is lost with its leader.
                     assert!(cluster.data.lock().locks.remove(&bytes("a")).is_some());
                     assert!(overtake(&client, "a").await);
                     let start_ts = transaction.start_ts().get();

@@ -1,4 +1,4 @@
-//! Transactions: atomicity, conflicts, locks of others, lost answers.
+//! Transactions: atomicity, conflicts, other transactions' locks, lost responses.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub(super) async fn get(client: &Client, key: &'static str) -> Option<Bytes> {
     client.snapshot(ts).get(key).await.unwrap()
 }
 
-/// Waits until the work that transactions leave to the background is done.
+/// Waits until the background cleanup of transactions is done.
 pub(super) async fn unlocked(cluster: &Cluster) {
     let are_gone = cluster.until(|| cluster.data.lock().locks.is_empty()).await;
     assert!(are_gone, "{:?}", cluster.data.lock().locks);
@@ -70,8 +70,8 @@ fn commit_key(cluster: &Cluster, key: &'static str, start_ts: Timestamp, commit_
     assert_eq!(answer.error, None);
 }
 
-/// Puts a pessimistic lock on `b` in the place of what is there, and returns that. It names a primary that the
-/// transaction has given up: it asked for locks on `a` and `b`, got only one, and never let it go.
+/// Replaces the lock on `b` with a pessimistic one, and returns the old lock. The new lock names an abandoned primary:
+/// the transaction requested locks on `a` and `b`, got only one, and never released it.
 fn leave_behind(cluster: &Cluster, start_ts: Timestamp) -> Option<(LockInfo, Bytes)> {
     let lock = LockInfo {
         primary_lock: bytes("a"),
@@ -132,7 +132,7 @@ async fn the_first_committer_wins() {
     let (loser, (start, commit)) = (second.start_ts(), winner);
     let text = format!(
         "write conflict on key f: transaction {loser} came too late: transaction {start}, open for 0 ms, \
-         committed at {commit}, 0 ms after the other began"
+         committed at {commit}, 0 ms after {loser} began"
     );
     assert_eq!(error.to_string(), text);
     assert!(error.is_transaction_retryable());
@@ -249,7 +249,7 @@ async fn a_store_that_does_not_know_what_became_of_a_request_is_asked_again() {
         "Commit",
     ] {
         let (cluster, client) = setup().await;
-        // An async commit whose client is gone has to be ended before anybody can write its keys.
+        // An abandoned async commit must be resolved before its keys can be written.
         abandon(&cluster, &client, &["a", "z"]).await;
         for (lock, _) in cluster.data.lock().locks.values_mut() {
             lock.use_async_commit = true;
@@ -268,7 +268,7 @@ async fn a_store_that_does_not_know_what_became_of_a_request_is_asked_again() {
     }
 }
 
-/// Leaves the commit to the client, and loses every attempt within the call's time.
+/// Forces two-phase commit, and loses every commit attempt until the call times out.
 fn lose_commits(cluster: &Cluster, executed: bool) {
     cluster.data.lock().declines = Some(KeyRange::all());
     if executed {
@@ -313,7 +313,7 @@ async fn an_outcome_that_cannot_be_learnt_is_unknown() {
 async fn readers_finish_what_others_left() {
     let (cluster, client) = setup().await;
     let start_ts = abandon(&cluster, &client, &["a", "z"]).await;
-    // Before its time is up, it is passed by: it can only commit above the reader.
+    // Before the lock expires, the reader bypasses it: the transaction can only commit above the reader.
     assert_eq!(get(&client, "z").await, None);
     assert!(cluster.runtime.now() < Duration::from_secs(1));
     // The primary is committed: so is the other.
@@ -326,7 +326,7 @@ async fn readers_finish_what_others_left() {
 #[tokio::test(start_paused = true)]
 async fn each_lock_ends_as_its_own_primary_says() {
     let (b, e) = (("b", "new"), ("e", "new"));
-    // Both locks are met at once, and one after the other.
+    // The locks are encountered both together and one after the other.
     for writes in [vec![vec![b, e]], vec![vec![b], vec![e]]] {
         let (cluster, client) = setup().await;
         let start_ts = abandon(&cluster, &client, &["c", "e"]).await;
@@ -357,7 +357,7 @@ async fn a_lock_that_is_prewritten_before_it_is_let_go_stays() {
     let start_ts = abandon(&cluster, &client, &["c", "b"]).await;
     let prewritten = leave_behind(&cluster, start_ts).unwrap();
     let commit_ts = client.timestamp().await.unwrap();
-    // Delays it by a pause.
+    // Delays it by one backoff.
     cluster.refuse_next("PessimisticRollback", errorpb::Error::default());
     let goes_on = async {
         cluster.until_sent("PessimisticRollback").await;
@@ -395,7 +395,7 @@ async fn a_lock_that_never_expires_is_left_alone() {
 async fn a_missing_primary_is_waited_for() {
     let (cluster, client) = setup().await;
     abandon(&cluster, &client, &["a", "z"]).await;
-    // Its prewrite is still on its way.
+    // Its prewrite is still in flight.
     cluster.data.lock().locks.remove(&bytes("a"));
     put(&client, &[("z", "1")]).await;
     assert!(cluster.runtime.now() >= Duration::from_secs(3));
@@ -430,7 +430,7 @@ async fn a_lock_that_lasts_is_reported() {
 
 #[tokio::test(start_paused = true)]
 async fn one_that_holds_locks_gives_way_to_an_older_one_and_waits_for_a_younger_one() {
-    // Each holds what the other wants next: if both waited, both would run out of time.
+    // Each holds the lock that the other wants next: if both waited, both would time out.
     let (cluster, client) = setup().await;
     let older = client.begin().await.unwrap();
     let younger = client.begin().await.unwrap();
@@ -472,7 +472,7 @@ async fn one_that_holds_locks_outlasts_a_dead_client_but_no_lock_that_lives_for_
         cluster.data.lock().locks.get_mut(&bytes("z")).unwrap().0.lock_ttl = ttl_ms;
         let outcome = older.commit().await;
         assert_eq!(outcome.is_ok(), commits, "{outcome:?}");
-        // From now on others can have the key that it has locked itself.
+        // From now on, other transactions can lock the key that it held.
         assert_eq!(get(&client, "a").await, commits.then(|| bytes("1")));
         let took = cluster.runtime.now();
         assert!(took >= Duration::from_secs(3) && took < Duration::from_secs(5), "{took:?}");
@@ -506,7 +506,7 @@ async fn an_abandoned_async_commit_is_decided_by_its_secondaries() {
         abandon(&cluster, &client, &["a", "f", "z"]).await;
         for (lock, _) in cluster.data.lock().locks.values_mut() {
             lock.use_async_commit = true;
-            // Its owner has been silent for long enough.
+            // Its lock TTL has passed.
             lock.lock_ttl = 1;
         }
         cluster.data.lock().locks.get_mut(&bytes("a")).unwrap().0.secondaries =
@@ -525,7 +525,7 @@ async fn an_abandoned_async_commit_is_decided_by_its_secondaries() {
 async fn a_slow_commit_keeps_its_locks_alive() {
     let (cluster, client) = setup().await;
     cluster.data.lock().declines = Some(KeyRange::all());
-    // Prewritten, then silent for as long as an attempt may take.
+    // Prewritten, then unresponsive for a whole attempt timeout.
     cluster.fail_next("Commit", Fault::Silent);
     put(&client, &[("a", "1")]).await;
     assert!(cluster.sent("TxnHeartBeat") >= 1);
@@ -551,7 +551,7 @@ async fn a_commit_pushed_by_a_reader_takes_a_later_timestamp() {
         min_commit_ts: pushed,
         ..Default::default()
     });
-    // The prewrite is found done.
+    // The prewrite finds its locks already in place.
     let commit_ts = transaction.commit().await.unwrap();
     assert!(commit_ts.get() >= pushed);
 }
@@ -589,5 +589,5 @@ async fn young_locks_of_a_known_commit_are_read_past_and_old_ones_finished() {
 
     tokio::time::advance(Duration::from_secs(1)).await;
     assert_eq!(get(&client, "z").await, written);
-    assert!(cluster.data.lock().locks.is_empty(), "nobody else is going to");
+    assert!(cluster.data.lock().locks.is_empty(), "the reader resolves old locks");
 }

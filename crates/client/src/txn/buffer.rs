@@ -1,4 +1,4 @@
-//! Writes of a transaction that nobody else sees yet.
+//! The write buffer: a transaction's uncommitted writes.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -9,18 +9,18 @@ use cribwork_types::KeyRange;
 
 use crate::raw::KvPair;
 
-/// What is to become of a key.
+/// The pending operation on a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Write {
     Put(Bytes),
     /// A put that fails if the key exists.
     Insert(Bytes),
     Delete,
-    /// Inserted, then deleted again: nothing but the check remains.
+    /// Inserted and then deleted: only the existence check remains.
     CheckAbsent,
-    /// Nothing; but nobody else may write the key meanwhile.
+    /// No write, but a concurrent write of the key is a conflict.
     Lock,
-    /// The same of a key that is locked already; what it holds.
+    /// As `Lock`, for a key that already has a pessimistic lock. Holds the value read under that lock.
     Held(Option<Bytes>),
 }
 
@@ -42,14 +42,14 @@ impl Buffer {
 
     pub(super) fn put(&mut self, key: Bytes, value: Bytes) {
         let write = match self.writes.get(&key) {
-            // The key must still have been absent when the transaction began.
+            // Keep the insert's existence check.
             Some(Write::Insert(_) | Write::CheckAbsent) => Write::Insert(value),
             _ => Write::Put(value),
         };
         self.set(key, write);
     }
 
-    /// False if the transaction knows that the key exists.
+    /// Buffers an insert. Returns false if the transaction knows that the key exists.
     pub(super) fn insert(&mut self, key: Bytes, value: Bytes) -> bool {
         let write = match self.writes.get(&key) {
             Some(Write::Put(_) | Write::Insert(_) | Write::Held(Some(_))) => return false,
@@ -76,7 +76,7 @@ impl Buffer {
         }
     }
 
-    /// The key is locked and holds `value`. False if the transaction has written it before.
+    /// Records that the key is locked and has `value`. Returns false if the transaction has already written it.
     pub(super) fn hold(&mut self, key: Bytes, value: Option<Bytes>) -> bool {
         let untouched = matches!(self.writes.get(&key), Some(Write::Lock | Write::Held(_)) | None);
         if untouched {
@@ -92,8 +92,7 @@ impl Buffer {
         }
     }
 
-    /// What the transaction itself knows of a key: `Some(None)` is "absent", `None` is "ask the
-    /// snapshot".
+    /// Returns the buffered value: `Some(None)` if the key is absent, `None` if the snapshot must be read.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         match self.writes.get(key)? {
             Write::Lock => None,
@@ -101,28 +100,28 @@ impl Buffer {
         }
     }
 
-    /// The writes within `span`.
+    /// Returns a copy of the writes within `span`.
     pub(super) fn part(&self, span: &KeyRange) -> Self {
         let mut part = Self::default();
         self.within(span).for_each(|(key, write)| part.set(key.clone(), write.clone()));
         part
     }
 
-    /// The beginning of `span` that holds no more than `count` of the writes.
+    /// Returns the longest prefix of `span` that contains at most `count` writes.
     pub(super) fn first(&self, span: &KeyRange, count: usize) -> KeyRange {
         let end = self.within(span).nth(count).map_or(&span.end, |(key, _)| key);
         KeyRange { start: span.start.clone(), end: end.clone() }
     }
 
-    /// How many rows of the snapshot within `span` the buffer may hide.
+    /// Returns how many snapshot rows within `span` the buffer may hide.
     pub(super) fn hidden(&self, span: &KeyRange) -> usize {
         let hides =
             |write: &Write| matches!(write, Write::Delete | Write::CheckAbsent | Write::Held(None));
         self.within(span).filter(|(_, write)| hides(write)).count()
     }
 
-    /// Lays the buffer over the first (`reverse`: last) rows of a snapshot. `rows` must hold
-    /// `limit + self.hidden(span)` of them unless there are no more.
+    /// Applies the buffer to the first (`reverse`: last) rows of a snapshot. `rows` must contain `limit +
+    /// self.hidden(span)` rows unless there are no more.
     pub(super) fn overlay(
         &self,
         span: &KeyRange,
@@ -156,7 +155,7 @@ impl Buffer {
         self.writes.range((Bound::Included(span.start.clone()), end))
     }
 
-    /// The mutations to prewrite, in key order.
+    /// Returns the mutations to prewrite, in key order.
     pub(super) fn into_mutations(self) -> Vec<kvrpcpb::Mutation> {
         self.writes
             .into_iter()

@@ -1,14 +1,14 @@
-//! Committing: locks on every key, then what decides.
+//! The commit protocol: prewrite every key, then reach the commit point (`===>`).
 //!
 //! ```text
-//!  all keys in one request:  prewrite ===> committed                                        (one phase)
-//!  few keys:                 prewrites ===> committed, once all are answered; records later  (async commit)
-//!  else:                     prewrites ---> timestamp ---> record of the primary ===> committed; others later
-//!  serializable, has read:   prewrites ---> timestamp ---> reads again ---> record of the primary ===> committed
+//!  all keys in one request:  prewrite ===> committed                                              (1PC)
+//!  few keys:                 prewrites ===> committed once all succeed; commit records later      (async commit)
+//!  otherwise:                prewrites ---> timestamp ---> commit primary ===> committed; secondaries later
+//!  serializable, with reads: prewrites ---> timestamp ---> refresh reads ---> commit primary ===> committed
 //! ```
 //!
-//! Which way is taken is decided for each request when it is grouped, so a split in between changes the way and
-//! nothing else. A store may decline to decide: then the transaction goes on in two phases.
+//! The protocol is chosen for each request when the keys are grouped, so a concurrent split changes only the protocol.
+//! A store may decline 1PC or async commit; the transaction then falls back to two-phase commit.
 
 use std::collections::HashSet;
 use std::convert::Infallible;
@@ -36,49 +36,49 @@ use crate::core::Core;
 use crate::request::Effect;
 use crate::send::{REQUEST_BYTES_MAX, REQUEST_KEYS_MAX, TxnKey, txn_route_key};
 
-/// Most timestamps at which a transaction looks again at what it has read.
+/// Most commit timestamps at which a transaction refreshes its reads.
 const REFRESHES_MAX: u32 = 3;
 
-/// One commit under way.
+/// One commit in progress.
 pub(super) struct Committer {
     pub(super) core: Arc<Core>,
     pub(super) start_ts: Timestamp,
     pub(super) begun: Duration,
     pub(super) mutations: Arc<Vec<Mutation>>,
     pub(super) primary: Bytes,
-    /// Set if it is pessimistic and has locked all its keys.
+    /// Set if the transaction holds pessimistic locks on all its keys.
     pub(super) held: Option<Held>,
     pub(super) limits: Limits,
     pub(super) progress: Arc<Counts>,
-    /// What has to be the same when the transaction commits as it was when it was read.
+    /// The reads that must still be valid at the commit timestamp.
     reads: Vec<ReadSpan>,
     pub(super) shortcuts: Shortcuts,
-    /// True once a prewrite was built that may commit the transaction by itself.
+    /// True once a 1PC or async commit prewrite has been built, which may commit the transaction by itself.
     pub(super) may_decide: AtomicBool,
 }
 
-/// A transaction that is committed.
+/// A committed transaction.
 pub(super) struct Committed {
     pub(super) commit_ts: Timestamp,
     /// Keys whose commit records are not written yet.
     pub(super) rest: Vec<TxnKey>,
 }
 
-/// Why a commit did not happen, and which keys may hold locks.
+/// Why a commit failed, and the keys that may hold locks.
 pub(super) struct Failed {
     pub(super) error: ClientError,
     pub(super) to_roll_back: Vec<TxnKey>,
 }
 
-/// What the primary answered.
+/// The result of committing the primary.
 enum Decision {
     Committed(Committed),
-    /// Not below this timestamp: a reader has passed the lock.
+    /// A reader has pushed the lock's `min_commit_ts` to this timestamp.
     Pushed(Timestamp),
 }
 
 impl Committer {
-    /// `None` if there is nothing to write.
+    /// Returns `None` if there is nothing to write.
     pub(super) fn new(
         core: Arc<Core>,
         start_ts: Timestamp,
@@ -89,11 +89,11 @@ impl Committer {
         limits: Limits,
         progress: Arc<Counts>,
     ) -> Option<Self> {
-        // A check leaves no lock, so it cannot hold the commit record unless there is nothing else.
+        // An existence check leaves no lock, so it is the primary only if there is no other mutation.
         let writes = |mutation: &&Mutation| mutation.op() != Op::CheckNotExists;
         let first = mutations.iter().find(writes).or(mutations.first())?.key.clone();
         let primary = held.as_ref().map_or(first, |held| held.primary.clone());
-        // What prewrites decide is decided before the reads could be looked at again.
+        // 1PC and async commit would commit before the reads could be refreshed.
         let shortcuts = match reads.is_empty() {
             true => Shortcuts::of(&mutations),
             false => Shortcuts::NONE,
@@ -113,9 +113,9 @@ impl Committer {
         })
     }
 
-    /// Commits; the commit timestamp.
+    /// Commits, and returns the commit timestamp.
     pub(super) async fn run(self) -> Result<Timestamp, ClientError> {
-        // The locks must not expire while the commit waits for something.
+        // Send TTL heartbeats so that the locks do not expire during the commit.
         let outcome = {
             let work = pin!(self.decide());
             let beat = pin!(self.heartbeat());
@@ -128,7 +128,7 @@ impl Committer {
             Ok(Committed { commit_ts, rest }) => {
                 self.core.note_commit(commit_ts);
                 if !rest.is_empty() {
-                    // Whoever meets the locks through this client need not ask.
+                    // Cache the status for this client's readers that encounter the remaining locks.
                     self.core.statuses.insert(self.start_ts.get(), commit_ts.get());
                 }
                 let urgent = self.held.is_some();
@@ -150,7 +150,7 @@ impl Committer {
                 return Box::pin(self.not_prewritten(&call, error, unlocked)).await;
             }
         };
-        // What happened to prewrites says nothing about the commit record.
+        // Lost prewrite responses do not make the outcome of the primary's commit unknown.
         call.lost = false;
         match prewritten {
             Prewritten::Committed(committed) => Ok(committed),
@@ -164,7 +164,8 @@ impl Committer {
         }
     }
 
-    /// The keys that hold locks after prewrite. That of a check is locked only if it was before.
+    /// Returns the keys that hold locks after the prewrite. An existence check leaves a lock only if the key had a
+    /// pessimistic lock.
     pub(super) fn locked_keys(&self) -> Vec<TxnKey> {
         let is_locked =
             |mutation: &&Mutation| self.held.is_some() || mutation.op() != Op::CheckNotExists;
@@ -172,23 +173,22 @@ impl Committer {
         locked.map(|mutation| TxnKey(mutation.key.clone())).collect()
     }
 
-    /// What to make of prewrites that came to nothing. `unlocked` are known to hold no locks, unless a lost request
-    /// comes in late.
+    /// Handles a failed prewrite. `unlocked` are known to hold no locks, unless a lost request arrives late.
     async fn not_prewritten(
         &self,
         call: &Call,
         error: ClientError,
         unlocked: Vec<Mutation>,
     ) -> Result<Committed, Failed> {
-        // Even a refusal is no proof then: a key that is only checked keeps no trace of an earlier prewrite that
-        // has committed the others.
+        // After a lost response, even a rejection does not prove failure: an earlier prewrite may have committed the
+        // other keys, and an existence check keeps no record of it.
         if self.may_decide.load(Ordering::Relaxed) && (call.lost || is_vague(&error)) {
             return self.learn_from_all(error).await;
         }
-        // Without its commit record the transaction certainly has no effect, whatever became of the prewrites.
+        // Without a commit record the transaction has no effect, whatever the outcome of its prewrites.
         let error = error.without_doubt();
         let mut to_roll_back = self.locked_keys();
-        // What was refused to a pessimistic transaction is locked from before.
+        // In a pessimistic transaction, rejected keys still hold their pessimistic locks.
         if !call.lost && self.held.is_none() {
             let unlocked: HashSet<Bytes> =
                 unlocked.into_iter().map(|mutation| mutation.key).collect();
@@ -197,7 +197,7 @@ impl Committer {
         Err(Failed { error, to_roll_back })
     }
 
-    /// Commits what is locked, not below `least`.
+    /// Runs the second phase of two-phase commit, at a timestamp of at least `least`.
     async fn second_phase(
         &self,
         call: &mut Call,
@@ -208,7 +208,7 @@ impl Committer {
         loop {
             let commit_ts = match self.commit_timestamp(call, least, &mut refreshes).await {
                 Ok(ts) => ts,
-                // Not even the commit record was asked for.
+                // No commit request is outstanding, so rolling back is safe.
                 Err(error) => return Err(Failed { error, to_roll_back: locked }),
             };
             if has(Bug::CommitSecondariesFirst) {
@@ -218,7 +218,7 @@ impl Committer {
             match self.commit_primary(call, commit_ts, &locked).await {
                 Ok(Decision::Committed(committed)) => return Ok(committed),
                 Ok(Decision::Pushed(min_commit_ts)) => least = min_commit_ts,
-                // The record may have been written, or still be on its way, unless a store said no.
+                // Unless a store rejected the commit, its record may be written or still in flight.
                 Err(error)
                     if call.lost && !error.is_transaction_retryable() || is_vague(&error) =>
                 {
@@ -226,12 +226,12 @@ impl Committer {
                 }
                 Err(error) => return Err(Failed { error, to_roll_back: locked }),
             }
-            // What was lost on the way was for an earlier timestamp, and is refused by now.
+            // Any lost request carried an earlier timestamp, which the store now rejects.
             call.lost = false;
         }
     }
 
-    /// A new timestamp, not below `least`, at which all that was read is still the same.
+    /// Fetches a commit timestamp of at least `least`, and refreshes the reads at it.
     async fn commit_timestamp(
         &self,
         call: &mut Call,
@@ -241,7 +241,7 @@ impl Committer {
         let mut commit_ts = self.core.timestamp(call).await?;
         while commit_ts < least {
             let setback =
-                Setback::new(Pause::Grow, "a reader from the future has pushed the commit");
+                Setback::new(Pause::Grow, "a reader pushed the commit timestamp ahead of the TSO");
             call.pause(&*self.core.runtime, vec![setback]).await?;
             commit_ts = self.core.timestamp(call).await?;
         }
@@ -249,19 +249,18 @@ impl Committer {
             return Ok(commit_ts);
         }
         if *refreshes >= REFRESHES_MAX {
-            let why = format!("readers have pushed its commit {REFRESHES_MAX} times");
+            let why = format!("readers pushed its commit timestamp {REFRESHES_MAX} times");
             return Err(ClientError::Aborted { why });
         }
         *refreshes += 1;
-        // A call of its own: a look that gets lost leaves no doubt about the commit.
+        // Use a separate call: a lost refresh does not make the outcome of the commit unknown.
         let left = call.remaining(&*self.core.runtime);
         let mut look = Call::new(&*self.core.runtime, "refresh", Effect::Read, left);
         self.core.refresh(&mut look, self.start_ts, &self.reads, commit_ts).await?;
         Ok(commit_ts)
     }
 
-    /// Writes the commit record of the primary, and in the same command those of all keys in the
-    /// primary's range.
+    /// Commits the primary, and in the same request as many other keys of its range as fit.
     async fn commit_primary(
         &self,
         call: &mut Call,
@@ -298,7 +297,7 @@ impl Committer {
                 }
             };
             let Some(error) = response.error else {
-                // It may have been committed before, by a prewrite whose answer was lost.
+                // A prewrite whose response was lost may have committed it at another timestamp.
                 let committed = Some(Timestamp(response.commit_version));
                 let commit_ts = committed.filter(|ts| *ts != Timestamp::ZERO).unwrap_or(commit_ts);
                 return Ok(Decision::Committed(Committed { commit_ts, rest }));
@@ -306,7 +305,7 @@ impl Committer {
             if let Some(expired) = error.commit_ts_expired {
                 return Ok(Decision::Pushed(Timestamp(expired.min_commit_ts)));
             }
-            // Refused for good: a lock is gone, so somebody has rolled the transaction back.
+            // The rejection is final: a lock is gone, so another client has rolled the transaction back.
             return Err(match key_failure(*error) {
                 Ok(lock) => {
                     ClientError::Aborted { why: format!("locked by {}", lock.lock_version) }
@@ -316,20 +315,21 @@ impl Committer {
         }
     }
 
-    /// Keeps the primary's lock alive for as long as it is polled.
+    /// Sends TTL heartbeats for the primary lock for as long as this future is polled.
     async fn heartbeat(&self) -> Infallible {
         let (runtime, period) = (&self.core.runtime, self.core.heartbeat_period());
         let mut due = runtime.now() + period;
         loop {
             runtime.sleep(due.saturating_sub(runtime.now())).await;
-            // From its departure, like the life that it asks for: it may wait behind megabytes of prewrites.
+            // Measure from the send time, as the requested TTL does: the heartbeat may queue behind megabytes of
+            // prewrites.
             due = runtime.now() + period;
             Box::pin(self.core.heartbeat(self.start_ts, self.begun, &self.primary)).await;
         }
     }
 }
 
-/// True if the error leaves open whether the request took effect.
+/// True if the request may have taken effect despite the error.
 pub(super) fn is_vague(error: &ClientError) -> bool {
     matches!(error, ClientError::Unknown { .. } | ClientError::Protocol { .. })
 }

@@ -1,7 +1,8 @@
-//! A commit that has begun ends, whether or not its caller waits for that.
+//! A commit that runs to completion even if its caller drops it.
 //!
-//! It may hold locks that others would wait for until they expire, and rolling it back could be wrong: the request that
-//! decides about it may be on its way. So whoever drops it leaves it to go on where it was, with its own time limits.
+//! An abandoned commit may hold locks that would block other transactions until they expire. Rolling it back could be
+//! wrong, because the deciding request may be in flight. So a dropped commit continues in the background, within its
+//! own time limits.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,10 +13,10 @@ use cribwork_types::{BoxFuture, Timestamp};
 use crate::ClientError;
 use crate::core::Core;
 
-/// Costs no task of its own unless it is dropped before its end.
+/// Runs in the caller's task, and moves to a background task only if it is dropped before completion.
 pub(super) struct UnderWay {
     core: Arc<Core>,
-    /// None once it has ended.
+    /// `None` after completion.
     work: Option<BoxFuture<Result<Timestamp, ClientError>>>,
 }
 
@@ -29,7 +30,7 @@ impl Future for UnderWay {
     type Output = Result<Timestamp, ClientError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        // Not in its place meanwhile: after a panic there is nothing to go on with.
+        // Take the future out while polling it, so that `drop` does not resume it after a panic.
         let Some(mut work) = self.work.take() else { return Poll::Pending };
         let outcome = work.as_mut().poll(context);
         if outcome.is_pending() {
@@ -44,7 +45,7 @@ impl Drop for UnderWay {
         if let Some(work) = self.work.take() {
             self.core.leave(async move {
                 let outcome = work.await;
-                tracing::debug!(?outcome, "a commit ended that nobody waited for");
+                tracing::debug!(?outcome, "a detached commit finished");
             });
         }
     }

@@ -1,5 +1,5 @@
-//! What a transaction leaves behind once it is decided. Nobody waits for it: readers that come first do the same
-//! for themselves.
+//! Background cleanup once a transaction's outcome is decided: commits the secondaries, or rolls back the locks. The
+//! caller does not wait, because a reader that encounters a lock first resolves it itself.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use crate::core::Core;
 use crate::request::Effect;
 use crate::send::TxnKey;
 
-/// Writes the commit records of `keys`. Where others are likely to wait for the locks, it is `urgent`: else the
-/// requests may leave together with others.
+/// Writes the commit records of `keys`. Set `urgent` if other transactions are likely to be waiting for the locks.
+/// Otherwise the requests may linger to share a batch.
 pub(super) async fn commit(
     core: &Arc<Core>,
     start_ts: Timestamp,
@@ -40,13 +40,13 @@ pub(super) async fn commit(
             })
             .await;
         if let Err(error) = outcome {
-            tracing::debug!(%start_ts, %error, "secondaries are left to readers");
+            tracing::debug!(%start_ts, %error, "commit of secondaries failed; readers will resolve them");
         }
     };
     core.background(Box::pin(work)).await;
 }
 
-/// Has the locks on `keys` removed, and prewrites refused that come late.
+/// Rolls back `keys` in the background: removes their locks and makes the stores reject late prewrites.
 pub(super) async fn roll_back(core: &Arc<Core>, start_ts: Timestamp, keys: Vec<TxnKey>) {
     if keys.is_empty() {
         return;
@@ -55,7 +55,7 @@ pub(super) async fn roll_back(core: &Arc<Core>, start_ts: Timestamp, keys: Vec<T
     core.background(Box::pin(async move { unlock(&shared, start_ts, keys).await })).await;
 }
 
-/// The same, and waits until it is done.
+/// As [`roll_back`], but waits for completion.
 pub(super) async fn unlock(core: &Core, start_ts: Timestamp, keys: Vec<TxnKey>) {
     let mut call = core.call("rollback", Effect::Idempotent);
     let outcome = core
@@ -66,6 +66,6 @@ pub(super) async fn unlock(core: &Core, start_ts: Timestamp, keys: Vec<TxnKey>) 
         })
         .await;
     if let Err(error) = outcome {
-        tracing::debug!(%start_ts, %error, "locks are left to expire");
+        tracing::debug!(%start_ts, %error, "rollback failed; the locks will expire");
     }
 }

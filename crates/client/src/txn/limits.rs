@@ -1,4 +1,4 @@
-//! How long a transaction may take over its locks and its commit.
+//! Time limits for a transaction's lock requests and its commit.
 
 use std::time::Duration;
 
@@ -7,28 +7,29 @@ use crate::call::Call;
 use crate::core::Core;
 use crate::request::Effect;
 
-/// What a server that waits for a lock has left for its answer: whoever gives a request up takes the store for dead.
+/// Time reserved for the response to a request that waits for a lock on the server. If the request timed out instead,
+/// the client would treat the store as failed.
 const ANSWER_TIME: Duration = Duration::from_millis(200);
 
-/// For one call of a user. Points in time are on the clock of the runtime.
+/// The limits of one API call. Instants are on the runtime's clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
-    /// The end of it all; none if the client's own limit counts.
+    /// The deadline of the whole call; `None` to use the client's timeout.
     until: Option<Duration>,
     /// The end of a commit's share of the client's deadline.
     latest: Option<Duration>,
-    /// For the lock of another transaction; none for as long as the call lasts.
+    /// How long to wait for another transaction's lock; `None` until the call times out.
     lock_wait: Option<Duration>,
 }
 
 impl Limits {
-    /// Of a request for a lock.
+    /// Returns the limits of a lock request.
     pub(super) fn of_lock(options: &TransactionOptions) -> Self {
         Self { until: None, latest: None, lock_wait: options.lock_wait }
     }
 
-    /// Of a commit that begins now. It leaves a fifth of the time before the client's deadline to what follows it: the
-    /// inquiry about its outcome, the rollback, or the commit of its secondaries.
+    /// Returns the limits of a commit that starts now. A fifth of the time before the client's deadline is reserved for
+    /// what follows: the status check, the rollback, or the commit of the secondaries.
     pub(super) fn of_commit(options: &TransactionOptions, core: &Core) -> Self {
         let now = core.runtime.now();
         let until = options.commit_timeout.map(|limit| now.saturating_add(limit));
@@ -36,11 +37,11 @@ impl Limits {
         Self { until, latest, lock_wait: options.lock_wait }
     }
 
-    /// Begins a part of it.
+    /// Starts one step of the call.
     pub(super) fn call(&self, core: &Core, what: &'static str) -> Call {
         let limit = match self.until {
             Some(until) => until.saturating_sub(core.runtime.now()),
-            // Whoever names a time for locks gets all of it, however long calls last.
+            // An explicit lock wait is granted in full, on top of the client's timeout.
             None => core.options.timeout.saturating_add(self.lock_wait.unwrap_or_default()),
         };
         let limit =
@@ -48,19 +49,19 @@ impl Limits {
         Call::new(&*core.runtime, what, Effect::Idempotent, core.before_deadline(limit))
     }
 
-    /// Until when a lock is waited for that was met at `since`; none for as long as the call lasts.
+    /// Returns when to stop waiting for a lock first encountered at `since`; `None` when the call times out.
     pub(super) fn waits_until(&self, since: Duration) -> Option<Duration> {
         self.lock_wait.map(|wait| since.saturating_add(wait))
     }
 
-    /// The same in the words of the protocol, for a request that is given up after `attempt`: milliseconds from `now`
-    /// on, below zero not at all. Servers wait less if they like.
+    /// Returns the `wait_timeout` field for a request that times out after `attempt`: milliseconds from `now`, or
+    /// negative for no wait. A server may wait less.
     pub(super) fn wait_timeout(&self, since: Duration, now: Duration, attempt: Duration) -> i64 {
         let most = attempt.saturating_sub(ANSWER_TIME);
         let wait =
             self.waits_until(since).map_or(most, |until| until.saturating_sub(now).min(most));
         match wait.as_millis() {
-            // Zero would leave it to the server.
+            // Zero would select the server's default.
             0 => -1,
             left => i64::try_from(left).unwrap_or(i64::MAX),
         }

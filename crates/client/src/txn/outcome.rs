@@ -1,5 +1,5 @@
-//! Finding out what became of a commit whose answer was lost. The question closes what was open: afterwards the
-//! transaction is committed, or never will be.
+//! Determines the outcome of a commit whose response was lost. The status check also forces a decision: afterwards the
+//! transaction is committed or can never commit.
 
 use cribwork_proto::kvrpcpb;
 use cribwork_types::Timestamp;
@@ -10,16 +10,16 @@ use crate::call::Call;
 use crate::request::Effect;
 use crate::send::{TxnKey, txn_route_key};
 
-/// What the cluster says about the transaction.
+/// The transaction's status according to the stores.
 enum Fate {
     Committed(Timestamp),
     RolledBack,
-    /// Nothing: it never was there, or its records have been collected as garbage.
+    /// No record exists: the transaction never wrote one, or it has been garbage collected.
     NoTrace,
 }
 
 impl Committer {
-    /// A commit record was sent for the primary of a transaction that nothing else decides.
+    /// Determines the outcome of a two-phase commit after the primary's commit request was sent.
     pub(super) async fn learn_from_primary(
         &self,
         error: ClientError,
@@ -42,7 +42,7 @@ impl Committer {
         self.conclude(&mut call, error, fate, locked).await
     }
 
-    /// Prewrites were sent that may have committed the transaction, all of them together.
+    /// Determines the outcome after 1PC or async commit prewrites were sent.
     pub(super) async fn learn_from_all(&self, error: ClientError) -> Result<Committed, Failed> {
         let mut call = self.core.call("commit", Effect::Idempotent);
         let locked = self.locked_keys();
@@ -50,14 +50,14 @@ impl Committer {
         let keys = locked.iter().map(|key| key.0.clone()).collect();
         let fate = match self.core.settle(&mut call, question, keys).await {
             Ok(Some(commit_ts)) => Some(Fate::Committed(commit_ts)),
-            // It looks the same if the records are gone.
+            // Garbage-collected records look the same as a rollback.
             Ok(None) => Some(Fate::NoTrace),
             Err(_) => None,
         };
         self.conclude(&mut call, error, fate, locked).await
     }
 
-    /// Ends the transaction at its primary if it has not ended yet.
+    /// Builds a status check that rolls back the primary unless the transaction is already decided.
     fn final_question(&self) -> kvrpcpb::CheckTxnStatusRequest {
         kvrpcpb::CheckTxnStatusRequest {
             primary_key: self.primary.clone(),
@@ -69,7 +69,8 @@ impl Committer {
         }
     }
 
-    /// `error` is what began the doubt; no fate if nobody could tell.
+    /// Turns `status` into the result of the commit. `error` is the original failure; `status` is `None` if the check
+    /// failed too.
     async fn conclude(
         &self,
         call: &mut Call,
@@ -85,19 +86,19 @@ impl Committer {
             None => false,
         };
         if !rolled_back {
-            // Whoever meets the locks finds out; rolling back is not ours to decide now.
+            // The transaction may be committed, so it must not be rolled back. Readers will resolve its locks.
             let error = ClientError::Unknown { what: "commit", why };
             return Err(Failed { error, to_roll_back: Vec::new() });
         }
         let error = match error {
             ClientError::AlreadyExists { .. } => error,
             error if error.is_transaction_retryable() => error,
-            _ => ClientError::Aborted { why: format!("its commit was lost: {why}") },
+            _ => ClientError::Aborted { why: format!("its commit did not complete: {why}") },
         };
         Err(Failed { error, to_roll_back: locked })
     }
 
-    /// Whether records of this transaction would still be there.
+    /// True if garbage collection cannot have removed this transaction's records.
     async fn leaves_traces(&self, call: &mut Call) -> bool {
         let asked = self.core.ask_pd(call, |pd| async move { pd.gc_safe_point().await }).await;
         asked.is_ok_and(|safe_point| safe_point < self.start_ts)

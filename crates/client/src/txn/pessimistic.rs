@@ -1,11 +1,10 @@
-//! The locks of a pessimistic transaction: taken before it writes, kept alive while it is open, let go when nobody
-//! has a handle of it any more.
+//! Pessimistic locks: acquired before a transaction writes, kept alive while it is open, and released when its last
+//! handle is dropped.
 //!
-//! Waiting for others is the server's business, which also notices when transactions wait for each other in a
-//! circle. The first key that is locked becomes the primary.
+//! The server queues lock waiters and detects deadlocks. The first key that is locked becomes the primary.
 //!
-//! Whoever knows from an earlier run what it is going to write locks that ahead of its first read
-//! ([`Locks::take_ahead`]), and reads as of then.
+//! A retry that knows its write set from an earlier attempt locks those keys before its first read
+//! ([`Locks::acquire_up_front`]), and reads at a timestamp fetched after that.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -30,48 +29,50 @@ use crate::ClientError;
 use crate::core::Core;
 use crate::send::{REQUEST_BYTES_MAX, REQUEST_KEYS_MAX, TxnKey, txn_route_key};
 
-/// How long an open transaction is kept alive unless it asks for more, as long as old versions are kept by default: it
-/// could not go on reading, and its locks would hold back garbage collection.
+/// How long an open transaction sends heartbeats unless it sets `lives_for`. Equals the default `gc_life_time`: after
+/// it the transaction could no longer read, and its locks would block garbage collection.
 const OPEN_MAX: Duration = Duration::from_secs(600);
 
 /// The locks of one transaction.
 pub(super) struct Locks {
     core: Arc<Core>,
     start_ts: Timestamp,
-    /// What its transaction reads as of, if that is not its start.
+    /// The read timestamp, if it is not the start timestamp.
     ahead: OnceLock<Timestamp>,
     /// On the clock of the runtime.
     begun: Duration,
     options: TransactionOptions,
-    /// One request at a time, so that the first one settles which key is the primary.
+    /// Allows one request at a time, so that the first one determines the primary.
     turn: tokio::sync::Mutex<()>,
     taken: Mutex<Taken>,
 }
 
-/// Locks on all keys of a transaction that is about to commit.
+/// The locks on all keys of a transaction that is about to commit.
 pub(super) struct Held {
-    /// Decides about it.
+    /// The primary key.
     pub(super) primary: Bytes,
-    /// Nobody has written any of the keys between the last time that it was looked at and this.
+    /// The `for_update_ts` of the prewrite. No other transaction wrote any of the keys between its last conflict check
+    /// and this timestamp.
     pub(super) as_of: Timestamp,
-    /// As of when each key is locked that was so before the commit. Those requests lock a key whoever has written it
-    /// since: if a lock is lost, a late duplicate of its request takes it anew, but as of another time.
+    /// The `for_update_ts` of each key that was locked before the commit. Those requests lock a key even if it has a
+    /// newer version. If such a lock is lost, a late duplicate request acquires it again, but at a different
+    /// `for_update_ts`, which the prewrite must detect.
     pub(super) before: BTreeMap<Bytes, Timestamp>,
 }
 
-/// What the transaction holds, or may hold.
+/// The locks that the transaction holds or may hold.
 #[derive(Default)]
 struct Taken {
     primary: Option<Bytes>,
-    /// As of when each key is locked; none while that is not known.
+    /// The `for_update_ts` of each key; `None` while the result of its request is unknown.
     keys: BTreeMap<Bytes, Option<Timestamp>>,
-    /// Fetched after each of those that lie above what the transaction reads as of.
+    /// A timestamp fetched after every lock whose `for_update_ts` is above the read timestamp.
     latest: Timestamp,
-    /// Nothing is locked any more.
+    /// True once no further locks may be acquired.
     ended: bool,
 }
 
-/// Lets all locks go, unless the transaction gets as far as its commit: nobody else would.
+/// Releases all locks if the commit is dropped while it acquires them. Nothing else would release them.
 struct LetGo<'l>(Option<&'l Locks>);
 
 impl Drop for LetGo<'_> {
@@ -93,16 +94,16 @@ impl Locks {
         Arc::new(Self { core, start_ts, ahead, begun, options, turn, taken })
     }
 
-    /// The timestamp of the transaction's snapshot.
+    /// Returns the transaction's read timestamp.
     fn reads_at(&self) -> Timestamp {
         self.ahead.get().copied().unwrap_or(self.start_ts)
     }
 
-    /// Locks `keys`, which are in order, whoever has written them since the transaction began. To be called before
-    /// anything else. What it returns is a timestamp from when all are locked: the transaction is to read there, and
-    /// will find these keys as they stay.
+    /// Locks the sorted `keys`, even if they were written after the transaction started. Must be the first operation.
+    /// Returns a timestamp fetched after all locks are held: the transaction reads at it, and so sees the latest values
+    /// of these keys.
     ///
-    /// All who do so go the same way through the keys, so that no two of them close a circle.
+    /// All callers lock in key order, so they cannot deadlock with each other.
     pub(super) async fn take_ahead(
         self: &Arc<Self>,
         keys: &[Bytes],
@@ -120,7 +121,7 @@ impl Locks {
         while !left.is_empty() {
             let taken = self.take_some(&primary, left, most).await?;
             left = &left[taken..];
-            // One by one where others are, and few requests for many keys where nobody is.
+            // Lock contended keys one at a time, and uncontended keys in batches of doubling size.
             most = if taken == 0 { 1 } else { REQUEST_KEYS_MAX.min(2 * most) };
         }
         let call = Limits::of_lock(&self.options).call(&self.core, "lock");
@@ -128,9 +129,9 @@ impl Locks {
         Ok(*self.ahead.get_or_init(|| reads_at))
     }
 
-    /// Locks up to `most` of `keys`, as far as they lie in the range of the first: how many. Only a single one is
-    /// waited for. Of several it takes none if one is locked: whoever waited for all of them to be free at the same
-    /// time could be overtaken for ever.
+    /// Locks up to `most` of `keys` within the range of the first key, and returns how many. Only a request for a
+    /// single key waits. A request for several locks none if any is locked: waiting for all of them to be free at once
+    /// could starve.
     async fn take_some(
         &self,
         primary: &Bytes,
@@ -178,7 +179,8 @@ impl Locks {
             if count > 1 {
                 return Ok(0);
             }
-            // Many may have had the key since this began to wait. Only one that stays in its way can be in a circle.
+            // The lock may have changed hands many times during this wait. Only a holder that persists can be part of a
+            // deadlock.
             let holder = (lock.lock_version, lock.lock_type());
             let since = match met {
                 Some((known, since)) if known == holder => since,
@@ -190,12 +192,12 @@ impl Locks {
         }
     }
 
-    /// Whether a key is certainly locked.
+    /// True if the key is known to be locked.
     pub(super) fn holds(&self, key: &[u8]) -> bool {
         self.taken.lock().keys.get(key).is_some_and(Option::is_some)
     }
 
-    /// Locks a key, and says what it holds now.
+    /// Locks a key and returns its latest value.
     pub(super) async fn take(self: &Arc<Self>, key: &Bytes) -> Result<Option<Bytes>, ClientError> {
         let _turn = self.turn.lock().await;
         self.try_take(key).await.map_err(ClientError::without_doubt)
@@ -208,8 +210,8 @@ impl Locks {
         let primary = self.ask_for([key])?;
         let request = PessimisticLockRequest {
             return_values: true,
-            // If somebody has written the key since, it is locked as of then. Sent away instead, whoever has waited
-            // longest would have to wait anew among those who came later.
+            // Force the lock even if the key has a newer version. A conflict error would send the longest waiter to the
+            // back of the queue.
             wake_up_mode: PessimisticLockWakeUpMode::WakeUpModeForceLock.into(),
             ..self.request(&primary, vec![lock_on(key, Assertion::None)])
         };
@@ -232,18 +234,19 @@ impl Locks {
                 continue;
             }
             let Some(row) = response.results.into_iter().next() else {
-                let why = "neither a lock nor an error".to_owned();
+                let why = "it has neither a lock nor an error".to_owned();
                 return Err(ClientError::Protocol { what: "lock", why });
             };
             let as_of = self.locked_as_of(&row);
             let latest = match as_of > self.reads_at() {
-                // The transaction has to commit above that, but where whoever begins after its commit can see it.
+                // The transaction must commit above `as_of`, at a timestamp that transactions starting after the commit
+                // can see.
                 true => self.core.timestamp(&call).await?,
                 false => Timestamp::ZERO,
             };
             let mut taken = self.taken.lock();
             taken.latest = taken.latest.max(latest);
-            // Another handle may have read the key meanwhile, under a lock that was lost since.
+            // Another handle may have read the key under an earlier lock that has since been lost.
             if *taken.keys.entry(key.clone()).or_default().get_or_insert(as_of) != as_of {
                 return Err(ClientError::Aborted { why: "one of its locks was lost".to_owned() });
             }
@@ -251,9 +254,9 @@ impl Locks {
         }
     }
 
-    /// Locks the keys of `mutations` that are not locked yet, unless somebody has written them since the transaction's
-    /// snapshot: it may have read them there. What becomes of the locks is up to the caller after that. If it fails,
-    /// all are let go.
+    /// Locks the keys of `mutations` that are not locked yet. Fails if one was written after the transaction's
+    /// snapshot, because the transaction may have read it there. On success the caller owns the locks; on failure all
+    /// are released.
     pub(super) async fn take_rest(
         self: &Arc<Self>,
         mutations: &[Mutation],
@@ -285,8 +288,8 @@ impl Locks {
         let mut call = limits.call(&self.core, "lock");
         let known = self.taken.lock().keys.clone();
         if known.values().any(Option::is_none) {
-            // It is locked or not, as of whenever.
-            let why = "one of its requests for a lock was given up".to_owned();
+            // The key may or may not be locked, at an unknown `for_update_ts`.
+            let why = "one of its lock requests was cancelled".to_owned();
             return Err(ClientError::Aborted { why });
         }
         let unlocked = mutations.iter().filter(|mutation| !known.contains_key(&mutation.key));
@@ -324,7 +327,7 @@ impl Locks {
             }
             if !locks.is_empty() {
                 let kind = if in_commit { Op::Put } else { Op::PessimisticLock };
-                // Locking many keys takes a while, too, which is no wait.
+                // Time spent locking many keys does not count as a lock wait.
                 let since = *met_locks_at.get_or_insert(self.core.runtime.now());
                 let waiter = self.waiter(kind, met_at, limits.waits_until(since));
                 self.core.wait_for_locks(&mut call, locks, waiter).await?;
@@ -338,20 +341,21 @@ impl Locks {
         Ok(Held { primary, as_of, before })
     }
 
-    /// As of when the server has locked a key, in answer to [`Self::request`].
+    /// Returns the `for_update_ts` at which the server locked a key in response to [`Self::request`].
     fn locked_as_of(&self, row: &PessimisticLockKeyResult) -> Timestamp {
         self.reads_at().max(Timestamp(row.locked_with_conflict_ts))
     }
 
-    /// The server finds circles of transactions that wait for pessimistic locks. One that is being committed
-    /// may wait for others unnoticed; it takes no longer than a round trip unless it is in such a circle.
+    /// The server detects deadlocks among pessimistic locks, but does not see what a committing transaction waits for.
+    /// A commit takes about one round trip unless it is deadlocked, so a holder of other locks waits for it only
+    /// briefly.
     fn waiter(&self, lock_type: Op, met_at: Duration, until: Option<Duration>) -> Waiter<'static> {
         let may_be_circle = lock_type != Op::PessimisticLock && self.taken.lock().keys.len() > 1;
         let gives_way_at = may_be_circle.then_some(met_at + PATIENCE);
         Waiter::Writer { start_ts: self.start_ts, gives_way_at, until }
     }
 
-    /// For locks as of the transaction's snapshot.
+    /// Builds a lock request whose `for_update_ts` is the read timestamp.
     fn request(&self, primary: &Bytes, mutations: Vec<Mutation>) -> PessimisticLockRequest {
         PessimisticLockRequest {
             mutations,
@@ -364,14 +368,14 @@ impl Locks {
         }
     }
 
-    /// Notes keys that may be locked from now on; the primary.
+    /// Records keys that may be locked from now on. Returns the primary.
     fn ask_for<'k>(
         self: &Arc<Self>,
         keys: impl IntoIterator<Item = &'k Bytes>,
     ) -> Result<Bytes, ClientError> {
         let mut taken = self.taken.lock();
         if taken.ended {
-            // While this waited for its turn. Nobody would let the locks go.
+            // The transaction ended while this request waited its turn. Nothing would release new locks.
             return Err(ClientError::Finished);
         }
         for key in keys {
@@ -385,19 +389,19 @@ impl Locks {
         Ok(taken.primary.clone().unwrap_or_default())
     }
 
-    /// The key that decides about the transaction, if any was locked.
+    /// Returns the primary, if any lock was requested.
     fn primary(&self) -> Option<Bytes> {
         self.taken.lock().primary.clone()
     }
 
-    /// When somebody else has committed a key after the transaction's snapshot and before it locked the key.
+    /// Returns the commit timestamp of a write to `key` that came after the transaction's snapshot and before its lock.
     pub(super) fn passed_at(&self, key: &[u8]) -> Option<Timestamp> {
         let as_of = self.taken.lock().keys.get(key).copied().flatten();
         as_of.filter(|as_of| *as_of > self.reads_at())
     }
 
-    /// Lets all locks go because of `error`. Who would have closed a circle waits until they are gone: beginning again
-    /// any earlier, it would close the next one.
+    /// Releases all locks because of `error`. A deadlock victim waits for the release: retrying earlier would cause
+    /// another deadlock.
     pub(super) async fn give_up(&self, error: &ClientError) {
         let released = self.release();
         if matches!(error, ClientError::Deadlock { .. }) {
@@ -405,7 +409,7 @@ impl Locks {
         }
     }
 
-    /// Lets all locks go, in the background. What it returns is closed when that is done.
+    /// Releases all locks in the background. The returned channel closes when that is done.
     pub(super) fn release(&self) -> oneshot::Receiver<()> {
         let (done, released) = oneshot::channel();
         let ended = Taken { ended: true, ..Taken::default() };
@@ -428,14 +432,14 @@ impl Drop for Locks {
     }
 }
 
-/// Heartbeats for as long as the transaction has locks.
+/// Sends TTL heartbeats while the transaction holds locks.
 async fn keep_alive(locks: Weak<Locks>, core: Arc<Core>) {
     loop {
         core.runtime.sleep(core.heartbeat_period()).await;
         let Some(locks) = locks.upgrade() else { return };
         let (start_ts, begun, primary) = (locks.start_ts, locks.begun, locks.primary());
         let lives_for = locks.options.lives_for.unwrap_or(OPEN_MAX);
-        // It must not be this task that keeps them.
+        // This task must not keep the locks alive by holding a reference.
         drop(locks);
         match primary {
             Some(primary) if core.runtime.now().saturating_sub(begun) < lives_for => {
@@ -446,7 +450,7 @@ async fn keep_alive(locks: Weak<Locks>, core: Arc<Core>) {
     }
 }
 
-/// The lock that a write needs.
+/// Returns the pessimistic lock mutation for a write.
 fn lock_for(mutation: &Mutation) -> Mutation {
     match mutation.op() {
         Op::Insert | Op::CheckNotExists => lock_on(&mutation.key, Assertion::NotExist),

@@ -1,4 +1,4 @@
-//! The first phase: locks on every key, or the commit itself where a store can decide it.
+//! The prewrite phase: locks every key. With 1PC or async commit it also commits the transaction.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,39 +15,38 @@ use crate::ClientError;
 use crate::call::Call;
 use crate::send::{REQUEST_BYTES_MAX, REQUEST_KEYS_MAX};
 
-/// How long a transaction that holds locks waits for one that it must not wait for without end. Several times
-/// as long as a commit takes.
+/// How long a transaction that holds locks waits for another one if a deadlock is possible. Several times the duration
+/// of a commit.
 pub(super) const PATIENCE: Duration = Duration::from_millis(100);
 
-/// For how much longer than a dead client's lock lives a transaction that holds locks waits for it: neither clocks nor
-/// looks are exact.
+/// How long past the lock TTL a transaction that holds locks waits for a dead client's lock. Allows for clock error and
+/// the polling interval.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(1);
 
-/// Most keys of an async commit: the lock on the primary names all of them, and whoever finishes what a dead
-/// client left asks about each.
+/// Most keys in an async commit: the primary lock lists all of them, and recovery after a client crash checks each one.
 const ASYNC_KEYS_MAX: usize = 256;
-/// Most bytes of those keys. Both limits are those of TiKV's Go client.
+/// Most total bytes of those keys. Both limits match TiKV's Go client.
 const ASYNC_KEY_BYTES_MAX: usize = 4096;
 
-/// What the prewrites came to.
+/// The result of the prewrite phase.
 pub(super) enum Prewritten {
-    /// They have committed the transaction.
+    /// The prewrites committed the transaction.
     Committed(Committed),
-    /// Every key is locked. The transaction does not commit below `min_commit_ts`.
+    /// Every key is locked. The commit timestamp must be at least `min_commit_ts`.
     Locked { min_commit_ts: Timestamp },
 }
 
-/// Which decisions may be left to the stores.
+/// The fast commit protocols that a transaction may use.
 #[derive(Clone, Copy)]
 pub(super) struct Shortcuts {
-    /// One with all keys may commit the transaction.
+    /// 1PC, if one request carries all keys.
     one_phase: bool,
-    /// Several may do so together.
+    /// Async commit.
     async_commit: bool,
 }
 
 impl Shortcuts {
-    /// None where the client has to ask for something between the prewrites and the commit.
+    /// For transactions that need a step between the prewrite and the commit.
     pub(super) const NONE: Self = Self { one_phase: false, async_commit: false };
 
     pub(super) fn of(mutations: &[Mutation]) -> Self {
@@ -55,9 +54,9 @@ impl Shortcuts {
         let checks = checks.count();
         let key_bytes: usize = mutations.iter().map(|mutation| mutation.key.len()).sum();
         Self {
-            // Where nothing is written, nothing is committed.
+            // A transaction with only existence checks has nothing to commit.
             one_phase: checks < mutations.len(),
-            // A check leaves no lock that could tell others that it has passed.
+            // An existence check leaves no lock from which recovery could tell that it passed.
             async_commit: checks == 0
                 && mutations.len() <= ASYNC_KEYS_MAX
                 && key_bytes <= ASYNC_KEY_BYTES_MAX,
@@ -65,27 +64,27 @@ impl Shortcuts {
     }
 }
 
-/// What a request asks for beside locks.
+/// The commit protocol that a prewrite request asks for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Way {
-    /// To commit at once: it has all keys.
+    /// 1PC: the request has all keys and commits them.
     OnePhase,
-    /// To count as committed once all keys are locked.
+    /// Async commit: the transaction is committed once all keys are locked.
     Async,
-    /// Nothing.
+    /// Two-phase commit: the request only locks.
     TwoPhases,
 }
 
-/// What the answers so far say.
+/// A summary of the prewrite responses so far.
 #[derive(Default)]
 struct Tally {
     min_commit_ts: u64,
-    /// Set if some store leaves the decision to the client.
+    /// True if the transaction needs the second phase.
     undecided: bool,
 }
 
 impl Committer {
-    /// Which way a request with these mutations goes.
+    /// Returns the protocol for a request with these mutations.
     fn way(&self, group: &[Mutation]) -> Way {
         let has_all = group.len() == self.mutations.len();
         match self.shortcuts {
@@ -121,7 +120,7 @@ impl Committer {
             start_version: self.start_ts.get(),
             lock_ttl: self.core.lock_ttl_ms(self.begun),
             txn_size: self.mutations.len() as u64,
-            // Lets readers push the commit above themselves instead of waiting.
+            // A non-zero value lets readers push the commit timestamp instead of waiting.
             min_commit_ts: self.start_ts.get().max(for_update_ts) + 1,
             for_update_ts,
             pessimistic_actions,
@@ -133,12 +132,13 @@ impl Committer {
         }
     }
 
-    /// Locks every key. An error comes with the mutations that were refused last.
+    /// Prewrites every key. An error comes with the mutations that are known not to be prewritten.
     pub(super) async fn prewrite(
         &self,
         call: &mut Call,
     ) -> Result<Prewritten, (ClientError, Vec<Mutation>)> {
-        // Also where it is locked already: its last heartbeat may be a period ago, and the next one as far off.
+        // Prewrite the primary first even if it has a pessimistic lock: its last heartbeat may be a full period old,
+        // and the next one a period away.
         let (mut pending, mut later) = primary_first(self.mutations.to_vec(), &self.primary);
         let (mut tally, mut met_locks_at) = (Tally::default(), None);
         let request = |group: &[Mutation]| self.prewrite_request(group);
@@ -161,13 +161,13 @@ impl Committer {
                     }
                     continue;
                 }
-                // All or nothing: this group holds no locks.
+                // A prewrite is atomic, so this group has written no locks.
                 pending.extend(group);
                 for error in response.errors {
                     match key_failure(error) {
                         Ok(lock) => locks.push(lock),
                         Err(error) => {
-                            // These keys may be locked all the same, or get locked yet.
+                            // These keys may be locked despite the error, now or later.
                             call.lost |= is_vague(&error);
                             failure = failure.or(Some(error));
                         }
@@ -182,7 +182,7 @@ impl Committer {
                 if later.is_empty() {
                     return Ok(self.prewritten(tally));
                 }
-                // However long the primary had to wait: nothing was locked then that others wait for.
+                // Restart the lock wait: while the primary waited, this transaction blocked no other.
                 (pending, met_locks_at) = (std::mem::take(&mut later), None);
                 continue;
             }
@@ -196,15 +196,17 @@ impl Committer {
         }
     }
 
-    /// How long to wait for `locks`, if the first ones were met at `met` on the clock of the runtime.
+    /// Returns the wait policy for `locks`. `met` is when the first lock was encountered, on the runtime's clock.
     fn waiter(&self, locks: &[LockInfo], met: Duration, holds_locks: bool) -> Waiter<'static> {
         let gives_way_at = holds_locks.then_some(met + PATIENCE);
-        // Who has locked a key ahead may be waiting to read another one, which this has locked: a circle that nobody
-        // sees, however old the two are. And it commits later than this has begun, so it is hardly worth a wait.
+        // The holder of a pessimistic lock may be waiting to read a key that this transaction has locked. No deadlock
+        // detector sees that cycle, whichever is older. The holder also commits after this one's start, so waiting
+        // rarely helps.
         let ahead = locks.iter().any(|lock| lock.lock_type() == Op::PessimisticLock);
-        // A younger one that is being committed does so, too. This waits for it because it may give way, or be dead. By
-        // then it has, or its lock is over, unless its client never gives way, or wants locks that outlive it for long.
-        // Others wait all the while for what this has locked.
+        // A younger committing transaction also commits after this one's start. Wait for it anyway, because it may
+        // abort or its client may be dead. By this deadline it has aborted or its lock has expired, unless its client
+        // never aborts or uses a long TTL. The deadline is needed because this transaction's locks block others
+        // meanwhile.
         let in_vain_at = holds_locks.then_some(met + self.core.options.lock_ttl + EXPIRY_MARGIN);
         let limits = [self.limits.waits_until(met).or(in_vain_at), gives_way_at.filter(|_| ahead)];
         let until = limits.into_iter().flatten().min();
@@ -222,8 +224,8 @@ impl Committer {
     }
 }
 
-/// What is to be locked first, and what after that. Where one request may not do, the rest can take longer than a lock
-/// lives by itself: whoever meets it then has to find the primary, or takes the transaction for dead.
+/// Splits `mutations` into those to lock first and the rest. If they may need several requests, the primary goes first:
+/// the rest can take longer than the lock TTL, and a reader that then finds no primary lock rolls the transaction back.
 pub(super) fn primary_first(
     mut mutations: Vec<Mutation>,
     primary: &Bytes,
@@ -237,12 +239,12 @@ pub(super) fn primary_first(
 }
 
 impl Tally {
-    /// Takes in an answer without errors; where it has committed the transaction, if it has.
+    /// Adds a successful response. Returns the commit timestamp if it committed the transaction with 1PC.
     fn add(&mut self, way: Way, response: &PrewriteResponse) -> Option<Timestamp> {
         if way == Way::OnePhase && response.one_pc_commit_ts > 0 {
             return Some(Timestamp(response.one_pc_commit_ts));
         }
-        // Zero means that the store has declined.
+        // Zero means that the store declined async commit.
         self.undecided |= way != Way::Async || response.min_commit_ts == 0;
         self.min_commit_ts = match self.min_commit_ts {
             known if known > 0 && has(Bug::AsyncCommitTooLow) => known.min(response.min_commit_ts),

@@ -1,22 +1,22 @@
-//! How far a commit has got, for whoever waits for a large one.
+//! Progress reporting for large commits.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use cribwork_proto::kvrpcpb::{KeyError, Mutation};
 
-/// How far the commit of a transaction has got. Nothing before it begins.
+/// The progress of a transaction's commit. All counts are zero before the commit starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Keys that it writes or locks.
+    /// Keys that the transaction writes or locks.
     pub keys_total: usize,
-    /// Keys that are locked. A pessimistic transaction locks all before it writes the first, an optimistic one each as
-    /// it is written.
+    /// Keys locked so far. A pessimistic transaction locks all keys before it prewrites any; an optimistic one locks
+    /// each key by prewriting it.
     pub keys_locked: usize,
-    /// Keys whose new values the stores have. Once they have all of them, what is left takes a few round trips.
+    /// Keys prewritten so far. After the last one, the commit takes a few more round trips.
     pub keys_written: usize,
 }
 
-/// The same while it is counted. Only to be shown: the counts are not read at one instant.
+/// The counters behind [`Progress`]. For display only: they are not read atomically.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     total: AtomicUsize,
@@ -25,24 +25,24 @@ pub(super) struct Counts {
 }
 
 impl Counts {
-    /// The commit begins.
+    /// Records the start of the commit.
     pub(super) fn begin(&self, total: usize) {
         self.total.store(total, Ordering::Relaxed);
     }
 
-    /// A pessimistic transaction has so many of the keys locked already.
+    /// Records how many keys a pessimistic transaction had locked before the commit.
     pub(super) fn locked_before(&self, keys: usize) {
         self.locked.store(keys, Ordering::Relaxed);
     }
 
-    /// A request for locks is answered.
+    /// Records the response to a lock request.
     pub(super) fn locked(&self, group: &[Mutation], errors: &[KeyError]) {
         if errors.is_empty() {
             self.locked.fetch_add(group.len(), Ordering::Relaxed);
         }
     }
 
-    /// A prewrite is answered.
+    /// Records the response to a prewrite.
     pub(super) fn written(&self, group: &[Mutation], errors: &[KeyError]) {
         if errors.is_empty() {
             self.written.fetch_add(group.len(), Ordering::Relaxed);
@@ -53,7 +53,7 @@ impl Counts {
         let keys_written = self.written.load(Ordering::Relaxed);
         Progress {
             keys_total: self.total.load(Ordering::Relaxed),
-            // What is written is locked, too.
+            // A prewritten key is also locked.
             keys_locked: self.locked.load(Ordering::Relaxed).max(keys_written),
             keys_written,
         }

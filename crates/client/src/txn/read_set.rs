@@ -1,15 +1,15 @@
-//! What a transaction has read, so that it can be looked at again.
+//! The read set of a serializable transaction: the spans that its commit must refresh.
 
 use bytes::Bytes;
 use cribwork_types::KeyRange;
 
 use crate::pages::successor;
 
-/// Most spans that are looked at again. Beyond it neighbours are joined, with all that lies between: others may
-/// then be in the way that would not have been.
+/// Most spans that are refreshed. Beyond this, neighbouring spans are merged with the gaps between them, which can
+/// cause false conflicts.
 const SPANS_MAX: usize = 1024;
 
-/// Spans of plain keys, all read at the same timestamp.
+/// Spans of user keys, all read at the same timestamp.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadSet {
     spans: Vec<KeyRange>,
@@ -26,27 +26,27 @@ impl ReadSet {
         }
     }
 
-    /// What is left without the keys that are `guarded` by something else: in order, without overlaps, and no
-    /// more than [`SPANS_MAX`].
+    /// Returns the spans without the single keys that are `guarded` by a lock: sorted, disjoint, and at most
+    /// [`SPANS_MAX`].
     pub(super) fn into_unguarded(self, guarded: impl Fn(&[u8]) -> bool) -> Vec<KeyRange> {
         let needs_a_look = |span: &KeyRange| !single_key(span).is_some_and(&guarded);
         covering(self.spans.into_iter().filter(needs_a_look).collect())
     }
 }
 
-/// The span that holds nothing but `key`.
+/// Returns the span that contains only `key`.
 pub(super) fn point(key: Bytes) -> KeyRange {
     let end = successor(&key);
     KeyRange { start: key, end }
 }
 
-/// The only key of a span, if there can be no other.
+/// Returns the key of a span that contains exactly one.
 fn single_key(span: &KeyRange) -> Option<&[u8]> {
     let key = span.end.strip_suffix(&[0])?;
     (span.start == key).then_some(key)
 }
 
-/// Few spans that hold all of `spans`.
+/// Returns at most [`SPANS_MAX`] spans that cover `spans`.
 fn covering(mut spans: Vec<KeyRange>) -> Vec<KeyRange> {
     spans.sort_unstable_by(|a, b| a.start.cmp(&b.start));
     let mut joined: Vec<KeyRange> = Vec::with_capacity(spans.len());

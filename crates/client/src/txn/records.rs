@@ -1,5 +1,5 @@
-//! What a transaction has left behind, wherever that is: nothing leads from a transaction to its keys, so all ranges
-//! are asked, one after the other.
+//! Finds the locks and MVCC records of one transaction. No index leads from a transaction to its keys, so this scans
+//! the ranges one by one.
 
 use std::sync::Arc;
 
@@ -12,27 +12,28 @@ use crate::core::Core;
 use crate::request::Effect;
 use crate::send::txn_route_key;
 
-/// What a transaction has left behind in a part of a range.
+/// The locks and MVCC records of a transaction in part of a range.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Traces {
     /// The range.
     pub range: RangeId,
-    /// Keys that it has locked, in order.
+    /// Its locks, in key order.
     pub locks: Vec<LockInfo>,
-    /// What it has committed or rolled back, in key order.
+    /// Its commit and rollback records, in key order.
     pub records: Vec<Trace>,
 }
 
-/// A walk over keys in search of one transaction. It changes nothing, and sees each part as it is when it gets there.
+/// A read-only scan for one transaction's locks and records. It is not a snapshot: each part is read when it is
+/// requested.
 pub struct TracesWalk {
     core: Arc<Core>,
     start_ts: Timestamp,
-    /// As stored; none at the end.
+    /// The remaining span, encoded; `None` at the end.
     rest: Option<KeyRange>,
 }
 
 impl TracesWalk {
-    /// Over plain `keys`.
+    /// Starts a scan of the user keys in `keys`.
     pub(crate) fn new(core: Arc<Core>, start_ts: Timestamp, keys: &KeyRange) -> Self {
         let end = match keys.end.is_empty() {
             true => keys.end.clone(),
@@ -45,13 +46,13 @@ impl TracesWalk {
         Self { core, start_ts, rest: Some(KeyRange { start, end }).filter(|rest| !rest.is_empty()) }
     }
 
-    /// The next part; `None` at the end. Each is a call of its own, as far as time limits go.
+    /// Returns the next part; `None` at the end. Each part has its own timeout.
     ///
     /// # Errors
-    /// [`ClientError`]; the walk can go on where it was.
+    /// [`ClientError`]; the scan can continue where it stopped.
     pub async fn next(&mut self) -> Result<Option<Traces>, ClientError> {
         let Some(KeyRange { start, end }) = self.rest.clone() else { return Ok(None) };
-        let mut call = self.core.call("look for a transaction", Effect::Read);
+        let mut call = self.core.call("scan transaction records", Effect::Read);
         let (route, answer) = loop {
             let route = self.core.route(&mut call, &start).await?;
             let request = TracesRequest {

@@ -1,7 +1,8 @@
-//! Reading again: would a transaction that has read at its start still read the same where it wants to commit?
+//! Read refresh: checks that a transaction's reads would return the same result at its commit timestamp.
 //!
-//! What stands if every leader says yes at one timestamp: all reads, and all writes, as of that timestamp. This is
-//! how CockroachDB's transactions move to a later one ("read refresh"); here it makes snapshots serializable.
+//! If every leader confirms this at one timestamp, all reads and writes of the transaction take effect at that
+//! timestamp. CockroachDB uses read refresh to move a transaction to a later timestamp; here it makes transactions
+//! serializable.
 
 use bytes::Bytes;
 use cribwork_proto::cribwork::txn::{ReadSpan, RefreshRequest};
@@ -38,8 +39,8 @@ impl Item for ReadSpan {
 }
 
 impl Core {
-    /// Fails with [`ClientError::Conflict`] if any of `reads`, made by the transaction `start_ts`, would see something
-    /// else at `to`. If not, that lasts: nobody commits there at or below `to` any more.
+    /// Fails with [`ClientError::Conflict`] if any of `reads`, made by transaction `start_ts`, would return something
+    /// else at `to`. Success is final: no transaction can commit in these spans at or below `to` afterwards.
     pub(super) async fn refresh(
         &self,
         call: &mut Call,
@@ -48,7 +49,7 @@ impl Core {
         to: Timestamp,
     ) -> Result<(), ClientError> {
         let mut spans = reads.to_vec();
-        // Who cannot commit at or below `to` any more. That holds for this `to` only.
+        // Transactions that have been pushed above `to`. Valid only for this `to`.
         let passed: Mutex<Vec<u64>> = Mutex::default();
         let mut met_locks_at = None;
         loop {
@@ -84,7 +85,7 @@ impl Core {
     }
 }
 
-/// The same error, of a key that was read and not written.
+/// Marks a conflict as one on a key that was read but not written.
 fn read_only(error: ClientError) -> ClientError {
     match error {
         ClientError::Conflict(mut conflict) => {

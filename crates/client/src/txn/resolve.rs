@@ -1,10 +1,9 @@
-//! What to do about a lock of another transaction: ask its primary what became of the transaction,
-//! then finish it, or wait.
+//! Lock resolution: on encountering another transaction's lock, check that transaction's status at its primary, then
+//! resolve the lock or wait.
 //!
-//! A transaction is committed when its primary is; rolled back when its primary says so for good
-//! (a rollback record forbids it to return); alive while the primary's lock has not expired. One
-//! with *async commit* is committed as soon as all its locks are down, so an expired one is decided by
-//! looking at every secondary.
+//! A transaction is committed if its primary is committed, rolled back if its primary has a rollback record (which
+//! rejects late prewrites), and alive until its primary lock expires. An *async commit* transaction is committed as
+//! soon as all its keys are locked, so the status of an expired one is determined by checking every secondary.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
@@ -24,19 +23,19 @@ use crate::error::{ClientError, Conflict, Wait, refused, undetermined};
 use crate::request::Effect;
 use crate::send::{TxnKey, txn_route_key};
 
-/// Fates of finished transactions that are remembered, so that many locks of one cost one question.
+/// Most cached statuses. With the cache, many locks of one transaction need only one status check.
 const STATUSES_MAX: usize = 4096;
 
-/// Most transactions that one call finishes at a time.
+/// Most transactions that one call resolves concurrently.
 const RESOLVED_AT_ONCE: usize = 16;
 
-/// What became of a transaction.
+/// The status of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
     /// Committed at this timestamp.
     Committed(u64),
     RolledBack,
-    /// Not decided. `pushed`: it cannot commit at or below the asking reader's timestamp.
+    /// Undecided. `pushed` is true if it can no longer commit at or below the caller's timestamp.
     Alive {
         pushed: bool,
     },
@@ -56,12 +55,12 @@ impl StatusCache {
         })
     }
 
-    /// Where this transaction is committed, 0 for rolled back; none if somebody has to be asked.
+    /// Returns the transaction's commit timestamp, 0 if it was rolled back, or `None` if it is not cached.
     pub(super) fn commit_ts(&self, start_ts: u64) -> Option<u64> {
         self.inner.lock().0.get(&start_ts).copied()
     }
 
-    /// 0 for rolled back.
+    /// Caches a status. A `commit_ts` of 0 means rolled back.
     pub(super) fn insert(&self, start_ts: u64, commit_ts: u64) {
         if at_work(Quirk::LeaveLocks) {
             return;
@@ -78,22 +77,22 @@ impl StatusCache {
     }
 }
 
-/// Who met the locks.
+/// The caller that encountered the locks, and its wait policy.
 pub(super) enum Waiter<'a> {
-    /// `pushes` once it asks transactions to commit above it. That costs them a write and often another timestamp,
-    /// and most are over before.
+    /// A snapshot read. With `pushes`, it pushes the holder's commit timestamp above `ts`. It does not push at first:
+    /// that costs the holder a write and often another timestamp, and most holders finish sooner.
     Reader { ts: Timestamp, bypassed: &'a Mutex<Vec<u64>>, pushes: bool },
-    /// `gives_way_at`, runtime clock: from then on it waits for no older transaction. None for one that
-    /// holds no locks itself.
+    /// A prewrite or lock request. From `gives_way_at` (runtime clock) it no longer waits for older transactions;
+    /// `None` if it holds no locks itself.
     Writer {
         start_ts: Timestamp,
         gives_way_at: Option<Duration>,
-        /// From then on it waits for nobody, if set.
+        /// If set, it waits for no transaction after this time.
         until: Option<Duration>,
     },
-    /// One that holds locks and wants to commit at `to` what it has read. It lets younger transactions commit
-    /// later (`passed`); waits for others until `gives_way_at`, runtime clock. If older ones could be put off, too,
-    /// two would put each other off for ever.
+    /// A read refresh at `to` by a transaction that holds locks. It pushes younger transactions (`passed`), and waits
+    /// for older ones until `gives_way_at` (runtime clock). If it could push older ones too, two transactions could
+    /// push each other forever.
     Refresher {
         start_ts: Timestamp,
         to: Timestamp,
@@ -103,7 +102,7 @@ pub(super) enum Waiter<'a> {
 }
 
 impl Waiter<'_> {
-    /// The snapshot that `holder` is asked to commit above; zero for none.
+    /// Returns the timestamp that `holder` is pushed above; zero for no push.
     fn asks_above(&self, holder: u64) -> u64 {
         match self {
             Waiter::Reader { ts, pushes: true, .. } => ts.get(),
@@ -112,7 +111,7 @@ impl Waiter<'_> {
         }
     }
 
-    /// Takes note of a transaction that commits above that snapshot. False for who has not asked for it.
+    /// Records that `holder` was pushed, so that its locks are bypassed. Returns false if this waiter did not push it.
     fn passes(&self, holder: u64) -> bool {
         let passed = match self {
             _ if self.asks_above(holder) == 0 => return false,
@@ -123,9 +122,9 @@ impl Waiter<'_> {
         true
     }
 
-    /// Whether it must not wait for `holder` any longer. Writers that hold locks and wait for each other
-    /// would do so until one runs out of time; if only the older one waits, there is no such circle
-    /// (wait-die: Rosenkrantz, Stearns, Lewis, System Level Concurrency Control, 1978).
+    /// True if the caller must stop waiting for `holder`. Writers that hold locks and wait for each other would
+    /// deadlock until one times out. If only the older one waits, no cycle can form (wait-die: Rosenkrantz, Stearns,
+    /// Lewis, System Level Concurrency Control, 1978).
     fn gives_way(&self, holder: u64, now: Duration) -> bool {
         match self {
             Waiter::Reader { .. } => false,
@@ -138,7 +137,7 @@ impl Waiter<'_> {
     }
 }
 
-/// The lock that a key error speaks of, or the error that it means to a user.
+/// Returns the lock that a key error reports, or converts the error to a [`ClientError`].
 pub(super) fn key_failure(error: kvrpcpb::KeyError) -> Result<LockInfo, ClientError> {
     if let Some(lock) = error.locked {
         return Ok(lock);
@@ -146,7 +145,7 @@ pub(super) fn key_failure(error: kvrpcpb::KeyError) -> Result<LockInfo, ClientEr
     if let Some(conflict) = error.conflict {
         let reason = conflict.reason();
         if reason == kvrpcpb::write_conflict::Reason::SelfRolledBack {
-            // Its locks had expired, or so it seemed to somebody who met them.
+            // Another client found its locks expired.
             let why = "another transaction has rolled it back".to_owned();
             return Err(ClientError::Aborted { why });
         }
@@ -175,7 +174,7 @@ pub(super) fn key_failure(error: kvrpcpb::KeyError) -> Result<LockInfo, ClientEr
     if let Some(unknown) = undetermined("transaction", &error.abort) {
         return Err(unknown);
     }
-    // Run again, the transaction would be refused again.
+    // Not retryable: another attempt would be rejected too.
     if let Some(refusal) = refused(&error.abort) {
         return Err(refusal);
     }
@@ -190,16 +189,15 @@ pub(super) fn key_failure(error: kvrpcpb::KeyError) -> Result<LockInfo, ClientEr
 }
 
 impl Core {
-    /// Finishes the transactions that hold `locks` where they can be finished, and pauses if one of
-    /// them is alive and stands in the waiter's way.
+    /// Resolves the `locks` of finished transactions, and backs off if a live transaction still blocks the waiter.
     pub(super) async fn wait_for_locks(
         &self,
         call: &mut Call,
         locks: Vec<LockInfo>,
         waiter: Waiter<'_>,
     ) -> Result<(), ClientError> {
-        // By primary and kind, too: a pessimistic lock may name a primary that its transaction has given up since, and
-        // that knows nothing of the others.
+        // Group by primary and lock type too: a pessimistic lock may name a primary that its transaction has since
+        // abandoned, whose status says nothing about the other locks.
         let mut by_txn: BTreeMap<(u64, Bytes, bool), Vec<LockInfo>> = BTreeMap::new();
         for lock in locks {
             let alike = (lock.lock_version, lock.primary_lock.clone(), is_pessimistic(&lock));
@@ -208,7 +206,7 @@ impl Core {
         let (left, mut asked) = (call.remaining(&*self.runtime), Vec::new());
         for ((start_ts, ..), locks) in by_txn {
             let caller = waiter.asks_above(start_ts);
-            // Calls of their own: what gets lost here leaves no doubt about anything else.
+            // Use separate calls: a response lost here does not make the caller's outcome unknown.
             let mut call = Call::new(&*self.runtime, "resolve", Effect::Idempotent, left);
             asked.push(async move { (self.deal_with(&mut call, &locks, caller).await, locks) });
         }
@@ -229,7 +227,7 @@ impl Core {
         }
         drop(fates);
         let Some(lock) = blocking else {
-            // Bounds a call that meets one lock after the other.
+            // Bounds a call that keeps encountering new locks.
             return match call.remaining(&*self.runtime).is_zero() {
                 true => Err(call.out_of_time("too many locks".to_owned())),
                 false => Ok(()),
@@ -237,12 +235,12 @@ impl Core {
         };
         let why = format!("locked by transaction {}", lock.lock_version);
         let paused = call.pause(&*self.runtime, vec![Setback::new(Pause::Lock, why)]).await;
-        // Whatever got lost on the way is noted in the call. What has taken all the time is the lock.
+        // The call has recorded any lost response. Report the lock, which caused the timeout.
         paused.map_err(|error| self.outlasted(error.without_doubt(), &lock))
     }
 
-    /// Finds out about the transaction that holds `locks`, which are of one kind and name one primary, and finishes
-    /// them if it is over. `caller`: the snapshot that it is asked to commit above, or zero.
+    /// Checks the status of the transaction that holds `locks`, and resolves them if it has finished. The locks have
+    /// one type and one primary. `caller` is the timestamp to push the transaction above, or zero.
     async fn deal_with(
         &self,
         call: &mut Call,
@@ -275,7 +273,7 @@ impl Core {
         }
     }
 
-    /// The error of a call whose time is up while it deals with a lock.
+    /// Turns a timeout during lock resolution into [`ClientError::Locked`].
     fn outlasted(&self, error: ClientError, lock: &LockInfo) -> ClientError {
         match error {
             ClientError::Timeout { .. } => self.locked(lock),
@@ -297,7 +295,7 @@ impl Core {
         }
         let now = self.timestamp(call).await?;
         let started_ms = Timestamp(lock.lock_version).physical_ms();
-        // Whoever sets the largest of all means a lock that never expires.
+        // Saturating: a TTL of `u64::MAX` means that the lock never expires.
         let is_over = |ttl_ms: u64| started_ms.saturating_add(ttl_ms) < now.physical_ms();
         let expired = lock.lock_ttl == 0 || is_over(lock.lock_ttl);
         let request = kvrpcpb::CheckTxnStatusRequest {
@@ -305,7 +303,7 @@ impl Core {
             lock_ts: lock.lock_version,
             caller_start_ts: caller,
             current_ts: if lock.lock_ttl == 0 { u64::MAX } else { now.get() },
-            // Before it has expired, the primary may just not be locked yet.
+            // Until the lock expires, a missing primary may just not be prewritten yet.
             rollback_if_not_exist: expired,
             verify_is_primary: true,
             ..Default::default()
@@ -313,8 +311,8 @@ impl Core {
         let primary = txn_route_key(&lock.primary_lock);
         let answer = self.send_key(call, &primary, &request).await?;
         if let Some(error) = answer.error {
-            // The transaction has given this primary up, and since then locked it as one of its other keys. What it
-            // locked before that is left behind, however long it lives, and nobody else would ever end it.
+            // The transaction abandoned this primary and later locked it as a secondary. Its earlier locks are stale
+            // however long it stays alive, and nothing else would remove them.
             if error.primary_mismatch.is_some() && is_pessimistic(lock) {
                 return Ok(Fate::RolledBack);
             }
@@ -329,7 +327,7 @@ impl Core {
             return Ok(Fate::Committed(answer.commit_version));
         }
         if answer.lock_ttl == 0 {
-            // The transaction of a pessimistic lock may go on with another primary, and commit.
+            // Do not cache this for a pessimistic lock: its transaction may choose another primary and commit.
             if !is_pessimistic(lock) {
                 self.statuses.insert(lock.lock_version, 0);
             }
@@ -343,8 +341,8 @@ impl Core {
         Ok(Fate::Alive { pushed })
     }
 
-    /// Ends a transaction that prewrites may have committed, all of them together: where it is committed, or
-    /// none if it never will be. `keys` are all that it locks, `question` ends it at its primary.
+    /// Forces the outcome of a 1PC or async commit transaction. Returns its commit timestamp, or `None` if it can never
+    /// commit. `keys` are all keys that it locks, and `status_check` rolls back its primary.
     pub(super) async fn settle(
         &self,
         call: &mut Call,
@@ -360,12 +358,12 @@ impl Core {
         match self.async_fate(call, question, primary).await? {
             Fate::Committed(commit_ts) => Ok(Some(Timestamp(commit_ts))),
             Fate::RolledBack => Ok(None),
-            Fate::Alive { .. } => Err(ClientError::Aborted { why: "not decided".to_owned() }),
+            Fate::Alive { .. } => Err(ClientError::Aborted { why: "its outcome is still undecided".to_owned() }),
         }
     }
 
-    /// Decides an expired transaction with async commit by its secondaries. Looking at one that is
-    /// not locked leaves a record that keeps it from being locked later.
+    /// Determines the status of an expired async commit transaction from its secondaries. Checking an unlocked
+    /// secondary writes a rollback record, which prevents a late prewrite.
     async fn async_fate(
         &self,
         call: &mut Call,
@@ -405,7 +403,7 @@ impl Core {
         } else if committed == 0 && all_locked {
             committed = min_commit_ts;
         }
-        // The primary's lock is what a later reader asks about, so it is finished with the rest.
+        // Later readers check the primary lock, so resolve it with the secondaries.
         let mut locks = vec![lock_of(&primary, primary.primary_lock.clone())];
         locks.extend(primary.secondaries.iter().map(|key| lock_of(&primary, key.clone())));
         self.finish(call, start_ts, committed, &locks).await?;
@@ -416,8 +414,8 @@ impl Core {
         }
     }
 
-    /// Removes pessimistic locks, and nothing else that has come into their place: the transaction may be alive, and
-    /// have prewritten the keys for another primary by now.
+    /// Removes pessimistic locks, but not prewrite locks that have replaced them: the transaction may be alive and have
+    /// prewritten the keys under another primary.
     async fn let_go(
         &self,
         call: &mut Call,
@@ -440,7 +438,7 @@ impl Core {
         }
     }
 
-    /// Turns locks of a finished transaction into commit records, or removes them (0).
+    /// Commits the locks of a finished transaction at `commit_ts`, or rolls them back if that is 0.
     async fn finish(
         &self,
         call: &mut Call,

@@ -1,7 +1,7 @@
-//! Versions that garbage collection leaves alone because somebody reads them for longer than it waits by itself.
+//! Service safe points: protect a snapshot that is read for longer than `gc_life_time` from garbage collection.
 //!
-//! The placement service holds back its safe point for whoever has registered with it, for a time. A dead client does
-//! not ask again, so that it holds nothing back for long.
+//! The placement driver keeps the GC safe point at or below every registered service safe point. A registration has a
+//! TTL, so a dead client does not block GC for long.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,20 +14,21 @@ use crate::ClientError;
 use crate::core::Core;
 use crate::request::Effect;
 
-/// How long versions are kept after the last sign of their reader.
+/// TTL of a registration.
 const POINT_TTL: Duration = Duration::from_secs(60);
-/// Less often than heartbeats of locks: each sign is a write of the placement service. Two may get lost.
+/// Longer than the interval of lock heartbeats, because each renewal is a write in the placement driver. The TTL spans
+/// three periods.
 const RENEWAL_PERIOD: Duration = Duration::from_secs(20);
 
-/// Keeps what can be read at one timestamp from garbage collection until it is dropped, or its time is up. See
+/// Protects the snapshot at one timestamp from garbage collection until it is dropped or its time limit passes. See
 /// [`crate::Client::keep_versions`].
 #[must_use = "versions are kept only until this is dropped"]
 #[derive(Debug)]
 pub struct KeptVersions {
     ts: Timestamp,
-    /// Its other end hears when this is gone.
+    /// Dropping this stops the renewal task.
     alive: oneshot::Sender<()>,
-    /// Closed when the placement service has been told.
+    /// Closed when the renewal task has removed the registration, or failed to.
     released: oneshot::Receiver<()>,
 }
 
@@ -38,12 +39,12 @@ impl KeptVersions {
         at_most: Duration,
     ) -> Result<Self, ClientError> {
         let until = core.runtime.now().saturating_add(at_most);
-        // Others may read at the same timestamp.
+        // The random suffix separates readers of the same timestamp.
         let service = format!("cribwork-client-{ts}-{:x}", core.runtime.random_u64());
         let point = Point { core: core.clone(), service: service.into(), ts };
         let lowest = point.register(POINT_TTL).await?;
         if lowest > ts {
-            let why = format!("versions below {lowest} may be gone, so {ts} cannot be kept");
+            let why = format!("{ts} is below the GC safe point {lowest}");
             return Err(ClientError::Invalid { what: "timestamp", why });
         }
         let (alive, ended) = oneshot::channel();
@@ -55,21 +56,21 @@ impl KeptVersions {
         Ok(Self { ts, alive, released })
     }
 
-    /// As dropping it, but waits until the cluster has been told, or that has timed out: for a program that is about to
-    /// end.
+    /// Like dropping the handle, but waits until the registration is removed or that times out. Use it before the
+    /// program exits.
     pub async fn release(self) {
         drop(self.alive);
-        // It is only ever closed.
+        // The channel is only ever closed.
         let _ = self.released.await;
     }
 
-    /// The timestamp.
+    /// Returns the protected timestamp.
     pub fn ts(&self) -> Timestamp {
         self.ts
     }
 }
 
-/// What the placement service is told.
+/// A registration with the placement driver.
 struct Point {
     core: Arc<Core>,
     service: Bytes,
@@ -77,8 +78,8 @@ struct Point {
 }
 
 impl Point {
-    /// Holds the safe point back for `ttl`, or not any more (zero). How far it may go; above the timestamp if this
-    /// comes too late.
+    /// Registers the safe point for `ttl`, or removes it (zero). Returns the minimum service safe point, which is above
+    /// `self.ts` if GC has already passed it.
     async fn register(&self, ttl: Duration) -> Result<Timestamp, ClientError> {
         let mut call = self.core.call("keep versions", Effect::Idempotent);
         let (service, ts) = (self.service.clone(), self.ts);
@@ -90,7 +91,7 @@ impl Point {
             .await
     }
 
-    /// Renews it until `ended` is closed, `until` at the latest (runtime clock), and then takes it back.
+    /// Renews the registration until `ended` is closed or the runtime's clock reaches `until`, then removes it.
     async fn hold(self, until: Duration, mut ended: oneshot::Receiver<()>) {
         let runtime = self.core.runtime.clone();
         loop {
@@ -100,11 +101,11 @@ impl Point {
                 break;
             }
             if let Err(error) = self.register(POINT_TTL).await {
-                tracing::debug!(ts = %self.ts, %error, "versions are kept for a while only");
+                tracing::debug!(ts = %self.ts, %error, "cannot renew the service safe point");
             }
         }
         if let Err(error) = self.register(Duration::ZERO).await {
-            tracing::debug!(ts = %self.ts, %error, "versions are kept until their time is up");
+            tracing::debug!(ts = %self.ts, %error, "cannot remove the service safe point; it will expire");
         }
     }
 }

@@ -18,40 +18,42 @@ use crate::raw::{KvPair, checked_count, checked_key, checked_limit};
 use crate::request::Effect;
 use crate::send::{TxnKey, txn_route_key};
 
-/// How often a reader looks whether a lock is gone before it asks the transaction to commit above it: for about as
-/// long as a commit takes.
+/// How many times a reader retries before it pushes the lock holder's commit timestamp. These retries take about as
+/// long as a commit.
 const PATIENT_LOOKS: usize = 3;
-/// After so many of these looks it asks nobody what became of a young transaction. That takes a timestamp and one or two
-/// more requests, and most finish by themselves sooner.
+/// How many times a reader retries without checking the status of a young transaction. The check costs a timestamp and
+/// one or two requests, and most transactions finish sooner.
 const QUIET_LOOKS: usize = 2;
-/// A transaction is young if it began no longer before the snapshot, milliseconds.
+/// A transaction is young if it started less than this many milliseconds before the snapshot.
 const YOUNG_MS: u64 = 100;
-/// Transactions of either fate that a snapshot names in its requests instead of finishing their locks.
+/// Most transactions that a snapshot lists in `committed_locks`, and in `resolved_locks`, instead of resolving their
+/// locks.
 const NAMED_MAX: usize = 256;
 
-/// Which replicas answer the reads of a snapshot. The answers are the same.
+/// Which replicas serve a snapshot's reads. The results are the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadFrom {
     /// The leader of each range.
     #[default]
     Leader,
-    /// Any replica. One that does not lead asks the leader how far it has to be, and many readers share that question: it
-    /// takes work off leaders, and a round trip longer.
+    /// Follower read: any replica. A follower first gets a ReadIndex from the leader, batched across readers. This
+    /// offloads the leader and costs one more round trip.
     Any,
-    /// Any replica, which asks nobody if the snapshot is older than what it has last asked for, mostly a fraction of a
-    /// second. Such snapshots can be read while there is no leader, too.
+    /// Stale read: any replica, without contacting the leader if the snapshot is older than the replica's closed
+    /// timestamp, which usually lags by a fraction of a second. Such snapshots stay readable while a range has no
+    /// leader.
     Settled,
 }
 
-/// Everything committed before one timestamp, and nothing after it. Cheap to clone.
+/// A read-only view of everything committed at or before one timestamp. Cheap to clone.
 #[derive(Clone)]
 pub struct Snapshot {
     core: Arc<Core>,
     ts: Timestamp,
     from: ReadFrom,
-    /// Transactions that cannot commit below `ts` any more: their locks do not concern this reader.
+    /// Transactions that can no longer commit at or below `ts`. Reads ignore their locks.
     bypassed: Arc<Mutex<Vec<u64>>>,
-    /// Transactions that are committed at or below `ts`: their locks hold what this reader wants.
+    /// Transactions committed at or below `ts`. Reads take the values from their locks.
     committed: Arc<Mutex<Vec<u64>>>,
 }
 
@@ -66,12 +68,12 @@ impl Snapshot {
         }
     }
 
-    /// The same snapshot, read from other replicas.
+    /// Returns the same snapshot, read from the replicas that `from` selects.
     pub fn read_from(self, from: ReadFrom) -> Self {
         Self { from, ..self }
     }
 
-    /// The timestamp.
+    /// Returns the snapshot's timestamp.
     pub fn ts(&self) -> Timestamp {
         self.ts
     }
@@ -87,9 +89,9 @@ impl Snapshot {
         })
     }
 
-    /// If the client knows where `holder` is committed, mostly because it has just committed it, requests say from now
-    /// on what its locks mean, as those of TiKV's Go client do. Finishing them would repeat a write that is on its way.
-    /// False if they say nothing new.
+    /// If the client has cached `holder`'s commit timestamp, usually because it has just committed it, lists `holder`
+    /// in later requests, as TiKV's Go client does. Resolving its locks would duplicate a commit that is in flight.
+    /// Returns false if nothing was added.
     fn reads_past(&self, holder: u64) -> bool {
         let mut named = match self.core.statuses.commit_ts(holder) {
             None | Some(0) => return false,
@@ -122,8 +124,8 @@ impl Snapshot {
         let is_known =
             |lock: &kvrpcpb::LockInfo| self.core.statuses.commit_ts(lock.lock_version).is_some();
         if call.turn < QUIET_LOOKS && locks.iter().all(|lock| is_young(lock) && !is_known(lock)) {
-            let setback = Setback::new(Pause::Lock, "locked by a transaction that has just begun");
-            // Where no time is left for that, the lock is named below.
+            let setback = Setback::new(Pause::Lock, "locked by a recently started transaction");
+            // If there is no time left to back off, the code below reports the lock.
             if call.pause(&*self.core.runtime, vec![setback]).await.is_ok() {
                 return Ok(());
             }
@@ -131,15 +133,15 @@ impl Snapshot {
         let pushes = call.turn >= PATIENT_LOOKS;
         let waiter = Waiter::Reader { ts: self.ts, bypassed: &self.bypassed, pushes };
         Box::pin(self.core.wait_for_locks(call, locks, waiter)).await?;
-        // Not the first attempt any more, so it goes to the leader: others may not know yet that the locks are gone.
+        // Send the retry to the leader: followers may not have applied the lock resolution yet.
         call.turn = call.turn.max(1);
         Ok(())
     }
 
-    /// The value of a key; `None` if it is absent.
+    /// Returns the value of a key; `None` if it is absent.
     ///
     /// # Errors
-    /// [`ClientError`]; [`ClientError::Locked`] if a lock outlasts the call.
+    /// [`ClientError`]; [`ClientError::Locked`] if the key stays locked until the call times out.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, ClientError> {
         let key = checked_key(key)?;
         let route_key = txn_route_key(&key);
@@ -159,7 +161,7 @@ impl Snapshot {
         }
     }
 
-    /// The keys of `keys` that exist, with their values, in key order.
+    /// Returns the given keys that exist, with their values, in key order.
     ///
     /// # Errors
     /// As [`Self::get`].
@@ -188,7 +190,7 @@ impl Snapshot {
             let mut locks = Vec::new();
             for (mut group, mut response) in answers {
                 if response.error.is_none() && names_locks_only(&response.pairs) {
-                    // What is not locked is read: at this timestamp it stays as it is.
+                    // Keep the rows that were not locked: they cannot change at this timestamp.
                     let read = response.pairs.extract_if(.., |pair| pair.error.is_none());
                     rows.extend(read.map(|pair| (pair.key, pair.value)));
                     let locked: HashSet<_> = response.pairs.iter().filter_map(locked_key).collect();
@@ -213,17 +215,16 @@ impl Snapshot {
         }
     }
 
-    /// The first `limit` keys of `span`, in order, with their values.
+    /// Returns the first `limit` keys of `span` with their values, in key order.
     ///
     /// # Errors
-    /// As [`Self::get`]; [`ClientError::Invalid`] for a limit over
-    /// [`cribwork_types::limits::SCAN_LIMIT_MAX`].
+    /// As [`Self::get`]; [`ClientError::Invalid`] for a limit over [`cribwork_types::limits::SCAN_LIMIT_MAX`].
     pub async fn scan(&self, span: KeyRange, limit: u32) -> Result<Vec<KvPair>, ClientError> {
         checked_limit(limit)?;
         self.scan_any(span, limit, false).await
     }
 
-    /// The last `limit` keys of `span`, in descending order, with their values.
+    /// Returns the last `limit` keys of `span` with their values, in descending order.
     ///
     /// # Errors
     /// As [`Self::scan`].
@@ -236,17 +237,17 @@ impl Snapshot {
         self.scan_any(span, limit, true).await
     }
 
-    /// All keys of `span`, in order, a page at a time: for more than fits into memory.
+    /// Scans all of `span` in key order, one page at a time. Use it for results that do not fit in memory.
     pub fn walk(&self, span: KeyRange) -> RowsWalk {
         RowsWalk::new(self.clone(), Pages::new(span, false))
     }
 
-    /// As [`Self::walk`], in descending order.
+    /// As [`Self::scan_pages`], in descending order.
     pub fn reverse_walk(&self, span: KeyRange) -> RowsWalk {
         RowsWalk::new(self.clone(), Pages::new(span, true))
     }
 
-    /// Either direction, any limit.
+    /// Scans in either direction, without checking `limit`.
     pub(super) async fn scan_any(
         &self,
         span: KeyRange,
@@ -266,8 +267,8 @@ impl Snapshot {
         self.core.call("scan", Effect::Read)
     }
 
-    /// The next page, of at most `limit` rows, which ends where `part` does. It may be empty before the end: a range may
-    /// hold nothing.
+    /// Reads the next page of at most `limit` rows within `part`. A page may be empty before the end of the scan,
+    /// because a range may have no rows.
     pub(super) async fn page(
         &self,
         call: &mut Call,
@@ -321,13 +322,13 @@ fn locked_key(pair: &kvrpcpb::KvPair) -> Option<&Bytes> {
     Some(&pair.error.as_ref()?.locked.as_ref()?.key)
 }
 
-/// True if some of `pairs` are errors, and each of these is a lock.
+/// True if `pairs` contains errors and all of them are locks.
 fn names_locks_only(pairs: &[kvrpcpb::KvPair]) -> bool {
     let mut errors = pairs.iter().filter(|pair| pair.error.is_some()).peekable();
     errors.peek().is_some() && errors.all(|pair| locked_key(pair).is_some())
 }
 
-/// The rows of an answer, or the locks that block it.
+/// Returns the rows of a response, or the locks that block the read.
 fn take_rows(
     error: Option<Box<kvrpcpb::KeyError>>,
     pairs: Vec<kvrpcpb::KvPair>,
@@ -345,12 +346,12 @@ fn take_rows(
     Ok(if locks.is_empty() { Ok(rows) } else { Err(locks) })
 }
 
-/// The plain keys of a range: bounds decoded.
+/// Decodes the bounds of a range to user keys.
 fn plain_span(span: &KeyRange) -> Result<KeyRange, ClientError> {
     Ok(KeyRange { start: plain_bound(&span.start)?, end: plain_bound(&span.end)? })
 }
 
-/// The plain key at a bound; empty stays empty.
+/// Decodes a range bound to a user key. An empty bound stays empty.
 pub(super) fn plain_bound(bound: &Bytes) -> Result<Bytes, ClientError> {
     match bound.is_empty() {
         true => Ok(Bytes::new()),

@@ -30,25 +30,27 @@ use crate::{ClientError, Conflict};
 
 /// Most keys that a transaction may write.
 const TRANSACTION_KEYS_MAX: usize = 1 << 20;
-/// Most bytes of keys and values that a transaction may write. The client holds all of them until it has committed; a
-/// store has only a few requests of them at a time.
+/// Most bytes of keys and values that a transaction may write. The client buffers all of them until the commit; a store
+/// holds only a few requests at a time.
 const TRANSACTION_BYTES_MAX: usize = 256 << 20;
 
-/// A transaction: it reads what was committed before it began and its own writes; committing it fails if
-/// another transaction wrote one of its keys since, and if it is [serializable](Isolation::Serializable) also if
-/// one wrote what it has read. Nothing is visible to others before [`Self::commit`]; dropping it discards it, and
-/// lets go what a [pessimistic](Mode::Pessimistic) one has locked. Clones are handles of the same transaction.
+/// A transaction. It reads the data committed before it began, and its own writes.
+///
+/// Writes are buffered, and invisible to other transactions until [`Self::commit`]. The commit fails if another
+/// transaction has written one of the same keys in the meantime or, for a [serializable](Isolation::Serializable)
+/// transaction, a key that it read. Clones are handles of the same transaction. Dropping the last one discards the
+/// writes and releases any [pessimistic](Mode::Pessimistic) locks.
 #[derive(Clone)]
 pub struct Transaction {
     core: Arc<Core>,
-    /// Its name.
+    /// Identifies the transaction.
     start_ts: Timestamp,
-    /// As of its start, or of when it had locked the keys that it was to hold before anything else.
+    /// At the start timestamp, or at a later one if the transaction locked its keys up front.
     snapshot: Snapshot,
     /// On the clock of the runtime.
     begun: Duration,
     options: TransactionOptions,
-    /// None if it is optimistic, unless it holds keys all the same.
+    /// `None` for an optimistic transaction, unless it locked its keys up front.
     locks: Option<Arc<Locks>>,
     progress: Arc<Counts>,
     state: Arc<Mutex<State>>,
@@ -59,10 +61,10 @@ struct State {
     buffer: Buffer,
     /// Empty unless it is serializable.
     reads: ReadSet,
-    /// What it reads, if it may take longer than garbage collection waits.
+    /// Protects the snapshot from garbage collection if `lives_for` is set.
     kept: Option<KeptVersions>,
     finished: bool,
-    /// The keys that its commit was to write, in order, if that has failed.
+    /// After a failed commit, the keys that it tried to write, in order.
     lost: Vec<Bytes>,
 }
 
@@ -90,40 +92,40 @@ impl Transaction {
         }
     }
 
-    /// Locks `keys`, which are in order, before anything is read; then all reads are as of when it had the last of
-    /// them. So it sees one state of the data, in which these keys are as they will be until it ends.
+    /// Locks the sorted `keys` before any read, and moves the snapshot to a timestamp after the last lock. The
+    /// transaction thus sees one consistent snapshot, in which these keys cannot change until it ends.
     pub(super) async fn holding(mut self, keys: &[Bytes]) -> Result<Self, ClientError> {
         let (core, start_ts, begun) = (self.core.clone(), self.start_ts, self.begun);
         let options = self.options;
         let new = || Locks::new(core, start_ts, begun, options);
         let reads_at = self.locks.get_or_insert_with(new).take_ahead(keys).await?;
-        // Its commit sees to all locks that it finds here, whether or not their keys are written.
+        // The commit releases only locks on buffered keys, so buffer these even if they are never written.
         keys.iter().try_for_each(|key| self.lock(key.clone()))?;
         self.snapshot = Snapshot::new(self.core.clone(), reads_at);
         Ok(self)
     }
 
-    /// Its name in conflicts, and the timestamp that it reads at. Only in a run of [`crate::Client::transact`] that
-    /// began with locks it reads at a later one.
+    /// Returns the start timestamp, which identifies the transaction in errors. It is also the read timestamp, except
+    /// in a [`crate::Client::transact`] attempt that locked its keys first.
     pub fn start_ts(&self) -> Timestamp {
         self.start_ts
     }
 
-    /// Number of keys that it writes so far.
+    /// Returns the number of keys written or locked so far.
     pub fn writes(&self) -> usize {
         self.state.lock().buffer.len()
     }
 
-    /// How far its commit has got. To be asked by another task, on a clone, while [`Self::commit`] is waited for.
+    /// Returns the progress of the commit. Call it on a clone from another task while [`Self::commit`] runs.
     pub fn progress(&self) -> Progress {
         self.progress.read()
     }
 
-    /// The value of a key; `None` if it is absent.
+    /// Returns the value of a key; `None` if it is absent.
     ///
     /// # Errors
-    /// As [`Snapshot::get`]; [`ClientError::Finished`] if the transaction is serializable and over: nothing would
-    /// vouch for the answer.
+    /// As [`Snapshot::get`]; [`ClientError::Finished`] if the transaction is serializable and has ended, because the
+    /// read could no longer be validated.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, ClientError> {
         let key = checked_key(key)?;
         let own = self.state.lock().buffer.get(&key);
@@ -135,22 +137,22 @@ impl Transaction {
         Ok(value)
     }
 
-    /// The value of a key that the transaction is about to write.
+    /// Returns the value of a key that the transaction is about to write.
     ///
-    /// An optimistic transaction reads it as [`Self::get`] does, and its commit fails if another one writes the key
-    /// meanwhile. A pessimistic one waits until nobody else has locked the key, locks it, and reads the newest
-    /// value, which [`Self::get`] returns from then on, too.
+    /// An optimistic transaction reads it like [`Self::get`], and its commit fails if another transaction writes the
+    /// key in the meantime. A pessimistic transaction waits for the key's lock, acquires it, and reads the latest
+    /// value, which [`Self::get`] also returns from then on.
     ///
     /// # Errors
-    /// As [`Self::get`] and [`Self::lock`]. After an error a pessimistic transaction is over, and its locks are let
-    /// go: [`ClientError::Deadlock`] if waiting would not have ended, [`ClientError::Locked`] if it took too long.
+    /// As [`Self::get`] and [`Self::lock`]; [`ClientError::Deadlock`] on a deadlock, and [`ClientError::Locked`] if the
+    /// lock wait timed out. A failed lock request ends a pessimistic transaction and releases its locks.
     pub async fn get_for_update(
         &self,
         key: impl Into<Bytes>,
     ) -> Result<Option<Bytes>, ClientError> {
         let key = checked_key(key)?;
         self.lock(key.clone())?;
-        // An optimistic one may hold keys, too, and still reads nothing that is newer than the rest.
+        // An optimistic transaction may hold locks too, but never reads anything newer than its snapshot.
         let locks = self.locks.as_ref().filter(|_| self.options.mode == Mode::Pessimistic);
         if let Some(locks) = locks.filter(|locks| !locks.holds(&key)) {
             let taken = match Box::pin(locks.take(&key)).await {
@@ -167,8 +169,8 @@ impl Transaction {
         self.get(key).await
     }
 
-    /// Takes in what a locked key holds. What the transaction has written there before may rest on what it had
-    /// read: then nobody else may have written it since.
+    /// Buffers the value of a newly locked key. If the transaction has already written the key, that write may depend
+    /// on an earlier read, so a newer version is a conflict.
     fn hold(&self, locks: &Locks, key: &Bytes, value: Option<Bytes>) -> Result<(), ClientError> {
         let untouched = self.change(|buffer| buffer.hold(key.clone(), value))?;
         match locks.passed_at(key).filter(|_| !untouched) {
@@ -184,8 +186,8 @@ impl Transaction {
         }
     }
 
-    /// Notes what was read, if somebody has to look at it again. Only what the caller gets to see counts, so this
-    /// comes after the read.
+    /// Adds `spans` to the read set of a serializable transaction. Called after the read, because only results that
+    /// reach the caller need validation.
     fn has_read(&self, spans: impl IntoIterator<Item = KeyRange>) -> Result<(), ClientError> {
         if self.options.isolation == Isolation::Snapshot {
             return Ok(());
@@ -198,7 +200,7 @@ impl Transaction {
         Ok(())
     }
 
-    /// The keys of `keys` that exist, with their values, in key order.
+    /// Returns the given keys that exist, with their values, in key order.
     ///
     /// # Errors
     /// As [`Self::get`].
@@ -221,7 +223,7 @@ impl Transaction {
         Ok(rows)
     }
 
-    /// The first `limit` keys of `span`, in order, with their values.
+    /// Returns the first `limit` keys of `span` with their values, in key order.
     ///
     /// # Errors
     /// As [`Self::get`] and [`Snapshot::scan`].
@@ -229,7 +231,7 @@ impl Transaction {
         self.scan_any(span, limit, false).await
     }
 
-    /// The last `limit` keys of `span`, in descending order, with their values.
+    /// Returns the last `limit` keys of `span` with their values, in descending order.
     ///
     /// # Errors
     /// As [`Self::scan`].
@@ -248,7 +250,7 @@ impl Transaction {
         reverse: bool,
     ) -> Result<Vec<KvPair>, ClientError> {
         checked_limit(limit)?;
-        // The writes of now: others made while the snapshot is read are not seen.
+        // Copy the current writes. Those made during the scan are not included.
         let buffer = self.state.lock().buffer.part(&span);
         let asked = limit.saturating_add(buffer.hidden(&span) as u32);
         let rows = self.snapshot.scan_any(span.clone(), asked, reverse).await?;
@@ -256,26 +258,26 @@ impl Transaction {
         Ok(buffer.overlay(&span, rows, limit as usize, reverse))
     }
 
-    /// All keys of `span`, in order, a page at a time: for more than fits into memory. Each page shows what the
-    /// transaction has written by then, so what it writes ahead of the walk is met by it.
+    /// Scans all of `span` in key order, one page at a time. Use it for results that do not fit in memory. Each page
+    /// includes the transaction's writes up to that moment, so the scan sees keys written ahead of its position.
     pub fn walk(&self, span: KeyRange) -> RowsWalk {
         self.snapshot.walk(span).seen_by(self.clone())
     }
 
-    /// As much of `rest` as a page of a walk may cover: however much the transaction has written there, a page has
-    /// to end.
+    /// Returns the prefix of `rest` that one page may cover, so that a page stays bounded however many writes are
+    /// buffered.
     pub(super) fn page_of(&self, rest: &KeyRange) -> KeyRange {
         self.state.lock().buffer.first(rest, SCAN_LIMIT_MAX as usize)
     }
 
-    /// What the transaction reads in `part`, of which its snapshot holds `rows`.
+    /// Applies the buffered writes to `rows`, the snapshot's rows in `part`, and records the read.
     pub(super) fn sees(
         &self,
         part: KeyRange,
         rows: Vec<KvPair>,
     ) -> Result<Vec<KvPair>, ClientError> {
         let mut state = self.state.lock();
-        // Its writes are gone then: the next page would not go with the last one.
+        // The buffer is gone, so this page would be inconsistent with the previous ones.
         if state.finished {
             return Err(ClientError::Finished);
         }
@@ -289,18 +291,17 @@ impl Transaction {
     /// Writes a key.
     ///
     /// # Errors
-    /// [`ClientError::Invalid`] if the key or the value is too large, or the transaction becomes so: with more than
-    /// 1,048,576 keys or 256 MiB it cannot be committed any more. [`ClientError::Finished`] after the end.
+    /// [`ClientError::Invalid`] if the key, the value or the transaction is too large. A transaction with more than
+    /// 1,048,576 keys or 256 MiB can no longer commit. [`ClientError::Finished`] if the transaction has ended.
     pub fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<(), ClientError> {
         let (key, value) = (checked_key(key)?, checked_value(value)?);
         self.change(|buffer| buffer.put(key, value))
     }
 
-    /// Writes a key that must be absent: if it exists, commit fails with
-    /// [`ClientError::AlreadyExists`].
+    /// Writes a key that must be absent. If it exists, the commit fails with [`ClientError::AlreadyExists`].
     ///
     /// # Errors
-    /// As [`Self::put`]; [`ClientError::AlreadyExists`] at once if this transaction has written it.
+    /// As [`Self::put`]; [`ClientError::AlreadyExists`] immediately if this transaction has written the key.
     pub fn insert(
         &self,
         key: impl Into<Bytes>,
@@ -311,7 +312,7 @@ impl Transaction {
         if inserted { Ok(()) } else { Err(ClientError::AlreadyExists { key }) }
     }
 
-    /// Removes a key, present or not.
+    /// Deletes a key. Deleting an absent key succeeds.
     ///
     /// # Errors
     /// As [`Self::put`].
@@ -320,8 +321,8 @@ impl Transaction {
         self.change(|buffer| buffer.delete(key))
     }
 
-    /// Makes commit fail if another transaction writes `key` meanwhile, without writing it: what
-    /// protects a decision that rests on a value read (write skew).
+    /// Makes the commit fail if another transaction writes `key` in the meantime, without writing the key. Use it to
+    /// prevent write skew when a decision depends on a value that was read.
     ///
     /// # Errors
     /// As [`Self::put`].
@@ -340,35 +341,34 @@ impl Transaction {
         Ok(outcome)
     }
 
-    /// Makes all writes visible at once: the timestamp from which they are. A transaction without
-    /// writes commits at its start without asking anybody.
+    /// Commits the transaction atomically. Returns the timestamp from which its writes are visible. A transaction
+    /// without writes sends no request and returns its start timestamp.
     ///
-    /// It takes one round trip if all keys lie in one range, or if they are few; else two more, and so if it is
-    /// serializable and has read what it does not write.
+    /// The commit takes one round trip if the keys are in one range (1PC) or are few (async commit). Otherwise it takes
+    /// two more, as does a serializable transaction that read keys which it did not write.
     ///
-    /// If the keys lie in several ranges, it returns before the last locks are gone. That concerns nobody, unless the
-    /// program ends at once: see [`crate::Client::settled`].
+    /// If the keys span ranges, this returns before the last locks are released. That matters only if the program exits
+    /// immediately: see [`crate::Client::wait_for_cleanup`].
     ///
-    /// # What the timestamp promises
-    /// Whoever begins after this has returned sees the writes, and commits above them. Transactions that were open
-    /// at the same time and wrote different keys may be ordered otherwise than their commits returned: where stores
-    /// decide about a commit, its timestamp is the first that no reader rules out, and is not fetched from anywhere.
-    /// So a third one, open beside both, may see the later one alone. TiDB rules that out with a timestamp
-    /// fetched before the prewrites. That would cost the round trip that is saved here, for an order that not even
-    /// strict serializability promises to transactions that overlap.
+    /// # Ordering
+    /// A transaction that begins after this returns sees the writes and commits at a later timestamp. Concurrent
+    /// transactions that wrote different keys may have commit timestamps in a different order than their commits
+    /// returned: with 1PC and async commit, the stores choose the lowest timestamp that no earlier read rules out. So a
+    /// third transaction, concurrent with both, may see only the later one. TiDB prevents this by fetching a timestamp
+    /// before the prewrites. That would cost the round trip saved here, for an order that even strict serializability
+    /// does not promise to overlapping transactions.
     ///
-    /// # Giving up
-    /// Whoever drops the future before it is ready, as a timeout does, does not stop a commit that has begun to write: it
-    /// goes on in the background, within its own time limits, and succeeds or fails there. So the outcome is unknown, as
-    /// after [`ClientError::Unknown`]. To bound the time and learn the outcome, set
-    /// [`TransactionOptions::commit_timeout`].
+    /// # Cancellation
+    /// Dropping the future, as a timeout does, does not stop a commit that has started to write. It continues in the
+    /// background within its own time limits, so its outcome is unknown, as after [`ClientError::Unknown`]. To bound
+    /// the time and still learn the outcome, set [`TransactionOptions::commit_timeout`].
     ///
     /// # Errors
-    /// [`ClientError::Conflict`], [`ClientError::AlreadyExists`], [`ClientError::Locked`] or
-    /// [`ClientError::Aborted`]: none of the writes took effect, or will.
-    /// [`ClientError::Unknown`]: the outcome could not be learnt. Any other error: no effect.
+    /// [`ClientError::Unknown`] if the outcome could not be determined. After any other error, such as
+    /// [`ClientError::Conflict`], [`ClientError::AlreadyExists`], [`ClientError::Locked`] or [`ClientError::Aborted`],
+    /// none of the writes has taken effect or ever will.
     pub async fn commit(&self) -> Result<Timestamp, ClientError> {
-        // Whoever was told that a write is too much may go on all the same.
+        // The caller may have ignored the error from the write that exceeded the limit.
         let size = checked_size(&self.state.lock().buffer);
         if let Err(error) = size {
             self.rollback();
@@ -406,7 +406,7 @@ impl Transaction {
         match committer {
             Some(committer) => {
                 let work = async move {
-                    // A store refuses the locks of a transaction that is older than what it keeps.
+                    // Hold the safe point during the commit: stores reject prewrites below the GC safe point.
                     let _kept = kept;
                     committer.run().await
                 };
@@ -416,29 +416,29 @@ impl Transaction {
         }
     }
 
-    /// The keys that its commit was to write, in order, if that has failed. None the second time.
+    /// Takes the sorted keys that a failed commit tried to write. Empty on a second call.
     pub(super) fn take_lost(&self) -> Vec<Bytes> {
         std::mem::take(&mut self.state.lock().lost)
     }
 
-    /// What a serializable transaction has read and does not itself keep as it was.
+    /// Returns the reads of a serializable transaction that its own locks do not protect.
     ///
-    /// What it writes or locks needs no second look: the prewrite fails if anybody has committed the key since the
-    /// transaction began, and until its commit record is there nobody else can. So the read stands wherever the commit
-    /// lies. That is why prewrites may decide about a transaction that has read nothing else.
+    /// Keys that it writes or locks need no refresh: the prewrite fails if another transaction has committed the key
+    /// since this one began, and none can do so until this one commits. Those reads are valid at any commit timestamp,
+    /// so a transaction that read nothing else may use 1PC or async commit.
     fn to_refresh(&self, mut reads: ReadSet, mutations: &[Mutation]) -> Vec<ReadSpan> {
         if self.options.isolation == Isolation::Snapshot || self.core.options.without_refresh {
             return Vec::new();
         }
         let mut locked = HashSet::with_capacity(mutations.len());
         for mutation in mutations {
-            // A check is a read, and leaves no lock unless the key was locked before.
+            // An existence check is a read, and leaves no lock unless the key had a pessimistic lock.
             match self.locks.is_some() || mutation.op() != Op::CheckNotExists {
                 true => drop(locked.insert(&mutation.key[..])),
                 false => reads.add(point(mutation.key.clone())),
             }
         }
-        // What was read before it was locked, as of a later time, may have changed in between.
+        // A key that was read and later locked at a newer `for_update_ts` may have changed in between.
         let passed_at = |key: &[u8]| self.locks.as_ref().and_then(|locks| locks.passed_at(key));
         let spans = reads.into_unguarded(|key| locked.contains(key) && passed_at(key).is_none());
         let from = self.snapshot.ts().get();
@@ -446,9 +446,9 @@ impl Transaction {
         spans.into_iter().map(read).collect()
     }
 
-    /// Discards all writes, and lets go what is locked, in the background. Dropping does the same.
+    /// Discards all writes and releases any locks in the background. Dropping the transaction does the same.
     pub fn rollback(&self) {
-        // A transaction that is over has no writes left, and its commit sees to its locks.
+        // A finished transaction has no writes left, and its commit releases its locks.
         if let (Ok(_), Some(locks)) = (self.finish(), &self.locks) {
             drop(locks.release());
         }
@@ -474,12 +474,12 @@ fn checked_size(buffer: &Buffer) -> Result<(), ClientError> {
     Err(ClientError::Invalid { what: "transaction", why })
 }
 
-/// What a scan of `span` tells about if it has asked for `limit` rows and got `rows`.
+/// Returns the part of `span` that a scan has observed, if it requested `limit` rows and got `rows`.
 fn seen(span: &KeyRange, rows: &[KvPair], limit: u32, reverse: bool) -> Option<KeyRange> {
     if rows.len() < limit as usize {
         return Some(span.clone());
     }
-    // Nothing is known of what lies behind the last row, and nothing at all if none was asked for.
+    // The scan observed nothing past its last row, and nothing at all with a limit of zero.
     let (last, _) = rows.last()?;
     Some(match reverse {
         false => KeyRange { start: span.start.clone(), end: successor(last) },

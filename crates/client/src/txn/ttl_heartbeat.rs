@@ -1,4 +1,4 @@
-//! What keeps the locks of a transaction from being taken for those of a dead one: heartbeats on its primary.
+//! TTL heartbeats: a live transaction extends the TTL of its primary lock, so that other clients do not roll it back.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use crate::request::Effect;
 use crate::send::txn_route_key;
 
 impl Core {
-    /// Time between two heartbeats: one may get lost.
+    /// Returns the interval between heartbeats: half the lock TTL, which leaves time for one to be late.
     pub(super) fn heartbeat_period(&self) -> Duration {
         self.options.lock_ttl / 2
     }
 
-    /// Milliseconds after its start timestamp at which locks expire that a transaction takes or prolongs now.
-    /// `begun`: on the clock of the runtime.
+    /// Returns the TTL for a lock that is written or extended now, in milliseconds from the start timestamp. `begun` is
+    /// the transaction's start on the runtime's clock.
     pub(super) fn lock_ttl_ms(&self, begun: Duration) -> u64 {
         if strikes(Quirk::BriefLocks) {
             return 1;
@@ -28,7 +28,7 @@ impl Core {
         (elapsed + self.options.lock_ttl).as_millis() as u64
     }
 
-    /// Prolongs the life of a transaction. If that fails, the next heartbeat may still come in time.
+    /// Extends the TTL of the primary lock. A failure is only logged: the next heartbeat may still arrive in time.
     pub(super) async fn heartbeat(&self, start_ts: Timestamp, begun: Duration, primary: &Bytes) {
         let request = TxnHeartBeatRequest {
             primary_lock: primary.clone(),

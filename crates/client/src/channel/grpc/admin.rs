@@ -1,4 +1,4 @@
-//! One node's administration service over gRPC.
+//! One node's admin service over gRPC.
 
 use async_trait::async_trait;
 use cribwork_proto::cribwork::admin;

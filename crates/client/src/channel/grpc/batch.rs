@@ -1,9 +1,9 @@
-//! The batch stream of one store: all point operations of a client share it.
+//! The batch stream of one store, shared by all point operations of a client.
 //!
-//! Requests queue in a bounded channel. The stream that gRPC reads them from gathers: it takes the
-//! first, lets every task that is ready run once, and sends whatever has queued by then in one
-//! message. So a lone request leaves at once and a busy client sends few messages. Only commits that nobody
-//! waits for stay for a moment, to leave with the next request. Answers come in any order and are matched by id.
+//! Requests wait in a bounded queue. [`Batcher`] takes the first one, yields once so that other ready tasks can add
+//! theirs, and sends everything queued by then as one message. A lone request is therefore not delayed, and a busy
+//! client sends few messages. Only background commits linger briefly, to share a message with the next request.
+//! Responses arrive in any order and are matched by id.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -26,14 +26,14 @@ use crate::channel::{Answer, ChannelError, Command};
 
 /// Most requests in one message.
 const BATCH_MAX: usize = 256;
-/// A message is sent when it has reached this size, bytes. The last request may exceed it, which
-/// stays below what a node decodes.
+/// A message is sent once it reaches this size in bytes. The last request may exceed it, but the message stays below a
+/// node's decoding limit.
 const BATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// How long commits that nobody waits for stay for other requests to leave with.
+/// How long background commits wait to share a message with another request.
 const PATIENCE: Duration = Duration::from_millis(3);
-/// Requests that may wait to be gathered.
+/// Most requests waiting to be batched.
 const QUEUE_MAX: usize = 1024;
-/// Requests without an answer; more are refused.
+/// Most requests awaiting a response. Further ones are rejected.
 const PENDING_MAX: usize = 16 * 1024;
 
 struct Waiter {
@@ -45,19 +45,19 @@ struct Waiter {
 struct Pending {
     waiters: HashMap<u64, Waiter>,
     last_id: u64,
-    /// Why the stream is over.
+    /// Why the stream was closed.
     closed: Option<String>,
 }
 
 type Shared = Arc<Mutex<Pending>>;
 
-/// Handle of one stream. The stream ends with its handles.
+/// Handle of one stream. Dropping it ends the stream.
 pub(super) struct BatchStream {
     queue: mpsc::Sender<(u64, Command)>,
     pending: Shared,
 }
 
-/// Removes a request whose caller has gone away, sent or not.
+/// Removes the pending request when its caller is dropped, whether or not it was sent.
 struct Forget<'a> {
     pending: &'a Shared,
     id: u64,
@@ -70,7 +70,7 @@ impl Drop for Forget<'_> {
 }
 
 impl BatchStream {
-    /// A stream and the messages that it wants sent.
+    /// Returns the handle and the stream of messages to send.
     pub(super) fn new(runtime: Arc<dyn Runtime>) -> (Self, Gather) {
         let (queue, commands) = mpsc::channel(QUEUE_MAX);
         let pending = Shared::default();
@@ -116,11 +116,11 @@ impl BatchStream {
         }
         answer
             .await
-            .unwrap_or_else(|_| Err(ChannelError::Unknown("the runtime has ended".to_owned())))
+            .unwrap_or_else(|_| Err(ChannelError::Unknown("the runtime has shut down".to_owned())))
     }
 }
 
-/// Hands answers to their callers.
+/// Delivers responses to their callers.
 pub(super) struct Receiver {
     pending: Shared,
 }
@@ -134,13 +134,13 @@ impl Receiver {
             {
                 let answer = response
                     .cmd
-                    .ok_or_else(|| ChannelError::refused("the store does not know this command"));
+                    .ok_or_else(|| ChannelError::refused("the store does not support this command"));
                 let _ = waiter.answer.send(answer);
             }
         }
     }
 
-    /// Fails every request: those that were not sent certainly had no effect.
+    /// Closes the stream and fails every pending request. Unsent requests are known to have had no effect.
     pub(super) fn close(&self, why: &str) {
         let waiters = {
             let mut pending = self.pending.lock();
@@ -157,21 +157,21 @@ impl Receiver {
     }
 }
 
-/// The messages to send.
+/// The stream of messages to send.
 pub(super) struct Gather {
     commands: mpsc::Receiver<(u64, Command)>,
     pending: Shared,
     batch: BatchCommandsRequest,
     bytes: usize,
     yielded: bool,
-    /// Somebody waits for an answer to what is in the batch.
+    /// True if a caller is waiting for a request in the batch.
     hurried: bool,
-    /// Ends when a batch that nobody waits for leaves all the same.
+    /// Fires when a batch of only background commits must be sent.
     patience: Option<BoxFuture<()>>,
     runtime: Arc<dyn Runtime>,
 }
 
-/// True for a commit of a transaction whose caller knows already that it is committed.
+/// True for a background commit: its transaction has already been reported as committed.
 fn may_stay(command: &Command) -> bool {
     let Command::Commit(request) = command else { return false };
     request.context.as_ref().is_some_and(|context| context.priority() == CommandPri::Low)
@@ -190,7 +190,7 @@ impl Gather {
         self.batch.request_ids.push(id);
     }
 
-    /// The batch, without requests whose callers have gone; from here on they count as sent.
+    /// Takes the batch, drops the requests whose callers are gone, and marks the rest as sent.
     fn take(&mut self) -> Option<BatchCommandsRequest> {
         self.bytes = 0;
         self.yielded = false;

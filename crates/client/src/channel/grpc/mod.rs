@@ -1,4 +1,9 @@
-//! Channels over gRPC.
+//! The gRPC implementation of the channel traits.
+//!
+//! * `store`, `batch`: unary calls to a store, and its batch stream.
+//! * `pd`: the placement driver, with failover between nodes.
+//! * `admin`: one node's admin service.
+//! * `probe`: finds out what runs at an endpoint.
 
 mod admin;
 mod batch;
@@ -17,21 +22,20 @@ use tonic::{Code, Status};
 use crate::Probed;
 use crate::channel::{AdminChannel, ChannelError, Connector, PdChannel, StoreChannel};
 
-/// Tells a node that this client reads errors inside answers, which TiKV's clients overlook or misread.
+/// Tells a node that this client handles errors embedded in responses, which TiKV's clients ignore or misread.
 const USER_AGENT: &str = concat!("cribwork-client/", env!("CARGO_PKG_VERSION"));
-/// Largest answer that is decoded, bytes. Above the largest request: an answer on the batch stream
-/// may carry several.
+/// Largest response that is decoded, in bytes. It exceeds the largest request because one message on the batch stream
+/// may carry several responses.
 const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Pings while calls are under way; without an answer for as long again the connection is dropped,
-/// so that a machine that has vanished is noticed.
+/// HTTP/2 ping interval while calls are in flight, and the ping timeout. Detects a machine that has disappeared.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// HTTP/2 windows, bytes: a full batch must not wait for a window update.
 const STREAM_WINDOW: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 32 * 1024 * 1024;
 
-/// Opens connections for a [`GrpcConnector`]: TCP by default, something else in a simulator.
+/// Opens connections for a [`GrpcConnector`]. The default uses TCP; the simulator supplies its own network.
 pub trait Dial: Send + Sync + 'static {
-    /// One connection to `endpoint`, which carries the connector's settings.
+    /// Opens one connection to `endpoint`, which carries the connector's settings.
     fn dial(&self, endpoint: Endpoint) -> BoxFuture<Result<Channel, tonic::transport::Error>>;
 }
 
@@ -53,8 +57,8 @@ pub struct GrpcConnector {
 }
 
 impl GrpcConnector {
-    /// `connect_timeout` bounds opening one connection, `attempt_timeout` one request to the
-    /// placement service before another node is asked.
+    /// Creates a connector. `connect_timeout` bounds opening one connection. `attempt_timeout` bounds one request to
+    /// the placement driver before another node is tried.
     pub fn new(
         runtime: Arc<dyn Runtime>,
         connect_timeout: Duration,
@@ -63,7 +67,7 @@ impl GrpcConnector {
         Self { runtime, dial: Arc::new(TcpDial), connect_timeout, attempt_timeout }
     }
 
-    /// The same over connections of another kind.
+    /// Uses `dial` instead of TCP to open connections.
     pub fn with_dial(self, dial: Arc<dyn Dial>) -> Self {
         Self { dial, ..self }
     }
@@ -114,7 +118,7 @@ impl Connector for GrpcConnector {
     }
 }
 
-/// An error with its causes: tonic hides "connection refused" in a source.
+/// Formats an error with its sources: tonic hides "connection refused" in a source.
 fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -125,7 +129,8 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// What a failed call means. A node that refuses says so in metadata; some codes mean it without.
+/// Classifies a failed call. It is a rejection if the node put an error code in the metadata, or if the gRPC code
+/// implies one. Otherwise the outcome is unknown.
 fn channel_error(status: Status) -> ChannelError {
     let metadata = |name: &str| {
         let value = status.metadata().get(name).and_then(|value| value.to_str().ok());

@@ -1,5 +1,5 @@
-//! The placement service over gRPC. Any node answers, and forwards to the leader; asking the leader
-//! itself saves that hop. A node that fails is left for the next one.
+//! The placement driver over gRPC. Any node accepts requests and forwards them to the placement leader; connecting to
+//! the leader saves that hop. When a node fails, the client moves to the next one.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -24,19 +24,19 @@ use crate::channel::{ChannelError, Members, PdChannel, Placed, StoreAddress};
 use crate::endpoints::Survey;
 use crate::silence::unless_silent;
 
-/// Timestamp requests under way on one stream: the client's batcher sends one at a time.
+/// Most timestamp requests in flight on one stream. The client's batcher sends one at a time.
 const TSO_QUEUE_MAX: usize = 4;
-/// How long a client that has found some node tries to reach the leader itself.
+/// How long the client tries to reach the leader after it has reached another node.
 const LEADER_HOP: Duration = Duration::from_millis(600);
 
 type Client = PdClient<Channel>;
 
-/// One node that answers.
+/// A connection to one responsive node.
 struct Link {
     address: String,
     client: Client,
-    /// Taken out for the time of a request, so that a request that is given up in between leaves no
-    /// stream that is one answer behind.
+    /// Taken out for the duration of a request, so that a cancelled request does not leave a stream with an unread
+    /// response.
     tso: Mutex<Option<TsoStream>>,
 }
 
@@ -47,15 +47,15 @@ struct TsoStream {
 
 pub(super) struct GrpcPd {
     connector: GrpcConnector,
-    /// What the user named.
+    /// The endpoints from the client options.
     endpoints: Vec<String>,
     cluster: ClusterId,
-    /// Every address heard of.
+    /// The member addresses from the last `GetMembers` response.
     members: RwLock<Vec<String>>,
     link: RwLock<Option<Arc<Link>>>,
-    /// The node of the link that failed last: the next search begins with others.
+    /// The node that failed last. The next search tries it last.
     failed: RwLock<Option<String>>,
-    /// Held while a link is sought.
+    /// Held while searching for a node.
     seeking: Mutex<()>,
 }
 
@@ -111,7 +111,7 @@ impl GrpcPd {
         Ok((Arc::new(Link { address, client, tso: Mutex::default() }), members))
     }
 
-    /// Finds a node that answers, at best the leader. Begins with those that answered in `survey`.
+    /// Finds a responsive node, preferably the leader. Starts with the members that `survey` found.
     async fn seek(&self, survey: &Survey) -> Result<(Arc<Link>, Members), ChannelError> {
         let mut addresses = self.endpoints.clone();
         for member in self.members.read().iter() {
@@ -119,7 +119,7 @@ impl GrpcPd {
                 addresses.push(member.clone());
             }
         }
-        // Not all clients at the same node.
+        // A random start spreads clients over the nodes.
         let start = self.connector.runtime.random_u64() as usize % addresses.len().max(1);
         addresses.rotate_left(start);
         let failed = self.failed.write().take();
@@ -133,7 +133,8 @@ impl GrpcPd {
                     let Some(leader) = leader else {
                         return Ok(found);
                     };
-                    // One that has just fallen silent is named for a while, and this node forwards.
+                    // A leader that has just failed is still reported for a while. Fall back to this node, which
+                    // forwards.
                     let hop = self.connector.runtime.timeout(LEADER_HOP, self.try_node(&leader));
                     return Ok(hop.await.ok().and_then(Result::ok).unwrap_or(found));
                 }
@@ -164,7 +165,7 @@ impl GrpcPd {
         }
     }
 
-    /// Runs one request, bounded in time; a link that fails or falls silent is dropped.
+    /// Runs one request with a timeout. Drops the link if it fails or stops responding.
     async fn on_link<T, F>(
         &self,
         run: impl FnOnce(Arc<Link>) -> F + Send,
@@ -175,7 +176,7 @@ impl GrpcPd {
     {
         let link = self.link().await?;
         let limit = self.connector.attempt_timeout;
-        // Any node says at once who the members are, whatever it has to ask others for.
+        // Any node serves `GetMembers` locally, so this probe does not depend on other nodes.
         let probe = || {
             let mut client = link.client.clone();
             async move {
@@ -183,7 +184,7 @@ impl GrpcPd {
                 members.map(drop).map_err(channel_error)
             }
         };
-        let who = || format!("placement at {}", link.address);
+        let who = || format!("the placement driver at {}", link.address);
         let runtime = &*self.connector.runtime;
         let outcome = unless_silent(runtime, who, limit, run(link.clone()), probe).await;
         if matches!(outcome, Err(ChannelError::Unsent(_) | ChannelError::Unknown(_))) {
@@ -206,7 +207,7 @@ impl GrpcPd {
 }
 
 impl Link {
-    /// Opens a stream that begins with `request`: some servers say nothing before they have got one.
+    /// Opens a stream with `request` already queued: some servers send no headers before the first request.
     async fn open_tso(&self, request: pdpb::TsoRequest) -> Result<TsoStream, ChannelError> {
         let (requests, queue) = mpsc::channel(TSO_QUEUE_MAX);
         let full = |_| ChannelError::Unsent("the timestamp stream is full".to_owned());
@@ -232,14 +233,14 @@ impl Link {
         let last = answer.timestamp.ok_or_else(|| missing("timestamp"))?;
         let last = Timestamp::try_from(last).map_err(unconvertible)?;
         if answer.count != count || last.logical() + 1 < u64::from(count) {
-            return Err(ChannelError::Unknown("a wrong number of timestamps".to_owned()));
+            return Err(ChannelError::Unknown("the response has the wrong number of timestamps".to_owned()));
         }
         *slot = Some(stream);
         Ok(last)
     }
 }
 
-/// The cluster id of an answer that is no error.
+/// Returns the cluster id from a response header, or the error in it.
 fn checked(header: Option<pdpb::ResponseHeader>) -> Result<ClusterId, ChannelError> {
     let header = header.ok_or_else(|| missing("header"))?;
     match header.error {
@@ -247,7 +248,7 @@ fn checked(header: Option<pdpb::ResponseHeader>) -> Result<ClusterId, ChannelErr
         Some(error) => Err(ChannelError::Refused {
             code: String::new(),
             hint: String::new(),
-            // No leader yet, or not everything in the service is known yet.
+            // There is no leader yet, or the leader's state is still incomplete.
             retryable: true,
             message: error.message,
         }),
@@ -255,7 +256,7 @@ fn checked(header: Option<pdpb::ResponseHeader>) -> Result<ClusterId, ChannelErr
 }
 
 fn missing(what: &str) -> ChannelError {
-    ChannelError::Unknown(format!("placement's answer has no {what}"))
+    ChannelError::Unknown(format!("the placement driver's response has no {what}"))
 }
 
 fn unconvertible(error: ConvertError) -> ChannelError {

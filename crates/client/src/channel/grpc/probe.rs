@@ -1,4 +1,4 @@
-//! Finds out what runs at one endpoint, with requests that a node answers without asking its peers.
+//! Finds out what runs at one endpoint, using requests that a node serves without contacting its peers.
 
 use std::error::Error;
 
@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 use super::GrpcConnector;
 use crate::Probed;
 
-/// With this metadata an uninitialised node says that its join list names no other node.
+/// An uninitialised node sets this metadata if its join list names no other node.
 const STANDALONE_METADATA: &str = "cribwork-standalone";
 
 pub(super) async fn probe(connector: &GrpcConnector, address: &str) -> Probed {
@@ -45,7 +45,7 @@ pub(super) async fn probe(connector: &GrpcConnector, address: &str) -> Probed {
         }
         // A status has a source only if the connection failed.
         None if status.source().is_some() => {
-            Probed::Foreign("it does not answer in gRPC".to_owned())
+            Probed::Foreign("it does not speak gRPC".to_owned())
         }
         None => Probed::Inconclusive,
     }

@@ -1,4 +1,4 @@
-//! A store over gRPC: one batch stream, opened when it is first needed, and unary calls.
+//! A store over gRPC: one lazily opened batch stream, and unary calls.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::channel::{Answer, ChannelError, Command, StoreChannel, UnaryAnswer, U
 
 pub(super) struct GrpcStore {
     client: TikvClient<Channel>,
-    /// Over the same connection.
+    /// Shares the connection of `client`.
     txn: TxnClient<Channel>,
     runtime: Arc<dyn Runtime>,
     stream: RwLock<Option<Arc<BatchStream>>>,
@@ -43,8 +43,8 @@ impl GrpcStore {
     }
 }
 
-/// Lives as long as the stream. Some servers answer nothing before they have got a request, so
-/// nobody waits for the stream to be open.
+/// Drives the stream until it ends. Callers do not wait for the stream to open, because some servers send no headers
+/// before the first request.
 async fn run(mut client: TikvClient<Channel>, gather: Gather, receiver: Receiver) {
     let mut answers = match client.batch_commands(gather).await {
         Ok(answers) => answers.into_inner(),

@@ -1,4 +1,4 @@
-//! Locks that are asked for twice, as by two handles of one transaction.
+//! Tests of a lock that is requested twice, as by two handles of one transaction.
 
 use super::*;
 use crate::testing::{Cluster, bytes};

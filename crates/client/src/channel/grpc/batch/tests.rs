@@ -1,4 +1,4 @@
-//! The stream without a network: messages are read from the gatherer and answered by hand.
+//! Tests of the batch stream without a network: each test reads the batcher's messages and delivers responses itself.
 
 use bytes::Bytes;
 use cribwork_proto::kvrpcpb;
@@ -113,7 +113,7 @@ async fn a_commit_that_nobody_waits_for_leaves_with_the_next_request() {
     };
     let mut first = Box::pin(stream.call(commit(CommandPri::Low)));
     assert!(first.as_mut().now_or_never().is_none());
-    assert!(gather.next().now_or_never().is_none(), "it stays");
+    assert!(gather.next().now_or_never().is_none(), "the commit lingers");
     let mut second = Box::pin(stream.call(get("a")));
     assert!(second.as_mut().now_or_never().is_none());
     assert_eq!(gather.next().await.unwrap().request_ids, [1, 2], "in the order of the calls");
