@@ -9,11 +9,11 @@ use cribwork_proto::cribwork::admin;
 use cribwork_types::{RangeId, Runtime, RuntimeExt, StoreId};
 use parking_lot::Mutex;
 
-use crate::backoff::Backoff;
+use crate::channel::endpoints::Survey;
 use crate::channel::{AdminChannel, ChannelError, Connector};
-use crate::endpoints::Survey;
-use crate::raw::checked_key;
-use crate::request::Effect;
+use crate::routing::backoff::Backoff;
+use crate::routing::request::Effect;
+use crate::validate::checked_key;
 use crate::{ClientError, ClientOptions, GrpcConnector, Probed};
 
 /// Ranges in one page.
@@ -81,7 +81,7 @@ impl AdminClient {
     /// [`ClientError`]; nothing was written unless it is [`ClientError::Unknown`].
     pub async fn init(&self, ranges: u32) -> Result<admin::InitResponse, ClientError> {
         let request = admin::InitRequest { ranges };
-        self.ask(INIT, Effect::Once, |node| async move { node.init(request).await }).await
+        self.call(INIT, Effect::Once, |node| async move { node.init(request).await }).await
     }
 
     /// Returns a summary of the cluster.
@@ -89,7 +89,7 @@ impl AdminClient {
     /// # Errors
     /// [`ClientError`].
     pub async fn status(&self) -> Result<admin::StatusResponse, ClientError> {
-        self.ask("status", Effect::Read, |node| async move { node.status().await }).await
+        self.call("status", Effect::Read, |node| async move { node.status().await }).await
     }
 
     /// Lists all nodes.
@@ -97,8 +97,8 @@ impl AdminClient {
     /// # Errors
     /// [`ClientError`].
     pub async fn nodes(&self) -> Result<Vec<admin::NodeInfo>, ClientError> {
-        let answer = self.ask("nodes", Effect::Read, |node| async move { node.nodes().await });
-        Ok(answer.await?.nodes)
+        let response = self.call("nodes", Effect::Read, |node| async move { node.nodes().await });
+        Ok(response.await?.nodes)
     }
 
     /// Lists all ranges in key order. They are fetched in pages, so concurrent splits may or may not appear.
@@ -110,7 +110,7 @@ impl AdminClient {
         loop {
             let request = admin::RangesRequest { start_key: start_key.clone(), limit: PAGE };
             let page = self
-                .ask("ranges", Effect::Read, move |node| {
+                .call("ranges", Effect::Read, move |node| {
                     let request = request.clone();
                     async move { node.ranges(request).await }
                 })
@@ -130,9 +130,9 @@ impl AdminClient {
     /// # Errors
     /// [`ClientError`].
     pub async fn range(&self, id: RangeId) -> Result<Option<admin::RangeInfo>, ClientError> {
-        let answer =
-            self.ask("range", Effect::Read, move |node| async move { node.range(id).await });
-        Ok(answer.await?.range)
+        let response =
+            self.call("range", Effect::Read, move |node| async move { node.range(id).await });
+        Ok(response.await?.range)
     }
 
     /// Returns the range that contains `key`: a raw key as it is, a transactional key
@@ -142,7 +142,7 @@ impl AdminClient {
     /// [`ClientError`].
     pub async fn range_of(&self, key: Bytes) -> Result<Option<admin::RangeInfo>, ClientError> {
         let request = admin::RangesRequest { start_key: key.clone(), limit: 1 };
-        let page = self.ask("ranges", Effect::Read, move |node| {
+        let page = self.call("ranges", Effect::Read, move |node| {
             let request = request.clone();
             async move { node.ranges(request).await }
         });
@@ -158,7 +158,7 @@ impl AdminClient {
     /// [`ClientError`].
     pub async fn split(&self, key: impl Into<Bytes>) -> Result<admin::SplitResponse, ClientError> {
         let request = admin::SplitRequest { key: checked_key(key)? };
-        self.ask("split", Effect::Once, move |node| {
+        self.call("split", Effect::Once, move |node| {
             let request = request.clone();
             async move { node.split(request).await }
         })
@@ -170,7 +170,7 @@ impl AdminClient {
     /// # Errors
     /// [`ClientError`].
     pub async fn transfer_leader(&self, range: RangeId, to: StoreId) -> Result<(), ClientError> {
-        self.ask("transfer leader", Effect::Idempotent, move |node| async move {
+        self.call("transfer leader", Effect::Idempotent, move |node| async move {
             node.transfer_leader(range, to).await
         })
         .await
@@ -193,7 +193,7 @@ impl AdminClient {
             to_store: to.get(),
             watch,
         };
-        self.ask(
+        self.call(
             "move replica",
             if watch { Effect::Read } else { Effect::Idempotent },
             move |node| async move { node.move_replica(request).await },
@@ -215,7 +215,7 @@ impl AdminClient {
         let request = admin::MergeRequest { range: range.get(), watched };
         // A repeated request would merge the next neighbour too.
         let effect = if watched != 0 { Effect::Read } else { Effect::Once };
-        self.ask("merge", effect, move |node| async move { node.merge(request).await }).await
+        self.call("merge", effect, move |node| async move { node.merge(request).await }).await
     }
 
     /// Starts spreading `ranges` (all ranges if empty) over the stores. With `watch`, only reports the progress.
@@ -230,7 +230,7 @@ impl AdminClient {
         let ranges = ranges.iter().copied().map(RangeId::get).collect();
         let request = admin::ScatterRequest { ranges, watch };
         let effect = if watch { Effect::Read } else { Effect::Idempotent };
-        self.ask("scatter", effect, move |node| {
+        self.call("scatter", effect, move |node| {
             let request = request.clone();
             async move { node.scatter(request).await }
         })
@@ -245,7 +245,7 @@ impl AdminClient {
         &self,
         id: RangeId,
     ) -> Result<admin::VerifyRangeResponse, ClientError> {
-        self.ask(
+        self.call(
             "verify",
             Effect::Idempotent,
             move |node| async move { node.verify_range(id).await },
@@ -259,7 +259,7 @@ impl AdminClient {
     /// [`ClientError`].
     pub async fn drain(&self, store: StoreId, undo: bool) -> Result<admin::Progress, ClientError> {
         let request = admin::DrainRequest { store: store.get(), undo };
-        self.ask("drain", Effect::Idempotent, move |node| async move { node.drain(request).await })
+        self.call("drain", Effect::Idempotent, move |node| async move { node.drain(request).await })
             .await
     }
 
@@ -269,7 +269,7 @@ impl AdminClient {
     /// [`ClientError`].
     pub async fn decommission(&self, store: StoreId) -> Result<admin::Progress, ClientError> {
         let request = admin::DecommissionRequest { store: store.get() };
-        self.ask("decommission", Effect::Idempotent, move |node| async move {
+        self.call("decommission", Effect::Idempotent, move |node| async move {
             node.decommission(request).await
         })
         .await
@@ -284,7 +284,7 @@ impl AdminClient {
         subject: admin::explain_request::Subject,
     ) -> Result<admin::ExplainResponse, ClientError> {
         let request = admin::ExplainRequest { subject: Some(subject) };
-        self.ask("explain", Effect::Read, move |node| async move { node.explain(request).await })
+        self.call("explain", Effect::Read, move |node| async move { node.explain(request).await })
             .await
     }
 
@@ -299,19 +299,19 @@ impl AdminClient {
     ) -> Result<Vec<admin::Setting>, ClientError> {
         let effect = if value.is_some() { Effect::Idempotent } else { Effect::Read };
         let request = admin::ConfigRequest { key: key.to_owned(), value: value.map(str::to_owned) };
-        let answer = self.ask("config", effect, move |node| {
+        let response = self.call("config", effect, move |node| {
             let request = request.clone();
             async move { node.config(request).await }
         });
-        Ok(answer.await?.settings)
+        Ok(response.await?.settings)
     }
 
     /// Tries the endpoints in turn, with backoff between rounds, until one responds or the call times out.
-    async fn ask<T, F>(
+    async fn call<T, F>(
         &self,
         what: &'static str,
         effect: Effect,
-        ask: impl Fn(Arc<dyn AdminChannel>) -> F,
+        call: impl Fn(Arc<dyn AdminChannel>) -> F,
     ) -> Result<T, ClientError>
     where
         F: Future<Output = Result<T, ChannelError>> + Send,
@@ -331,8 +331,8 @@ impl AdminClient {
                 if self.runtime.now() >= deadline {
                     break;
                 }
-                let error = match self.ask_one(endpoint, deadline, &ask).await {
-                    Ok(answer) => return Ok(answer),
+                let error = match self.call_one(endpoint, deadline, &call).await {
+                    Ok(response) => return Ok(response),
                     Err(error) => error,
                 };
                 why = format!("{endpoint}: {error}");
@@ -416,11 +416,11 @@ impl AdminClient {
         Ok(())
     }
 
-    async fn ask_one<T, F>(
+    async fn call_one<T, F>(
         &self,
         endpoint: &str,
         deadline: Duration,
-        ask: impl Fn(Arc<dyn AdminChannel>) -> F,
+        call: impl Fn(Arc<dyn AdminChannel>) -> F,
     ) -> Result<T, ChannelError>
     where
         F: Future<Output = Result<T, ChannelError>> + Send,
@@ -439,7 +439,7 @@ impl AdminClient {
             Err(timed_out) => return Err(ChannelError::Unsent(timed_out.to_string())),
         };
         self.runtime
-            .timeout(left(), ask(node))
+            .timeout(left(), call(node))
             .await
             .unwrap_or_else(|timed_out| Err(ChannelError::Unknown(timed_out.to_string())))
     }

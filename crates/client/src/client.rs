@@ -9,14 +9,16 @@ use cribwork_proto::kvrpcpb;
 use cribwork_types::limits::SPLIT_KEYS_MAX;
 use cribwork_types::{ClusterId, KeyRange, RangeDescriptor, Runtime, RuntimeExt, Timestamp};
 
-use crate::channel::{ChannelError, Connector, Placed, StoreAddress, UnaryAnswer, UnaryRequest};
-use crate::core::Core;
-use crate::raw::checked_key;
-use crate::request::Effect;
-use crate::send::{TxnKey, txn_route_key};
+use crate::channel::{
+    ChannelError, Connector, RangeLocation, StoreAddress, UnaryRequest, UnaryResponse,
+};
+use crate::routing::core::Core;
+use crate::routing::request::Effect;
+use crate::routing::send::{TxnKey, txn_route_key};
+use crate::validate::checked_key;
 use crate::{
-    AdminClient, ClientError, ClientOptions, GrpcConnector, KeptVersions, RawClient, Snapshot,
-    TracesWalk, Transaction, TransactionOptions,
+    AdminClient, ClientError, ClientOptions, GrpcConnector, RawClient, ServiceSafePoint, Snapshot,
+    Transaction, TransactionOptions, TxnRecordScan,
 };
 
 /// A client of one cluster. Cheap to clone; all clones share routes, connections and timestamps.
@@ -123,8 +125,8 @@ impl Client {
     /// Call this before the program exits. Otherwise other clients may have to wait until the locks expire
     /// ([`ClientOptions::lock_ttl`]). It does not wait for open transactions, but does wait for those that finish in
     /// the meantime, so stop starting transactions first.
-    pub async fn settled(&self) {
-        self.core.settled().await;
+    pub async fn wait_for_cleanup(&self) {
+        self.core.wait_for_cleanup().await;
     }
 
     /// Returns a read-only snapshot at `ts`. `ts` must not exceed the latest allocated timestamp: the snapshot would
@@ -144,15 +146,15 @@ impl Client {
         &self,
         ts: Timestamp,
         at_most: Duration,
-    ) -> Result<KeptVersions, ClientError> {
-        KeptVersions::new(&self.core, ts, at_most).await
+    ) -> Result<ServiceSafePoint, ClientError> {
+        ServiceSafePoint::new(&self.core, ts, at_most).await
     }
 
     /// Scans the user keys in `keys` for the locks and the commit and rollback records of the transaction that started
     /// at `start_ts`. This reads the whole span, part of a range at a time. The servers must support
     /// `cribwork.txn.Txn/Traces`.
-    pub fn traces(&self, start_ts: Timestamp, keys: &KeyRange) -> TracesWalk {
-        TracesWalk::new(self.core.clone(), start_ts, keys)
+    pub fn txn_records(&self, start_ts: Timestamp, keys: &KeyRange) -> TxnRecordScan {
+        TxnRecordScan::new(self.core.clone(), start_ts, keys)
     }
 
     /// Returns the cluster id.
@@ -161,7 +163,7 @@ impl Client {
     /// [`ClientError`].
     pub async fn cluster_id(&self) -> Result<ClusterId, ClientError> {
         let mut call = self.core.call("cluster id", Effect::Read);
-        let ask = self.core.ask_pd(&mut call, |pd| async move { pd.members().await });
+        let ask = self.core.call_pd(&mut call, |pd| async move { pd.members().await });
         Ok(ask.await?.cluster)
     }
 
@@ -169,10 +171,14 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError`].
-    pub async fn ranges(&self, span: KeyRange, limit: u32) -> Result<Vec<Placed>, ClientError> {
+    pub async fn ranges(
+        &self,
+        span: KeyRange,
+        limit: u32,
+    ) -> Result<Vec<RangeLocation>, ClientError> {
         let mut call = self.core.call("ranges", Effect::Read);
         self.core
-            .ask_pd(&mut call, move |pd| {
+            .call_pd(&mut call, move |pd| {
                 let span = span.clone();
                 async move { pd.scan_regions(span, limit).await }
             })
@@ -196,21 +202,21 @@ impl Client {
         while !keys.is_empty() {
             // The remaining keys may fall into ranges that these splits create, so they are sent afterwards.
             let next = keys[..keys.len().min(SPLIT_KEYS_MAX)].to_vec();
-            let answers = self
+            let responses = self
                 .core
                 .send_grouped(&mut call, next, |group| kvrpcpb::SplitRegionRequest {
                     split_keys: group.iter().map(|key| key.0.clone()).collect(),
                     ..Default::default()
                 })
                 .await?;
-            for (_, answer) in answers {
-                if let Some(error) = answer.errors.first() {
+            for (_, response) in responses {
+                if let Some(error) = response.errors.first() {
                     return Err(ClientError::server(format!("{error:?}")));
                 }
-                for region in answer.regions {
+                for region in response.regions {
                     let range = RangeDescriptor::try_from(region)
                         .map_err(|error| wrong(error.to_string()))?;
-                    self.core.learn(Placed { range: range.clone(), leader: None });
+                    self.core.cache_route(RangeLocation { range: range.clone(), leader: None });
                     ranges.insert(range.id, range);
                 }
             }
@@ -236,7 +242,7 @@ impl Client {
     pub async fn unsafe_destroy_range(&self, span: KeyRange) -> Result<(), ClientError> {
         let mut call = self.core.call("destroy range", Effect::Idempotent);
         let stores =
-            self.core.ask_pd(&mut call, |pd| async move { pd.get_all_stores().await }).await?;
+            self.core.call_pd(&mut call, |pd| async move { pd.get_all_stores().await }).await?;
         let outcomes = stores.into_iter().map(|store| self.destroy_at(store, &span));
         futures::future::try_join_all(outcomes).await.map(|_| ())
     }
@@ -253,13 +259,13 @@ impl Client {
             };
             channel.unary(UnaryRequest::UnsafeDestroyRange(request)).await
         };
-        let answer = core.runtime.timeout(core.before_deadline(core.options.timeout), work).await;
-        let answer = answer.unwrap_or_else(|timed_out| {
+        let response = core.runtime.timeout(core.before_deadline(core.options.timeout), work).await;
+        let response = response.unwrap_or_else(|timed_out| {
             Err(ChannelError::Unknown(format!("store {}: {timed_out}", store.id)))
         });
-        match answer.map_err(|error| ClientError::from_channel(what, error))? {
-            UnaryAnswer::UnsafeDestroyRange(answer) if answer.error.is_empty() => Ok(()),
-            UnaryAnswer::UnsafeDestroyRange(answer) => Err(ClientError::server(answer.error)),
+        match response.map_err(|error| ClientError::from_channel(what, error))? {
+            UnaryResponse::UnsafeDestroyRange(response) if response.error.is_empty() => Ok(()),
+            UnaryResponse::UnsafeDestroyRange(response) => Err(ClientError::server(response.error)),
             _ => Err(ClientError::Protocol { what, why: "wrong response type".to_owned() }),
         }
     }
@@ -270,7 +276,7 @@ impl Client {
     /// [`ClientError`].
     pub async fn gc_safe_point(&self) -> Result<Timestamp, ClientError> {
         let mut call = self.core.call("gc safe point", Effect::Read);
-        self.core.ask_pd(&mut call, |pd| async move { pd.gc_safe_point().await }).await
+        self.core.call_pd(&mut call, |pd| async move { pd.gc_safe_point().await }).await
     }
 
     /// Raises the GC safe point to `ts`. Returns the current safe point, which may be higher.
@@ -280,7 +286,7 @@ impl Client {
     pub async fn update_gc_safe_point(&self, ts: Timestamp) -> Result<Timestamp, ClientError> {
         let mut call = self.core.call("update gc safe point", Effect::Idempotent);
         self.core
-            .ask_pd(&mut call, move |pd| async move { pd.update_gc_safe_point(ts).await })
+            .call_pd(&mut call, move |pd| async move { pd.update_gc_safe_point(ts).await })
             .await
     }
 }

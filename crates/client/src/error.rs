@@ -20,7 +20,7 @@ pub(crate) fn undetermined(what: &'static str, message: &str) -> Option<ClientEr
 }
 
 /// Returns the reason if `error` reports an unknown outcome that a retry may resolve.
-pub(crate) fn key_in_doubt(error: &kvrpcpb::KeyError) -> Option<String> {
+pub(crate) fn undetermined_key_error(error: &kvrpcpb::KeyError) -> Option<String> {
     let why = error.abort.strip_prefix(UNDETERMINED)?;
     (why != RECORD_GONE).then(|| why.to_owned())
 }
@@ -192,7 +192,7 @@ impl fmt::Display for Conflict {
 impl ClientError {
     /// Turns `Unknown` into `Timeout`. For a transaction that is known not to have committed, even if some of its
     /// requests have an unknown outcome.
-    pub(crate) fn without_doubt(self) -> Self {
+    pub(crate) fn known_not_committed(self) -> Self {
         match self {
             ClientError::Unknown { what, why } => ClientError::Timeout { what, why },
             error => error,
@@ -222,7 +222,7 @@ impl ClientError {
     }
 
     /// True if the response was too large, so that a request for fewer rows may succeed.
-    pub(crate) fn is_too_much(&self) -> bool {
+    pub(crate) fn is_response_too_large(&self) -> bool {
         matches!(self, ClientError::Refused { message, .. } if message.starts_with(ANSWER_TOO_LARGE))
     }
 
@@ -282,10 +282,14 @@ impl CodedError for ClientError {
                 "wait for the other transaction, or for its lock to expire, and try again"
             }
             ClientError::Finished => "begin a new transaction",
-            ClientError::DiskFull { .. } => "delete data or add disk space; reads and deletes still work",
+            ClientError::DiskFull { .. } => {
+                "delete data or add disk space; reads and deletes still work"
+            }
             ClientError::Invalid { .. } => "correct the argument",
             ClientError::Refused { .. } => "see the error message for the cause",
-            ClientError::Protocol { .. } => "check that the client and server versions are compatible",
+            ClientError::Protocol { .. } => {
+                "check that the client and server versions are compatible"
+            }
         }
     }
 }

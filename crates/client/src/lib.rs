@@ -1,56 +1,125 @@
-//! The public SDK of Cribwork. It speaks TiKV's wire protocol: routes come from `pdpb.PD`, data
-//! from `tikvpb.Tikv`.
+//! The Rust client for Cribwork, a distributed transactional key-value store.
 //!
-//! * [`Client`] is what everything begins with: [`Client::raw`] for single keys, [`Client::begin`]
-//!   and [`Client::transact`] for transactions, [`Client::snapshot`] for reads at one timestamp.
-//! * [`AdminClient`] asks about the cluster and changes its shape.
-//! * [`Connector`] and its channels are the seam for programs that hold a node in their own
-//!   process; [`GrpcConnector`] is the usual implementation.
+//! # Connect
 //!
-//! Clock, randomness and tasks come from the [`cribwork_types::Runtime`] that the caller supplies.
+//! A program needs this crate and tokio. `cribwork dev` starts a local node at the address used here.
 //!
-//! A call ends with an answer, with an error that says it had no effect, or with
-//! [`ClientError::Unknown`]. It never repeats a write that may have taken effect, unless the
-//! repetition would find it done.
+//! ```no_run
+//! use cribwork_client::{Client, ClientError};
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), ClientError> {
+//!     let client = Client::connect_to(["127.0.0.1:20160"]).await?;
+//!     client.raw().put("greeting", "hello").await?;
+//!     assert_eq!(client.raw().get("greeting").await?, Some("hello".into()));
+//!     Ok(())
+//! }
+//! ```
+//!
+//! Create one [`Client`] and clone it: the clones share connections and cached routes.
+//! [`Client::connect_with_options`] sets timeouts, and [`AdminClient`] inspects and administers the cluster.
+//!
+//! # Raw keys
+//!
+//! [`Client::raw`] reads and writes without transactions. Keys and values are [`Bytes`]; arguments accept anything
+//! that converts to it, such as `String`, `Vec<u8>` and `&'static str`. A [`KeyRange`] excludes its end.
+//!
+//! ```no_run
+//! # async fn example(client: cribwork_client::Client) -> Result<(), cribwork_client::ClientError> {
+//! use cribwork_client::KeyRange;
+//!
+//! let raw = client.raw();
+//! raw.batch_put([("user/1", "Ada"), ("user/2", "Grace")]).await?;
+//! for (key, value) in raw.scan(KeyRange::new("user/", "user0"), 100).await? {
+//!     println!("{key:?} = {value:?}");
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Transactions
+//!
+//! [`Client::transact`] runs a closure in a transaction, commits it, and retries after a conflict. Transactional keys
+//! are separate from raw keys.
+//!
+//! ```no_run
+//! # async fn example(client: cribwork_client::Client) -> Result<(), cribwork_client::ClientError> {
+//! client
+//!     .transact(Default::default(), |txn| async move {
+//!         let value = txn.get("from").await?.unwrap_or_default();
+//!         txn.delete("from")?;
+//!         txn.put("to", value)
+//!     })
+//!     .await?;
+//! // Before the program exits, let the commit release its last locks.
+//! client.wait_for_cleanup().await;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! The default is an optimistic transaction with snapshot isolation. [`TransactionOptions`] selects pessimistic locking
+//! or serializable isolation. [`Client::begin`] returns a transaction that you commit yourself, and
+//! [`Client::snapshot`] reads at a fixed timestamp.
+//!
+//! # Errors
+//!
+//! The client retries through leader changes, splits and node failures until [`ClientOptions::timeout`]. It never
+//! retries a write that may have taken effect, unless the retry is idempotent. If it cannot determine the outcome of a
+//! write, it returns [`ClientError::Unknown`]: read the data before writing again. Any other error means that the write
+//! had no effect, except that a raw write of many keys may have been applied in part. [`CodedError`] gives each error a
+//! stable code and a hint.
+//!
+//! # Custom runtimes and transports
+//!
+//! [`Client::connect`] takes its clock, randomness and tasks from a [`Runtime`] that you supply. [`Client::connect_with`]
+//! also takes a [`Connector`], which is how `cribwork-embedded` calls a node in the same process.
+//!
+//! # Source layout
+//!
+//! The client speaks TiKV's wire protocol: `pdpb.PD` for routes and timestamps, `tikvpb.Tikv` for data. The modules,
+//! lowest first:
+//!
+//! * `channel/`: the transport traits and gRPC.
+//! * `error`, `options`, `validate`, `runtime`: errors, settings, argument checks, the default runtime.
+//! * `routing/`: routes, retries, timestamps and paging.
+//! * `raw/`, `txn/`: the two data APIs.
+//! * `admin`, `client`, `transact`: the entry points.
+//! * `compat`: deprecated names.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]
 
 mod admin;
-mod backoff;
-mod call;
 mod channel;
 mod client;
-mod core;
-mod endpoints;
+mod compat;
 mod error;
-mod grpc;
 mod options;
-mod pages;
 mod raw;
-mod request;
-mod send;
-mod silence;
-mod stores;
+mod routing;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;
-mod tso;
+mod transact;
 mod txn;
+mod validate;
 
 pub use admin::AdminClient;
 pub use channel::{
-    AdminChannel, Answer, ChannelError, Command, Connector, Members, PdChannel, Placed,
-    StoreAddress, StoreChannel, UnaryAnswer, UnaryRequest,
+    AdminChannel, ChannelError, Command, CommandResponse, Connector, Dial, GrpcConnector, Members,
+    PdChannel, Probed, RangeLocation, StoreAddress, StoreChannel, UnaryRequest, UnaryResponse,
 };
 pub use client::Client;
-pub use endpoints::Probed;
+pub use compat::{
+    Answer, KeptVersions, Placed, RawWalk, RowsWalk, Traces, TracesWalk, UnaryAnswer,
+};
 pub use error::{ClientError, Conflict, Wait};
-pub use grpc::{Dial, GrpcConnector};
 pub use options::ClientOptions;
-pub use raw::{CasOutcome, Checksum, KvPair, RawClient, RawRow, RawWalk};
+pub use raw::{CasOutcome, Checksum, RawClient, RawPagedScan, RawRow};
+pub use routing::pages::KvPair;
+pub use transact::{TransactOptions, Transacted};
 pub use txn::{
-    Isolation, KeptVersions, Mode, Progress, ReadFrom, RowsWalk, Snapshot, Traces, TracesWalk,
-    TransactOptions, Transacted, Transaction, TransactionOptions,
+    Isolation, Mode, PagedScan, Progress, ReadFrom, ServiceSafePoint, Snapshot, Transaction,
+    TransactionOptions, TxnRecordScan, TxnRecords,
 };

@@ -1,4 +1,4 @@
-//! The client against a cluster in memory.
+//! The client against an in-memory cluster.
 
 mod admin;
 mod commit;
@@ -9,9 +9,9 @@ mod long;
 mod pages;
 mod pessimistic;
 mod raw;
-mod repair;
+mod records;
+mod retries;
 mod serializable;
-mod traces;
 mod transact;
 mod tso;
 mod txn;

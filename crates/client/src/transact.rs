@@ -13,14 +13,13 @@ use bytes::Bytes;
 use cribwork_types::{Runtime, Timestamp};
 use futures::future::{Either, select};
 
-use super::options::{Mode, TransactionOptions};
-use super::transaction::Transaction;
-use crate::backoff::Backoff;
+use crate::routing::backoff::Backoff;
+use crate::txn::{Mode, Transaction, TransactionOptions};
 use crate::{Client, ClientError};
 
 /// Longest backoff before an attempt that queues for its locks. It only prevents a busy loop on errors that return
 /// quickly.
-const PAUSE_IN_LINE_MAX: Duration = Duration::from_millis(50);
+const QUEUED_BACKOFF_MAX: Duration = Duration::from_millis(50);
 
 /// Options of [`Client::transact`].
 #[derive(Clone, Copy, Debug)]
@@ -107,10 +106,11 @@ impl Client {
         let (mut retries, mut lost) = (0, Vec::new());
         loop {
             let is_last = retries + 1 >= options.attempts_max || runtime.now() >= deadline;
-            let error = match self.begin_run(&options, is_last, &lost).await {
+            let error = match self.begin_attempt(&options, is_last, &lost).await {
                 Ok(transaction) => {
                     let run = body(transaction.clone());
-                    let outcome = carry_out(runtime, &transaction, options.body_timeout, run).await;
+                    let outcome =
+                        run_attempt(runtime, &transaction, options.body_timeout, run).await;
                     let error = match outcome {
                         Ok((value, commit_ts)) => {
                             return Ok(Transacted { value, commit_ts, retries });
@@ -120,7 +120,7 @@ impl Client {
                     // Release the locks before the backoff, so that they do not block other transactions.
                     transaction.rollback();
                     if options.locks_after_conflict {
-                        note_lost(&mut lost, &transaction, &error);
+                        record_failed_keys(&mut lost, &transaction, &error);
                     }
                     error
                 }
@@ -130,7 +130,7 @@ impl Client {
             // An attempt that does not wait for locks does not queue, so it needs the full backoff.
             let locks = !lost.is_empty() || mode == Mode::Pessimistic;
             let pause = match locks && lock_wait != Some(Duration::ZERO) {
-                true => backoff.next_within(runtime, PAUSE_IN_LINE_MAX),
+                true => backoff.next_within(runtime, QUEUED_BACKOFF_MAX),
                 false => backoff.next(runtime),
             };
             retries += 1;
@@ -145,27 +145,27 @@ impl Client {
     }
 
     /// Begins the transaction of one attempt, and locks `lost`, the keys of an earlier attempt that hit a conflict.
-    async fn begin_run(
+    async fn begin_attempt(
         &self,
         options: &TransactOptions,
         is_last: bool,
         lost: &[Bytes],
     ) -> Result<Transaction, ClientError> {
-        let mut terms = options.transaction;
+        let mut txn_options = options.transaction;
         if !lost.is_empty() {
-            return Box::pin(self.begin_with(terms).await?.holding(lost)).await;
+            return Box::pin(self.begin_with(txn_options).await?.lock_up_front(lost)).await;
         }
-        if options.locks_after_conflict && !is_last && terms.mode == Mode::Optimistic {
+        if options.locks_after_conflict && !is_last && txn_options.mode == Mode::Optimistic {
             // The holder of a lock on a key that this attempt read will commit after that read, so this attempt has
             // already lost. Fail fast, and let the next attempt queue for the key.
-            terms.lock_wait = Some(Duration::ZERO);
+            txn_options.lock_wait = Some(Duration::ZERO);
         }
-        self.begin_with(terms).await
+        self.begin_with(txn_options).await
     }
 }
 
 /// Runs the body and commits.
-async fn carry_out<T>(
+async fn run_attempt<T>(
     runtime: &dyn Runtime,
     transaction: &Transaction,
     body_timeout: Option<Duration>,
@@ -179,8 +179,8 @@ async fn carry_out<T>(
 }
 
 /// Records the keys that the next attempt must lock.
-fn note_lost(lost: &mut Vec<Bytes>, transaction: &Transaction, error: &ClientError) {
-    let written = transaction.take_lost();
+fn record_failed_keys(lost: &mut Vec<Bytes>, transaction: &Transaction, error: &ClientError) {
+    let written = transaction.take_failed_keys();
     if written.is_empty() {
         // The body failed before the commit. Keep the keys from the earlier attempt.
         return;
@@ -200,9 +200,9 @@ async fn run_within<T>(
     limit: Duration,
     body: impl Future<Output = Result<T, ClientError>>,
 ) -> Result<T, ClientError> {
-    let time_up = runtime.sleep(limit);
+    let timeout = runtime.sleep(limit);
     let body = pin!(body);
-    match select(body, time_up).await {
+    match select(body, timeout).await {
         Either::Left((outcome, _)) => outcome,
         Either::Right(_) => {
             let why = "its body was still running".to_owned();

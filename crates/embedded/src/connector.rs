@@ -10,9 +10,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cribwork_client::{
-    AdminChannel, Answer, ChannelError, Client, ClientError, ClientOptions, Command, Connector,
-    GrpcConnector, Members, PdChannel, Placed, Probed, StoreAddress, StoreChannel, UnaryAnswer,
-    UnaryRequest,
+    AdminChannel, ChannelError, Client, ClientError, ClientOptions, Command, CommandResponse,
+    Connector, GrpcConnector, Members, PdChannel, Probed, RangeLocation, StoreAddress,
+    StoreChannel, UnaryRequest, UnaryResponse,
 };
 use cribwork_server::RunningNode;
 use cribwork_server::kv::KvService;
@@ -112,13 +112,13 @@ struct LocalStore {
 
 #[async_trait]
 impl StoreChannel for LocalStore {
-    async fn call(&self, command: Command) -> Result<Answer, ChannelError> {
+    async fn call(&self, command: Command) -> Result<CommandResponse, ChannelError> {
         let kv = self.node.kv.clone();
-        let answer = self.node.run(async move { kv.execute(command).await }).await;
-        answer.ok_or_else(|| ChannelError::Unknown("the node has stopped".to_owned()))
+        let response = self.node.run(async move { kv.execute(command).await }).await;
+        response.ok_or_else(|| ChannelError::Unknown("the node has stopped".to_owned()))
     }
 
-    async fn unary(&self, request: UnaryRequest) -> Result<UnaryAnswer, ChannelError> {
+    async fn unary(&self, request: UnaryRequest) -> Result<UnaryResponse, ChannelError> {
         self.remote.unary(request).await
     }
 }
@@ -144,19 +144,23 @@ impl PdChannel for LocalPd {
         }
     }
 
-    async fn get_region(&self, key: Bytes) -> Result<Option<Placed>, ChannelError> {
+    async fn get_region(&self, key: Bytes) -> Result<Option<RangeLocation>, ChannelError> {
         self.remote.get_region(key).await
     }
 
-    async fn get_prev_region(&self, key: Bytes) -> Result<Option<Placed>, ChannelError> {
+    async fn get_prev_region(&self, key: Bytes) -> Result<Option<RangeLocation>, ChannelError> {
         self.remote.get_prev_region(key).await
     }
 
-    async fn get_region_by_id(&self, id: RangeId) -> Result<Option<Placed>, ChannelError> {
+    async fn get_region_by_id(&self, id: RangeId) -> Result<Option<RangeLocation>, ChannelError> {
         self.remote.get_region_by_id(id).await
     }
 
-    async fn scan_regions(&self, span: KeyRange, limit: u32) -> Result<Vec<Placed>, ChannelError> {
+    async fn scan_regions(
+        &self,
+        span: KeyRange,
+        limit: u32,
+    ) -> Result<Vec<RangeLocation>, ChannelError> {
         self.remote.scan_regions(span, limit).await
     }
 

@@ -13,17 +13,17 @@ use crate::channel::ChannelError;
 
 /// How long to wait for a response before probing, and the timeout of the probe. Far above the latency of a busy
 /// server, and no longer than a leader election takes.
-pub(crate) const PATIENCE: Duration = Duration::from_millis(300);
+pub(crate) const PROBE_DELAY: Duration = Duration::from_millis(300);
 
 /// Waits up to `limit` for `response`, as long as the server responds to `probe`.
 ///
 /// # Errors
 /// The response's error, or [`ChannelError::Unknown`] on a timeout or a failed probe.
-pub(crate) async fn unless_silent<T, P>(
+pub(crate) async fn await_with_probe<T, P>(
     runtime: &dyn Runtime,
-    who: impl Fn() -> String + Send,
+    server: impl Fn() -> String + Send,
     limit: Duration,
-    answer: impl Future<Output = Result<T, ChannelError>> + Send,
+    response: impl Future<Output = Result<T, ChannelError>> + Send,
     probe: impl Fn() -> P + Send,
 ) -> Result<T, ChannelError>
 where
@@ -31,25 +31,25 @@ where
     P: Future<Output = Result<(), ChannelError>> + Send,
 {
     let deadline = runtime.now().saturating_add(limit);
-    let mut answer = pin!(answer);
+    let mut response = pin!(response);
     loop {
         let left = deadline.saturating_sub(runtime.now());
         if left.is_zero() {
-            let why = format!("{} did not respond within {} ms", who(), limit.as_millis());
+            let why = format!("{} did not respond within {} ms", server(), limit.as_millis());
             return Err(ChannelError::Unknown(why));
         }
-        if let Ok(answer) = runtime.timeout(left.min(PATIENCE), &mut answer).await {
-            return answer;
+        if let Ok(response) = runtime.timeout(left.min(PROBE_DELAY), &mut response).await {
+            return response;
         }
         let probed = tokio::select! {
             biased;
-            answer = &mut answer => return answer,
-            probed = runtime.timeout(PATIENCE, Box::pin(probe())) => probed,
+            response = &mut response => return response,
+            probed = runtime.timeout(PROBE_DELAY, Box::pin(probe())) => probed,
         };
         // A rejection proves that the server is alive.
         if !matches!(probed, Ok(Ok(()) | Err(ChannelError::Refused { .. } | ChannelError::Full(_))))
         {
-            return Err(ChannelError::Unknown(format!("{} is unresponsive", who())));
+            return Err(ChannelError::Unknown(format!("{} is unresponsive", server())));
         }
     }
 }
@@ -71,30 +71,30 @@ mod tests {
     where
         P: Future<Output = Result<(), ChannelError>> + Send,
     {
-        let answer = async {
+        let response = async {
             runtime.sleep(after).await;
             Ok(7)
         };
-        unless_silent(runtime, || "store 1".to_owned(), LIMIT, answer, probe).await
+        await_with_probe(runtime, || "store 1".to_owned(), LIMIT, response, probe).await
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_answers_a_probe_is_waited_for() {
+    async fn a_server_that_responds_to_probes_is_waited_for() {
         let runtime = TestRuntime::new();
-        assert_eq!(run(&runtime, LIMIT - PATIENCE, || ready(Ok(()))).await, Ok(7));
+        assert_eq!(run(&runtime, LIMIT - PROBE_DELAY, || ready(Ok(()))).await, Ok(7));
         let refused = || ready(Err(ChannelError::refused("what is that?")));
-        assert_eq!(run(&runtime, LIMIT - PATIENCE, refused).await, Ok(7));
+        assert_eq!(run(&runtime, LIMIT - PROBE_DELAY, refused).await, Ok(7));
         let late = run(&runtime, LIMIT * 2, || ready(Ok(()))).await.unwrap_err();
         assert_eq!(late.to_string(), "no response: store 1 did not respond within 3000 ms");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_answers_nothing_is_left_soon() {
+    async fn an_unresponsive_server_fails_fast() {
         let runtime = TestRuntime::new();
-        let silent = run(&runtime, LIMIT / 2, pending).await.unwrap_err();
-        assert_eq!(silent.to_string(), "no response: store 1 is unresponsive");
-        assert_eq!(runtime.now(), PATIENCE * 2);
+        let unresponsive = run(&runtime, LIMIT / 2, pending).await.unwrap_err();
+        assert_eq!(unresponsive.to_string(), "no response: store 1 is unresponsive");
+        assert_eq!(runtime.now(), PROBE_DELAY * 2);
         // The response is still accepted while the probe is in flight.
-        assert_eq!(run(&runtime, PATIENCE * 3 / 2, pending).await, Ok(7));
+        assert_eq!(run(&runtime, PROBE_DELAY * 3 / 2, pending).await, Ok(7));
     }
 }

@@ -17,7 +17,7 @@ use crate::Probed;
 /// A request that is sent on a store's batch stream.
 pub type Command = tikvpb::batch_commands_request::request::Cmd;
 /// The response to a [`Command`]. It uses the variant of the same name.
-pub type Answer = tikvpb::batch_commands_response::response::Cmd;
+pub type CommandResponse = tikvpb::batch_commands_response::response::Cmd;
 
 /// Why a request got no response. The variant says whether the request may have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -79,7 +79,7 @@ pub enum UnaryRequest {
 /// The response to a [`UnaryRequest`]. It uses the variant of the same name.
 #[allow(clippy::large_enum_variant, reason = "short-lived: boxing would cost more")]
 #[derive(Clone, Debug, PartialEq)]
-pub enum UnaryAnswer {
+pub enum UnaryResponse {
     /// The result of a compare and swap.
     RawCompareAndSwap(kvrpcpb::RawCasResponse),
     /// The TTL of a raw key.
@@ -103,18 +103,18 @@ pub trait StoreChannel: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`ChannelError`].
-    async fn call(&self, command: Command) -> Result<Answer, ChannelError>;
+    async fn call(&self, command: Command) -> Result<CommandResponse, ChannelError>;
 
     /// Sends one request that the batch stream does not support.
     ///
     /// # Errors
     /// [`ChannelError`].
-    async fn unary(&self, request: UnaryRequest) -> Result<UnaryAnswer, ChannelError>;
+    async fn unary(&self, request: UnaryRequest) -> Result<UnaryResponse, ChannelError>;
 }
 
 /// A range and its leader, as reported by the placement driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Placed {
+pub struct RangeLocation {
     /// The range; bounds are encoded.
     pub range: RangeDescriptor,
     /// Its leader, if known.
@@ -155,25 +155,29 @@ pub trait PdChannel: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`ChannelError`].
-    async fn get_region(&self, key: Bytes) -> Result<Option<Placed>, ChannelError>;
+    async fn get_region(&self, key: Bytes) -> Result<Option<RangeLocation>, ChannelError>;
 
     /// Returns the range before the one that contains `key`; `None` if that is the first range.
     ///
     /// # Errors
     /// [`ChannelError`].
-    async fn get_prev_region(&self, key: Bytes) -> Result<Option<Placed>, ChannelError>;
+    async fn get_prev_region(&self, key: Bytes) -> Result<Option<RangeLocation>, ChannelError>;
 
     /// Returns the range with this id.
     ///
     /// # Errors
     /// [`ChannelError`].
-    async fn get_region_by_id(&self, id: RangeId) -> Result<Option<Placed>, ChannelError>;
+    async fn get_region_by_id(&self, id: RangeId) -> Result<Option<RangeLocation>, ChannelError>;
 
     /// Returns the first `limit` ranges (0: all) that overlap `span`, in key order.
     ///
     /// # Errors
     /// [`ChannelError`].
-    async fn scan_regions(&self, span: KeyRange, limit: u32) -> Result<Vec<Placed>, ChannelError>;
+    async fn scan_regions(
+        &self,
+        span: KeyRange,
+        limit: u32,
+    ) -> Result<Vec<RangeLocation>, ChannelError>;
 
     /// Returns the address of a store.
     ///

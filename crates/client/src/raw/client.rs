@@ -1,27 +1,22 @@
 //! [`RawClient`] and its operations.
 
-mod walk;
-
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_proto::kvrpcpb;
-use cribwork_types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX, SCAN_LIMIT_MAX, VALUE_BYTES_MAX};
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{KeyRange, RangeDescriptor};
 
-pub use self::walk::{RawRow, RawWalk};
+use super::paged_scan::{RawPagedScan, RawRow};
 use crate::ClientError;
-use crate::call::Call;
-use crate::core::Core;
 use crate::error::{refused, undetermined};
-use crate::pages::{Pages, Sought, halved};
-use crate::request::Effect;
-use crate::send::{Item, RawKey};
-
-/// A key and its value.
-pub type KvPair = (Bytes, Bytes);
+use crate::routing::call::Call;
+use crate::routing::core::Core;
+use crate::routing::pages::{BatchKey, KvPair, PageSource, Pages, halved};
+use crate::routing::request::Effect;
+use crate::routing::send::{Item, RawKey};
+use crate::validate::{checked_count, checked_key, checked_limit, checked_value};
 
 /// The result of a compare and swap.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -162,19 +157,19 @@ impl RawClient {
         &self,
         keys: impl IntoIterator<Item = impl Into<Bytes>>,
     ) -> Result<Vec<KvPair>, ClientError> {
-        let mut keys: Vec<_> = checked_keys(keys)?.into_iter().map(Sought::new).collect();
+        let mut keys: Vec<_> = checked_keys(keys)?.into_iter().map(BatchKey::new).collect();
         let (mut call, mut rows) = (self.core.call("raw batch get", Effect::Read), Vec::new());
         while !keys.is_empty() {
             let pending = std::mem::take(&mut keys);
-            let answers = self
+            let responses = self
                 .core
                 .send_grouped(&mut call, pending, |group| kvrpcpb::RawBatchGetRequest {
-                    keys: group.iter().map(|sought| sought.key.0.clone()).collect(),
+                    keys: group.iter().map(|item| item.key.0.clone()).collect(),
                     cf: self.cf.clone(),
                     context: None,
                 })
                 .await?;
-            for (group, response) in answers {
+            for (group, response) in responses {
                 match take_rows(response.pairs) {
                     Ok(found) => rows.extend(found),
                     Err(error) => keys.extend(halved(group, error)?),
@@ -208,7 +203,7 @@ impl RawClient {
             .collect::<Result<Vec<_>, ClientError>>()?;
         checked_count(pairs.len())?;
         let mut call = self.core.call("raw batch put", Effect::Once);
-        let answers = self
+        let responses = self
             .core
             .send_grouped(&mut call, pairs, |group| kvrpcpb::RawBatchPutRequest {
                 pairs: group.iter().cloned().map(wire_pair).collect(),
@@ -221,7 +216,7 @@ impl RawClient {
                 ..Default::default()
             })
             .await?;
-        answers.into_iter().try_for_each(|(_, response)| no_error(response.error))
+        responses.into_iter().try_for_each(|(_, response)| no_error(response.error))
     }
 
     /// Deletes many keys. The atomicity is that of [`Self::batch_put`].
@@ -234,7 +229,7 @@ impl RawClient {
     ) -> Result<(), ClientError> {
         let keys = checked_keys(keys)?;
         let mut call = self.core.call("raw batch delete", Effect::Once);
-        let answers = self
+        let responses = self
             .core
             .send_grouped(&mut call, keys, |group| kvrpcpb::RawBatchDeleteRequest {
                 keys: plain(group),
@@ -243,7 +238,7 @@ impl RawClient {
                 ..Default::default()
             })
             .await?;
-        answers.into_iter().try_for_each(|(_, response)| no_error(response.error))
+        responses.into_iter().try_for_each(|(_, response)| no_error(response.error))
     }
 
     /// Returns the first `limit` keys of `span` with their values, in key order.
@@ -274,28 +269,22 @@ impl RawClient {
         reverse: bool,
     ) -> Result<Vec<KvPair>, ClientError> {
         checked_limit(limit)?;
-        let mut call = self.core.call(what, Effect::Read);
-        let (mut rows, mut pages) = (Vec::new(), Pages::new(span, reverse));
-        while rows.len() < limit as usize && pages.rest().is_some() {
-            let left = limit - rows.len() as u32;
-            rows.extend(self.page(&mut call, &mut pages, left, "").await?.0);
-        }
-        Ok(rows)
+        Pages::new(span, reverse).collect(self, self.core.call(what, Effect::Read), limit).await
     }
 
     /// Scans all of `span` in key order, one page at a time. Use it for results that do not fit in memory.
-    pub fn walk(&self, span: KeyRange) -> RawWalk {
-        RawWalk::new(self.clone(), Pages::new(span, false))
+    pub fn scan_pages(&self, span: KeyRange) -> RawPagedScan {
+        RawPagedScan::new(self.clone(), Pages::new(span, false))
     }
 
     /// As [`Self::scan_pages`], in descending order.
-    pub fn reverse_walk(&self, span: KeyRange) -> RawWalk {
-        RawWalk::new(self.clone(), Pages::new(span, true))
+    pub fn reverse_scan_pages(&self, span: KeyRange) -> RawPagedScan {
+        RawPagedScan::new(self.clone(), Pages::new(span, true))
     }
 
     /// Reads the next page of at most `limit` rows, and the `commit_ts` field of each. The page is empty if the range
     /// has no rows.
-    async fn page(
+    pub(super) async fn page(
         &self,
         call: &mut Call,
         pages: &mut Pages,
@@ -312,8 +301,8 @@ impl RawClient {
             source.clone_into(&mut request.context.get_or_insert_default().request_source);
             let response = match self.core.attempt(call, &route, request).await? {
                 Ok(response) => response,
-                Err(setback) => {
-                    call.pause(&*self.core.runtime, vec![setback]).await?;
+                Err(reason) => {
+                    call.pause(&*self.core.runtime, vec![reason]).await?;
                     continue;
                 }
             };
@@ -371,8 +360,8 @@ impl RawClient {
                     no_error(response.error)?;
                     call = begin();
                 }
-                Err(setback) => {
-                    call.pause(&*self.core.runtime, vec![setback]).await?;
+                Err(reason) => {
+                    call.pause(&*self.core.runtime, vec![reason]).await?;
                     continue;
                 }
             }
@@ -463,8 +452,8 @@ impl RawClient {
                     total.keys += response.total_kvs;
                     total.bytes += response.total_bytes;
                 }
-                Err(setback) => {
-                    call.pause(&*self.core.runtime, vec![setback]).await?;
+                Err(reason) => {
+                    call.pause(&*self.core.runtime, vec![reason]).await?;
                     continue;
                 }
             }
@@ -476,43 +465,21 @@ impl RawClient {
     }
 }
 
-/// Returns a key above every range bound, which therefore routes to the last range.
-pub(crate) fn above_all() -> Bytes {
-    Bytes::from_static(&[0xFF; 24])
-}
+impl PageSource for RawClient {
+    type Row = KvPair;
 
-pub(crate) fn checked_key(key: impl Into<Bytes>) -> Result<Bytes, ClientError> {
-    let key = key.into();
-    if key.is_empty() || key.len() > KEY_BYTES_MAX {
-        let why = format!("{} bytes; the length must be 1 to {KEY_BYTES_MAX}", key.len());
-        return Err(ClientError::Invalid { what: "key", why });
+    fn start_call(&self) -> Call {
+        self.core.call("raw scan", Effect::Read)
     }
-    Ok(key)
-}
 
-pub(crate) fn checked_value(value: impl Into<Bytes>) -> Result<Bytes, ClientError> {
-    let value = value.into();
-    if value.len() > VALUE_BYTES_MAX {
-        let why = format!("{} bytes; the maximum is {VALUE_BYTES_MAX}", value.len());
-        return Err(ClientError::Invalid { what: "value", why });
+    async fn read_page(
+        &self,
+        call: &mut Call,
+        pages: &mut Pages,
+        limit: u32,
+    ) -> Result<Vec<KvPair>, ClientError> {
+        Ok(self.page(call, pages, limit, "").await?.0)
     }
-    Ok(value)
-}
-
-pub(crate) fn checked_limit(limit: u32) -> Result<(), ClientError> {
-    if limit > SCAN_LIMIT_MAX {
-        let why = format!("{limit} rows; the maximum is {SCAN_LIMIT_MAX}");
-        return Err(ClientError::Invalid { what: "limit", why });
-    }
-    Ok(())
-}
-
-pub(crate) fn checked_count(count: usize) -> Result<(), ClientError> {
-    if count > BATCH_KEYS_MAX {
-        let why = format!("{count} keys; the maximum is {BATCH_KEYS_MAX} per call");
-        return Err(ClientError::Invalid { what: "batch", why });
-    }
-    Ok(())
 }
 
 fn checked_keys(
@@ -564,7 +531,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_does_not_know_is_not_taken_for_a_refusal() {
+    fn an_undetermined_result_is_not_a_rejection() {
         let unknown = no_error("undetermined: no quorum in time".into());
         assert!(matches!(unknown, Err(ClientError::Unknown { .. })), "{unknown:?}");
         let refused = no_error("the value is too large".into());

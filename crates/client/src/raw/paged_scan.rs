@@ -1,59 +1,58 @@
-//! Raw scans of any length, a page at a time.
+//! Raw scans of any length, one page at a time.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_types::limits::SCAN_LIMIT_MAX;
 use futures::{StreamExt, TryStreamExt};
 
-use super::{KvPair, RawClient};
+use super::RawClient;
 use crate::ClientError;
-use crate::pages::Pages;
-use crate::request::Effect;
+use crate::routing::call::Call;
+use crate::routing::pages::{KvPair, PageSource, Pages};
 
-/// The `request_source` of a scan that wants TTLs. A store that knows it sets each row's `commit_ts` to its TTL in
-/// seconds plus one.
+/// The `request_source` of a scan that asks for TTLs. A store that supports it sets each row's `commit_ts` to its TTL
+/// in seconds plus one.
 const WITH_TTL: &str = "cribwork-with-ttl";
-/// Requests for single TTLs that are in flight at once.
+/// Most concurrent requests for the TTLs of single keys.
 const TTL_REQUESTS_MAX: usize = 64;
 
 /// A key, its value, and the time until it expires (zero: never).
 pub type RawRow = (Bytes, Bytes, Duration);
 
-/// A walk over raw keys. It holds one page of at most 16 MiB. It is not a snapshot: each page is read when it is asked
-/// for.
-pub struct RawWalk {
+/// A paged scan of raw keys. It holds one page of at most 16 MiB in memory. It is not a snapshot: each page is read
+/// when it is requested.
+pub struct RawPagedScan {
     raw: RawClient,
     pages: Pages,
 }
 
-impl RawWalk {
+impl RawPagedScan {
     pub(super) fn new(raw: RawClient, pages: Pages) -> Self {
         Self { raw, pages }
     }
 
-    /// The same without values: all are empty, and stores do not send them.
+    /// Omits the values: stores do not send them, and every returned value is empty.
     pub fn keys_only(mut self) -> Self {
         self.pages.keys_only = true;
         self
     }
 
-    /// The same, asking stores for at most `rows` at a time: for a caller that needs only the first few.
+    /// Requests at most `rows` rows at a time. Use it if only the first few rows are needed.
     pub fn page_rows(mut self, rows: u32) -> Self {
-        self.pages.rows_max = rows.max(1);
+        self.pages.limit_rows(rows);
         self
     }
 
-    /// The next rows, at least one; `None` at the end. Each page has its own timeout.
+    /// Returns the next page, which has at least one row; `None` at the end. Each page has its own timeout.
     ///
     /// # Errors
-    /// As [`RawClient::scan`]; the walk can continue where it was.
+    /// As [`RawClient::scan`]; the scan can continue where it stopped.
     pub async fn next(&mut self) -> Result<Option<Vec<KvPair>>, ClientError> {
-        Ok(self.page("").await?.map(|(rows, _)| rows))
+        self.pages.next_page(&self.raw).await
     }
 
     /// As [`Self::next`], with the TTL of each row. If a store does not send TTLs with the rows, this takes one more
-    /// request for each key, and leaves out keys that are gone by then, so a page may be empty.
+    /// request per key and omits keys that are gone by then, so a page may be empty.
     ///
     /// # Errors
     /// As [`Self::next`].
@@ -67,25 +66,35 @@ impl RawWalk {
     }
 
     async fn page_with_ttl(&mut self) -> Result<Option<Vec<RawRow>>, ClientError> {
-        let Some((rows, stamps)) = self.page(WITH_TTL).await? else {
+        let Some(rows) = self.pages.next_page(&WithTtl(&self.raw)).await? else {
             return Ok(None);
         };
-        let rows = rows.into_iter().zip(stamps);
-        let lookups: Vec<_> = rows.map(|(row, stamp)| with_ttl(&self.raw, row, stamp)).collect();
+        let lookups: Vec<_> =
+            rows.into_iter().map(|(row, stamp)| with_ttl(&self.raw, row, stamp)).collect();
         let rows: Vec<_> =
             futures::stream::iter(lookups).buffered(TTL_REQUESTS_MAX).try_collect().await?;
         Ok(Some(rows.into_iter().flatten().collect()))
     }
+}
 
-    async fn page(&mut self, source: &str) -> Result<Option<(Vec<KvPair>, Vec<u64>)>, ClientError> {
-        while self.pages.rest().is_some() {
-            let mut call = self.raw.core.call("raw scan", Effect::Read);
-            let page = self.raw.page(&mut call, &mut self.pages, SCAN_LIMIT_MAX, source).await?;
-            if !page.0.is_empty() {
-                return Ok(Some(page));
-            }
-        }
-        Ok(None)
+/// Reads raw rows together with their `commit_ts` field, which carries the TTL.
+struct WithTtl<'r>(&'r RawClient);
+
+impl PageSource for WithTtl<'_> {
+    type Row = (KvPair, u64);
+
+    fn start_call(&self) -> Call {
+        self.0.start_call()
+    }
+
+    async fn read_page(
+        &self,
+        call: &mut Call,
+        pages: &mut Pages,
+        limit: u32,
+    ) -> Result<Vec<Self::Row>, ClientError> {
+        let (rows, stamps) = self.0.page(call, pages, limit, WITH_TTL).await?;
+        Ok(rows.into_iter().zip(stamps).collect())
     }
 }
 

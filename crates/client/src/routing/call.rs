@@ -5,8 +5,8 @@ use std::time::Duration;
 use cribwork_types::Runtime;
 
 use crate::ClientError;
-use crate::backoff::Backoff;
-use crate::request::Effect;
+use crate::routing::backoff::Backoff;
+use crate::routing::request::Effect;
 
 /// Longest backoff before a lock is checked again. The client is not notified when a lock is released, which usually
 /// takes one or two round trips.
@@ -14,7 +14,7 @@ const LOCK_PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// How long to wait before the next attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pause {
+pub(crate) enum RetryDelay {
     /// Retry immediately, a limited number of times: the route has been corrected.
     None,
     /// Exponential backoff.
@@ -27,16 +27,16 @@ pub(crate) enum Pause {
 
 /// Why an attempt must be retried.
 #[derive(Clone, Debug)]
-pub(crate) struct Setback {
-    pub(crate) pause: Pause,
+pub(crate) struct RetryReason {
+    pub(crate) pause: RetryDelay,
     pub(crate) why: String,
     /// True if the attempt may have taken effect.
     pub(crate) lost: bool,
 }
 
-impl Setback {
+impl RetryReason {
     /// For an attempt that is known to have had no effect.
-    pub(crate) fn new(pause: Pause, why: impl Into<String>) -> Self {
+    pub(crate) fn new(pause: RetryDelay, why: impl Into<String>) -> Self {
         Self { pause, why: why.into(), lost: false }
     }
 }
@@ -85,26 +85,26 @@ impl Call {
     pub(crate) async fn pause(
         &mut self,
         runtime: &dyn Runtime,
-        setbacks: Vec<Setback>,
+        reasons: Vec<RetryReason>,
     ) -> Result<(), ClientError> {
         self.turn += 1;
         let mut pause = Duration::ZERO;
         let (mut grown, mut why) = (false, String::new());
-        for setback in setbacks {
-            self.lost |= setback.lost;
-            let wanted = match setback.pause {
-                Pause::None => self.backoff.next_immediate(runtime),
-                Pause::Grow if grown => Duration::ZERO,
-                Pause::Grow => self.backoff.next(runtime),
-                Pause::Lock => self.backoff.next_within(runtime, LOCK_PAUSE_MAX),
-                Pause::AtLeast(least) => self.backoff.next(runtime).max(least),
+        for reason in reasons {
+            self.lost |= reason.lost;
+            let wanted = match reason.pause {
+                RetryDelay::None => self.backoff.next_immediate(runtime),
+                RetryDelay::Grow if grown => Duration::ZERO,
+                RetryDelay::Grow => self.backoff.next(runtime),
+                RetryDelay::Lock => self.backoff.next_within(runtime, LOCK_PAUSE_MAX),
+                RetryDelay::AtLeast(least) => self.backoff.next(runtime).max(least),
             };
-            grown |= setback.pause == Pause::Grow;
+            grown |= reason.pause == RetryDelay::Grow;
             pause = pause.max(wanted);
-            why = setback.why;
+            why = reason.why;
         }
         if runtime.now() + pause >= self.deadline {
-            return Err(self.out_of_time(why));
+            return Err(self.timeout_error(why));
         }
         if !pause.is_zero() {
             tracing::debug!(call = self.what, ?pause, why, "retrying");
@@ -120,7 +120,7 @@ impl Call {
     }
 
     /// Builds the error for a call that has timed out.
-    pub(crate) fn out_of_time(&self, why: String) -> ClientError {
+    pub(crate) fn timeout_error(&self, why: String) -> ClientError {
         if self.lost && self.effect != Effect::Read {
             return ClientError::Unknown { what: self.what, why };
         }

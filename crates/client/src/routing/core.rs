@@ -10,14 +10,14 @@ use cribwork_types::{BoxFuture, Runtime, RuntimeExt, StoreId, Timestamp};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use crate::backoff::Backoff;
-use crate::call::{Call, Pause, Setback};
-use crate::channel::{ChannelError, Command, Connector, PdChannel, Placed, StoreChannel};
-use crate::request::Effect;
-use crate::silence::PATIENCE;
-use crate::stores::{Slot, Stores};
-use crate::tso::TsoBatcher;
-use crate::txn::StatusCache;
+use crate::channel::health_probe::PROBE_DELAY;
+use crate::channel::{ChannelError, Command, Connector, PdChannel, RangeLocation, StoreChannel};
+use crate::routing::backoff::Backoff;
+use crate::routing::call::{Call, RetryDelay, RetryReason};
+use crate::routing::request::Effect;
+use crate::routing::status_cache::StatusCache;
+use crate::routing::stores::{Slot, Stores};
+use crate::routing::tso::TsoBatcher;
 use crate::{ClientError, ClientOptions};
 
 /// Most background tasks (secondary commits, rollbacks) in flight; concurrent callers may exceed it slightly. At the
@@ -90,7 +90,7 @@ impl Core {
     }
 
     /// Sends a request to the placement driver, retrying until it succeeds or the call times out.
-    pub(crate) async fn ask_pd<T, F>(
+    pub(crate) async fn call_pd<T, F>(
         &self,
         call: &mut Call,
         ask: impl Fn(Arc<dyn PdChannel>) -> F + Send + Sync,
@@ -101,18 +101,18 @@ impl Core {
     {
         loop {
             let left = call.remaining(&*self.runtime);
-            let setback = match self.runtime.timeout(left, ask(self.pd.clone())).await {
-                Ok(Ok(answer)) => return Ok(answer),
+            let reason = match self.runtime.timeout(left, ask(self.pd.clone())).await {
+                Ok(Ok(response)) => return Ok(response),
                 Ok(Err(error @ ChannelError::Refused { retryable: false, .. })) => {
                     return Err(ClientError::from_channel(call.what, error));
                 }
-                Ok(Err(error)) => Setback::new(Pause::Grow, error.to_string()),
+                Ok(Err(error)) => RetryReason::new(RetryDelay::Grow, error.to_string()),
                 Err(_) => {
                     let why = "the placement driver did not respond".to_owned();
-                    return Err(call.out_of_time(why));
+                    return Err(call.timeout_error(why));
                 }
             };
-            call.pause(&*self.runtime, vec![setback]).await?;
+            call.pause(&*self.runtime, vec![reason]).await?;
         }
     }
 
@@ -124,8 +124,8 @@ impl Core {
             Ok(Err(error @ ChannelError::Refused { retryable: false, .. })) => {
                 Err(ClientError::from_channel(call.what, error))
             }
-            Ok(Err(error)) => Err(call.out_of_time(format!("no timestamp: {error}"))),
-            Err(timed_out) => Err(call.out_of_time(format!("no timestamp: {timed_out}"))),
+            Ok(Err(error)) => Err(call.timeout_error(format!("no timestamp: {error}"))),
+            Err(timed_out) => Err(call.timeout_error(format!("no timestamp: {timed_out}"))),
         }
     }
 
@@ -148,12 +148,12 @@ impl Core {
 
     /// Caches a range from the placement driver and returns its route. The placement driver may lag behind the stores,
     /// so the newer route wins.
-    pub(crate) fn learn(&self, placed: Placed) -> Route {
-        let descriptor = Arc::new(placed.range);
+    pub(crate) fn cache_route(&self, location: RangeLocation) -> Route {
+        let descriptor = Arc::new(location.range);
         let mut cache = self.cache.write();
-        cache.insert(descriptor.clone(), placed.leader);
+        cache.insert(descriptor.clone(), location.leader);
         let known = cache.route_by_id(descriptor.id);
-        known.unwrap_or(Route { descriptor, leader: placed.leader })
+        known.unwrap_or(Route { descriptor, leader: location.leader })
     }
 
     /// Returns the channel to a store, opening it if necessary.
@@ -168,7 +168,7 @@ impl Core {
             // A paused process still accepts connections, and a write sent to it would have an unknown outcome. Probe
             // first.
             let probe = channel.call(Command::Empty(Default::default()));
-            match self.runtime.timeout(2 * PATIENCE, probe).await {
+            match self.runtime.timeout(2 * PROBE_DELAY, probe).await {
                 Ok(Ok(_) | Err(ChannelError::Refused { .. })) => Ok(channel),
                 Ok(Err(error)) => Err(error),
                 Err(_) => Err(ChannelError::Unsent(format!("store {store} is unresponsive"))),
@@ -193,13 +193,13 @@ impl Core {
     /// Runs cleanup work in the background, or inline if too many background tasks are in flight.
     pub(crate) async fn background(&self, work: BoxFuture<()>) {
         match self.background.receiver_count() < BACKGROUND_MAX {
-            true => self.leave(work),
+            true => self.spawn_background(work),
             false => work.await,
         }
     }
 
     /// Runs work in the background regardless of the limit. For callers that cannot wait, such as `Drop`.
-    pub(crate) fn leave(&self, work: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn_background(&self, work: impl Future<Output = ()> + Send + 'static) {
         let noted = self.background.subscribe();
         self.runtime.spawn(Box::pin(async move {
             work.await;
@@ -209,7 +209,7 @@ impl Core {
 
     /// Waits until no background task is left. A task may start further tasks, as a detached commit does, so this
     /// cannot wait only for those that were started earlier.
-    pub(crate) async fn settled(&self) {
+    pub(crate) async fn wait_for_cleanup(&self) {
         self.background.closed().await;
     }
 

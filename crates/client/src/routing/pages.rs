@@ -10,15 +10,35 @@ use cribwork_types::KeyRange;
 use cribwork_types::limits::SCAN_LIMIT_MAX;
 
 use crate::ClientError;
-use crate::call::Call;
-use crate::core::Core;
-use crate::raw::{KvPair, above_all};
-use crate::send::{Item, REQUEST_BYTES_MAX};
+use crate::routing::call::Call;
+use crate::routing::core::Core;
+use crate::routing::send::{Item, REQUEST_BYTES_MAX};
 
 /// Rows in the first page, when their size is still unknown.
 const FIRST_PAGE_ROWS: u32 = 1024;
 /// Target size of a page in bytes. A response may be four times as large, which allows for varying row sizes.
 const PAGE_BYTES: usize = 4 << 20;
+
+/// A key and its value.
+pub type KvPair = (Bytes, Bytes);
+
+/// What a scan reads its pages from: the raw API, a snapshot, or a transaction.
+pub(crate) trait PageSource: Sync {
+    /// One row of a page.
+    type Row: Send;
+
+    /// Starts a call with the client's timeout.
+    fn start_call(&self) -> Call;
+
+    /// Reads at most `limit` rows at the position of `pages`, and advances it. A page may be empty before the end of
+    /// the scan, because a range may have no rows.
+    fn read_page(
+        &self,
+        call: &mut Call,
+        pages: &mut Pages,
+        limit: u32,
+    ) -> impl Future<Output = Result<Vec<Self::Row>, ClientError>> + Send;
+}
 
 /// The position and page size of a scan.
 #[derive(Clone)]
@@ -31,7 +51,7 @@ pub(crate) struct Pages {
     /// True if values are omitted.
     pub(crate) keys_only: bool,
     /// Most rows in a page; at least one.
-    pub(crate) rows_max: u32,
+    rows_max: u32,
     rows: u32,
 }
 
@@ -40,6 +60,41 @@ impl Pages {
     pub(crate) fn new(span: KeyRange, reverse: bool) -> Self {
         let (done, rows) = (span.is_empty(), FIRST_PAGE_ROWS);
         Self { rest: span, done, reverse, keys_only: false, rows_max: SCAN_LIMIT_MAX, rows }
+    }
+
+    /// Limits every page to `rows` rows, but at least one.
+    pub(crate) fn limit_rows(&mut self, rows: u32) {
+        self.rows_max = rows.max(1);
+    }
+
+    /// Reads the next page that is not empty; `None` at the end. Each page has its own timeout.
+    pub(crate) async fn next_page<S: PageSource>(
+        &mut self,
+        source: &S,
+    ) -> Result<Option<Vec<S::Row>>, ClientError> {
+        while self.rest().is_some() {
+            let mut call = source.start_call();
+            let rows = source.read_page(&mut call, self, SCAN_LIMIT_MAX).await?;
+            if !rows.is_empty() {
+                return Ok(Some(rows));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads up to `limit` rows within `call`, from as many pages as that takes.
+    pub(crate) async fn collect<S: PageSource>(
+        mut self,
+        source: &S,
+        mut call: Call,
+        limit: u32,
+    ) -> Result<Vec<S::Row>, ClientError> {
+        let mut rows = Vec::new();
+        while rows.len() < limit as usize && self.rest().is_some() {
+            let left = limit - rows.len() as u32;
+            rows.extend(source.read_page(&mut call, &mut self, left).await?);
+        }
+        Ok(rows)
     }
 
     pub(crate) fn is_reverse(&self) -> bool {
@@ -99,7 +154,7 @@ impl Pages {
     /// # Errors
     /// `error`, if a smaller page would not help.
     pub(crate) fn halve(&mut self, asked: u32, error: ClientError) -> Result<(), ClientError> {
-        if !error.is_too_much() || asked < 2 {
+        if !error.is_response_too_large() || asked < 2 {
             return Err(error);
         }
         self.rows = asked / 2;
@@ -109,19 +164,19 @@ impl Pages {
 
 /// One key of a batch get.
 #[derive(Clone)]
-pub(crate) struct Sought<K> {
+pub(crate) struct BatchKey<K> {
     pub(crate) key: K,
     /// The minimum size that this key counts as. A larger weight puts fewer keys into one request.
     weight: usize,
 }
 
-impl<K> Sought<K> {
+impl<K> BatchKey<K> {
     pub(crate) fn new(key: K) -> Self {
         Self { key, weight: 0 }
     }
 }
 
-impl<K: Item> Item for Sought<K> {
+impl<K: Item> Item for BatchKey<K> {
     fn route_key(&self) -> Bytes {
         self.key.route_key()
     }
@@ -136,15 +191,20 @@ impl<K: Item> Item for Sought<K> {
 /// # Errors
 /// `error`, if a smaller request would not help.
 pub(crate) fn halved<K>(
-    mut keys: Vec<Sought<K>>,
+    mut keys: Vec<BatchKey<K>>,
     error: ClientError,
-) -> Result<Vec<Sought<K>>, ClientError> {
-    if !error.is_too_much() || keys.len() < 2 {
+) -> Result<Vec<BatchKey<K>>, ClientError> {
+    if !error.is_response_too_large() || keys.len() < 2 {
         return Err(error);
     }
     let weight = REQUEST_BYTES_MAX.div_ceil(keys.len().div_ceil(2));
     keys.iter_mut().for_each(|key| key.weight = key.weight.max(weight));
     Ok(keys)
+}
+
+/// Returns a key above every range bound, which therefore routes to the last range.
+fn above_all() -> Bytes {
+    Bytes::from_static(&[0xFF; 24])
 }
 
 /// Returns the smallest key greater than `key`.
@@ -193,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_too_much_is_halved_and_no_single_row() {
+    fn only_oversized_pages_of_several_rows_are_halved() {
         let too_much = || ClientError::server(format!("{ANSWER_TOO_LARGE}1 byte"));
         let mut pages = Pages::new(KeyRange::all(), false);
         assert_eq!((pages.halve(9, too_much()), pages.rows(100)), (Ok(()), 4));

@@ -4,8 +4,10 @@ use cribwork_proto::cribwork::txn;
 use cribwork_proto::{errorpb, kvrpcpb};
 use futures::{FutureExt, TryFutureExt};
 
-use crate::channel::{Answer, ChannelError, Command, StoreChannel, UnaryAnswer, UnaryRequest};
-use crate::error::key_in_doubt;
+use crate::channel::{
+    ChannelError, Command, CommandResponse, StoreChannel, UnaryRequest, UnaryResponse,
+};
+use crate::error::undetermined_key_error;
 
 /// Whether a request is safe to send again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,9 +28,9 @@ pub(crate) enum Wire {
 }
 
 /// A response in the form that a channel returns.
-pub(crate) enum WireAnswer {
-    Command(Answer),
-    Unary(UnaryAnswer),
+pub(crate) enum WireResponse {
+    Command(CommandResponse),
+    Unary(UnaryResponse),
 }
 
 impl Wire {
@@ -36,12 +38,14 @@ impl Wire {
     pub(crate) fn send(
         self,
         channel: &dyn StoreChannel,
-    ) -> impl Future<Output = Result<WireAnswer, ChannelError>> + Send {
+    ) -> impl Future<Output = Result<WireResponse, ChannelError>> + Send {
         match self {
             Wire::Command(command) => {
-                channel.call(command).map_ok(WireAnswer::Command).left_future()
+                channel.call(command).map_ok(WireResponse::Command).left_future()
             }
-            Wire::Unary(request) => channel.unary(request).map_ok(WireAnswer::Unary).right_future(),
+            Wire::Unary(request) => {
+                channel.unary(request).map_ok(WireResponse::Unary).right_future()
+            }
         }
     }
 }
@@ -54,16 +58,16 @@ pub(crate) trait RangeRequest: Clone + Send + Sync + 'static {
     fn context(&mut self) -> &mut Option<kvrpcpb::Context>;
     fn into_wire(self) -> Wire;
     /// Returns `None` if the response is of the wrong type.
-    fn from_wire(answer: WireAnswer) -> Option<Self::Response>;
+    fn from_wire(response: WireResponse) -> Option<Self::Response>;
     fn take_region_error(response: &mut Self::Response) -> Option<Box<errorpb::Error>>;
     /// Returns the reason if a key error reports an unknown outcome. Such a response is handled like a lost one.
-    fn doubt(_: &Self::Response) -> Option<String> {
+    fn undetermined_reason(_: &Self::Response) -> Option<String> {
         None
     }
 }
 
 macro_rules! range_requests {
-    ($wire:ident($commands:ident, $answers:ident) of $package:ident:
+    ($wire:ident($commands:ident, $responses:ident) of $package:ident:
      $($effect:ident $name:ident: $request:ident => $response:ident $(($errors:ident))?;)*) => {$(
         impl RangeRequest for $package::$request {
             type Response = $package::$response;
@@ -77,9 +81,9 @@ macro_rules! range_requests {
                 Wire::$wire($commands::$name(self))
             }
 
-            fn from_wire(answer: WireAnswer) -> Option<Self::Response> {
-                match answer {
-                    WireAnswer::$wire($answers::$name(response)) => Some(response),
+            fn from_wire(response: WireResponse) -> Option<Self::Response> {
+                match response {
+                    WireResponse::$wire($responses::$name(response)) => Some(response),
                     _ => None,
                 }
             }
@@ -88,14 +92,14 @@ macro_rules! range_requests {
                 response.region_error.take()
             }
 
-            $(fn doubt(response: &Self::Response) -> Option<String> {
-                response.$errors.iter().find_map(|error| key_in_doubt(error))
+            $(fn undetermined_reason(response: &Self::Response) -> Option<String> {
+                response.$errors.iter().find_map(|error| undetermined_key_error(error))
             })?
         }
     )*};
 }
 
-range_requests! { Command(Command, Answer) of kvrpcpb:
+range_requests! { Command(Command, CommandResponse) of kvrpcpb:
     Read Get: GetRequest => GetResponse;
     Read BatchGet: BatchGetRequest => BatchGetResponse;
     Read Scan: ScanRequest => ScanResponse;
@@ -118,14 +122,14 @@ range_requests! { Command(Command, Answer) of kvrpcpb:
     Once RawDeleteRange: RawDeleteRangeRequest => RawDeleteRangeResponse;
 }
 
-range_requests! { Unary(UnaryRequest, UnaryAnswer) of kvrpcpb:
+range_requests! { Unary(UnaryRequest, UnaryResponse) of kvrpcpb:
     Once RawCompareAndSwap: RawCasRequest => RawCasResponse;
     Read RawGetKeyTtl: RawGetKeyTtlRequest => RawGetKeyTtlResponse;
     Read RawChecksum: RawChecksumRequest => RawChecksumResponse;
     Idempotent SplitRegion: SplitRegionRequest => SplitRegionResponse(errors);
 }
 
-range_requests! { Unary(UnaryRequest, UnaryAnswer) of txn:
+range_requests! { Unary(UnaryRequest, UnaryResponse) of txn:
     Read Refresh: RefreshRequest => RefreshResponse;
     Read Traces: TracesRequest => TracesResponse;
 }

@@ -14,12 +14,12 @@ use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor, RuntimeExt, St
 use futures::StreamExt;
 
 use crate::ClientError;
-use crate::call::{Call, Pause, Setback};
+use crate::channel::health_probe::await_with_probe;
 use crate::channel::{ChannelError, Command, StoreChannel};
-use crate::core::Core;
-use crate::request::{Effect, RangeRequest, WireAnswer};
-use crate::silence::unless_silent;
-use crate::stores::Slot;
+use crate::routing::call::{Call, RetryDelay, RetryReason};
+use crate::routing::core::Core;
+use crate::routing::request::{Effect, RangeRequest, WireResponse};
+use crate::routing::stores::Slot;
 
 /// Most concurrent requests of one call.
 const PARALLEL_MAX: usize = 32;
@@ -46,7 +46,7 @@ pub(crate) trait Item: Clone + Send + 'static {
 }
 
 /// The result of one attempt: a response, or a reason to retry.
-pub(crate) type Attempt<T> = Result<T, Setback>;
+pub(crate) type Attempt<T> = Result<T, RetryReason>;
 
 impl Core {
     /// Returns the range that contains `key`, from the cache or the placement driver.
@@ -66,20 +66,20 @@ impl Core {
                 return Ok(route);
             }
             let asked = key.clone();
-            let placed = self
-                .ask_pd(call, move |pd| {
+            let location = self
+                .call_pd(call, move |pd| {
                     let key = asked.clone();
                     async move { pd.get_region(key).await }
                 })
                 .await?;
-            if let Some(placed) = placed.filter(|placed| placed.range.span.contains(key)) {
-                let route = self.learn(placed);
+            if let Some(location) = location.filter(|location| location.range.span.contains(key)) {
+                let route = self.cache_route(location);
                 if route.descriptor.span.contains(key) {
                     return Ok(route);
                 }
             }
-            let setback = Setback::new(Pause::Grow, "no known range contains the key");
-            call.pause(&*self.runtime, vec![setback]).await?;
+            let reason = RetryReason::new(RetryDelay::Grow, "no known range contains the key");
+            call.pause(&*self.runtime, vec![reason]).await?;
         }
     }
 
@@ -95,22 +95,23 @@ impl Core {
                 return Ok(route);
             }
             let asked = bound.clone();
-            let placed = self
-                .ask_pd(call, move |pd| {
+            let location = self
+                .call_pd(call, move |pd| {
                     let key = asked.clone();
                     async move { pd.get_prev_region(key).await }
                 })
                 .await?;
-            if let Some(placed) = placed.filter(|placed| placed.range.span.end == *bound) {
-                let route = self.learn(placed);
+            if let Some(location) = location.filter(|location| location.range.span.end == *bound) {
+                let route = self.cache_route(location);
                 if route.descriptor.span.end == *bound {
                     return Ok(route);
                 }
             }
             // A split or merge happened between the two lookups.
             self.cache.write().on_gone(route.descriptor.id);
-            let setback = Setback::new(Pause::Grow, "the ranges around the bound are changing");
-            call.pause(&*self.runtime, vec![setback]).await?;
+            let reason =
+                RetryReason::new(RetryDelay::Grow, "the ranges around the bound are changing");
+            call.pause(&*self.runtime, vec![reason]).await?;
         }
     }
 
@@ -125,7 +126,7 @@ impl Core {
             let route = self.route(call, key).await?;
             match self.attempt(call, &route, request.clone()).await? {
                 Ok(response) => return Ok(response),
-                Err(setback) => call.pause(&*self.runtime, vec![setback]).await?,
+                Err(reason) => call.pause(&*self.runtime, vec![reason]).await?,
             }
         }
     }
@@ -138,9 +139,9 @@ impl Core {
         mutations: Vec<kvrpcpb::Mutation>,
         primary: &Bytes,
         build: impl Fn(&[kvrpcpb::Mutation]) -> R + Send + Sync,
-        heed: impl Fn(&[kvrpcpb::Mutation], &R::Response) + Send + Sync,
+        on_response: impl Fn(&[kvrpcpb::Mutation], &R::Response) + Send + Sync,
     ) -> Result<Vec<(Vec<kvrpcpb::Mutation>, R::Response)>, ClientError> {
-        self.send_in_parts(call, mutations, primary.len(), build, heed).await
+        self.send_in_parts(call, mutations, primary.len(), build, on_response).await
     }
 
     /// Groups `items` by range, sends one request per group concurrently, and regroups and resends those that need a
@@ -162,9 +163,9 @@ impl Core {
         mut items: Vec<I>,
         extra: usize,
         build: impl Fn(&[I]) -> R + Send + Sync,
-        heed: impl Fn(&[I], &R::Response) + Send + Sync,
+        on_response: impl Fn(&[I], &R::Response) + Send + Sync,
     ) -> Result<Vec<(Vec<I>, R::Response)>, ClientError> {
-        let mut answered = Vec::new();
+        let mut completed = Vec::new();
         while !items.is_empty() {
             let groups = self.group(call, std::mem::take(&mut items), extra).await?;
             let mut attempts = Vec::with_capacity(groups.len());
@@ -176,16 +177,16 @@ impl Core {
                     async move { (self.attempt(shared, &route, build(&group)).await, group) },
                 );
             }
-            let (mut setbacks, mut failure) = (Vec::new(), None);
+            let (mut reasons, mut failure) = (Vec::new(), None);
             let mut outcomes = futures::stream::iter(attempts).buffer_unordered(PARALLEL_MAX);
             while let Some((outcome, group)) = outcomes.next().await {
                 match outcome {
                     Ok(Ok(response)) => {
-                        heed(&group, &response);
-                        answered.push((group, response));
+                        on_response(&group, &response);
+                        completed.push((group, response));
                     }
-                    Ok(Err(setback)) => {
-                        setbacks.push(setback);
+                    Ok(Err(reason)) => {
+                        reasons.push(reason);
                         items.extend(group);
                     }
                     Err(error) => failure = worse(failure, error),
@@ -193,14 +194,14 @@ impl Core {
             }
             drop(outcomes);
             if let Some(error) = failure {
-                call.lost |= setbacks.iter().any(|setback| setback.lost);
+                call.lost |= reasons.iter().any(|reason| reason.lost);
                 return Err(error);
             }
-            if !setbacks.is_empty() {
-                call.pause(&*self.runtime, setbacks).await?;
+            if !reasons.is_empty() {
+                call.pause(&*self.runtime, reasons).await?;
             }
         }
-        Ok(answered)
+        Ok(completed)
     }
 
     async fn group<I: Item>(
@@ -245,9 +246,9 @@ impl Core {
         let Some(replica) = self.pick(call, route, anywhere) else {
             self.cache.write().on_gone(range.id);
             let why = format!("range {} has no voters", range.id);
-            return Ok(Err(Setback::new(Pause::Grow, why)));
+            return Ok(Err(RetryReason::new(RetryDelay::Grow, why)));
         };
-        aim(context, call, range, replica, limit);
+        set_target(context, call, range, replica, limit);
         let slot = self.stores.slot(replica.store);
         let opened = match slot.channel.get() {
             Some(Ok(channel)) => Ok(channel),
@@ -256,7 +257,7 @@ impl Core {
                     (call.remaining(&*self.runtime), self.open(replica.store, &slot));
                 let Ok(opened) = Box::pin(self.runtime.timeout(left, opening)).await else {
                     let why = format!("connecting to store {} timed out", replica.store);
-                    return Ok(Err(Setback::new(Pause::Grow, why)));
+                    return Ok(Err(RetryReason::new(RetryDelay::Grow, why)));
                 };
                 limit = self.attempt_limit(call);
                 opened
@@ -266,28 +267,30 @@ impl Core {
             Err(ChannelError::Unsent(why) | ChannelError::Unknown(why)) => {
                 Err(ChannelError::Unsent(why))
             }
-            Err(of_placement) => {
+            Err(pd_error) => {
                 self.stores.forget(replica.store, &slot);
-                Err(of_placement)
+                Err(pd_error)
             }
             // With no time left to wait for the response, a write would have an unknown outcome.
             _ if limit.is_zero() => {
                 let why = format!("no time was left to send to store {}", replica.store);
-                return Ok(Err(Setback::new(Pause::Grow, why)));
+                return Ok(Err(RetryReason::new(RetryDelay::Grow, why)));
             }
             Ok(channel) => {
                 let sent = request.into_wire().send(&**channel);
-                self.answer(&**channel, replica.store, R::EFFECT, limit, sent).await
+                self.await_response(&**channel, replica.store, R::EFFECT, limit, sent).await
             }
         };
         match outcome {
-            Ok(answer) => {
-                let mut response = R::from_wire(answer).ok_or_else(|| ClientError::Protocol {
+            Ok(response) => {
+                let mut response = R::from_wire(response).ok_or_else(|| ClientError::Protocol {
                     what: call.what,
                     why: "it belongs to a different request type".to_owned(),
                 })?;
-                match (R::take_region_error(&mut response), R::doubt(&response)) {
-                    (Some(error), _) => self.repair(call, R::EFFECT, route, replica, *error),
+                match (R::take_region_error(&mut response), R::undetermined_reason(&response)) {
+                    (Some(error), _) => {
+                        self.on_region_error(call, R::EFFECT, route, replica, *error)
+                    }
                     (None, Some(why)) => lost(call, R::EFFECT, why),
                     (None, None) => {
                         if !anywhere && route.leader != Some(replica) {
@@ -298,12 +301,12 @@ impl Core {
                     }
                 }
             }
-            Err(error) => self.unanswered(call, R::EFFECT, replica.store, &slot, error),
+            Err(error) => self.on_channel_error(call, R::EFFECT, replica.store, &slot, error),
         }
     }
 
     /// Handles a channel error and decides whether to retry.
-    fn unanswered<T>(
+    fn on_channel_error<T>(
         &self,
         call: &Call,
         effect: Effect,
@@ -312,14 +315,14 @@ impl Core {
         error: ChannelError,
     ) -> Result<Attempt<T>, ClientError> {
         match error {
-            ChannelError::Full(_) => Ok(Err(Setback::new(Pause::Grow, error.to_string()))),
+            ChannelError::Full(_) => Ok(Err(RetryReason::new(RetryDelay::Grow, error.to_string()))),
             ChannelError::Refused { message, retryable: true, .. } => {
-                Ok(Err(Setback::new(Pause::Grow, message)))
+                Ok(Err(RetryReason::new(RetryDelay::Grow, message)))
             }
             ChannelError::Refused { .. } => Err(ClientError::from_channel(call.what, error)),
             ChannelError::Unsent(why) => {
                 self.store_failed(store, slot);
-                Ok(Err(Setback::new(Pause::Grow, why)))
+                Ok(Err(RetryReason::new(RetryDelay::Grow, why)))
             }
             ChannelError::Unknown(why) => {
                 self.store_failed(store, slot);
@@ -330,21 +333,21 @@ impl Core {
 
     /// Waits for a store's response. A request that is safe to retry fails as soon as a health probe fails. Any other
     /// request waits for the full `limit`, because giving up makes its outcome unknown.
-    async fn answer(
+    async fn await_response(
         &self,
         channel: &dyn StoreChannel,
         store: StoreId,
         effect: Effect,
         limit: Duration,
-        sent: impl Future<Output = Result<WireAnswer, ChannelError>> + Send,
-    ) -> Result<WireAnswer, ChannelError> {
+        sent: impl Future<Output = Result<WireResponse, ChannelError>> + Send,
+    ) -> Result<WireResponse, ChannelError> {
         let probe = || async move {
             match effect {
                 Effect::Once => Ok(()),
                 _ => channel.call(Command::Empty(Default::default())).await.map(drop),
             }
         };
-        unless_silent(&*self.runtime, || format!("store {store}"), limit, sent, probe).await
+        await_with_probe(&*self.runtime, || format!("store {store}"), limit, sent, probe).await
     }
 
     /// Picks the leader, or the voters in turn if the leader is unknown or has just failed. The first attempt of a
@@ -364,7 +367,7 @@ impl Core {
     }
 
     /// Updates the route cache from a region error and decides whether to retry.
-    fn repair<T>(
+    fn on_region_error<T>(
         &self,
         call: &Call,
         effect: Effect,
@@ -374,23 +377,23 @@ impl Core {
     ) -> Result<Attempt<T>, ClientError> {
         let id = route.descriptor.id;
         let why = format!("range {id} at store {}: {}", replica.store, describe(&error));
-        let grow = |why| Ok(Err(Setback::new(Pause::Grow, why)));
+        let grow = |why| Ok(Err(RetryReason::new(RetryDelay::Grow, why)));
         if let Some(not_leader) = error.not_leader {
             let leader = not_leader.leader.and_then(|peer| ReplicaDescriptor::try_from(peer).ok());
             let epoch = route.descriptor.epoch;
             self.cache.write().on_not_leader(id, epoch, leader);
             let now = self.runtime.now();
-            let alive = leader.is_some_and(|leader| self.stores.vouch_for(leader.store, now));
-            let pause = if alive { Pause::None } else { Pause::Grow };
-            return Ok(Err(Setback::new(pause, why)));
+            let alive = leader.is_some_and(|leader| self.stores.on_leader_hint(leader.store, now));
+            let pause = if alive { RetryDelay::None } else { RetryDelay::Grow };
+            return Ok(Err(RetryReason::new(pause, why)));
         }
         if let Some(changed) = error.epoch_not_match {
             let pause = self.epoch_changed(route, changed.current_regions);
-            return Ok(Err(Setback::new(pause, why)));
+            return Ok(Err(RetryReason::new(pause, why)));
         }
         if let Some(busy) = error.server_is_busy {
             let least = Duration::from_millis(busy.backoff_ms);
-            return Ok(Err(Setback::new(Pause::AtLeast(least), why)));
+            return Ok(Err(RetryReason::new(RetryDelay::AtLeast(least), why)));
         }
         if error.undetermined_result.is_some() {
             return lost(call, effect, why);
@@ -411,13 +414,13 @@ impl Core {
         }
         if error.data_is_not_ready.is_some() {
             // Retry at the leader.
-            return Ok(Err(Setback::new(Pause::None, why)));
+            return Ok(Err(RetryReason::new(RetryDelay::None, why)));
         }
-        let passes_by_itself = error.max_timestamp_not_synced.is_some()
+        let is_transient = error.max_timestamp_not_synced.is_some()
             || error.read_index_not_ready.is_some()
             || error.proposal_in_merging_mode.is_some()
             || error.region_not_initialized.is_some();
-        if !passes_by_itself {
+        if !is_transient {
             // region_not_found, key_not_in_region, stale_command, mismatch_peer_id, and errors from newer servers: look
             // the range up again.
             self.cache.write().on_gone(id);
@@ -427,7 +430,7 @@ impl Core {
 
     /// Caches the ranges from an `EpochNotMatch` error. Retries immediately unless the replica's epoch is older than
     /// the one sent.
-    fn epoch_changed(&self, route: &Route, current: Vec<metapb::Region>) -> Pause {
+    fn epoch_changed(&self, route: &Route, current: Vec<metapb::Region>) -> RetryDelay {
         let known: Result<Vec<_>, _> = current.into_iter().map(RangeDescriptor::try_from).collect();
         let id = route.descriptor.id;
         let mut cache = self.cache.write();
@@ -437,18 +440,18 @@ impl Core {
                 let behind =
                     known.iter().any(|range| range.id == id && range.epoch.is_behind(&sent));
                 cache.on_epoch_changed(id, known);
-                if behind { Pause::Grow } else { Pause::None }
+                if behind { RetryDelay::Grow } else { RetryDelay::None }
             }
             _ => {
                 cache.on_gone(id);
-                Pause::None
+                RetryDelay::None
             }
         }
     }
 }
 
 /// Addresses a request to one replica.
-fn aim(
+fn set_target(
     context: &mut kvrpcpb::Context,
     call: &Call,
     range: &RangeDescriptor,
@@ -466,7 +469,7 @@ fn lost<T>(call: &Call, effect: Effect, why: String) -> Result<Attempt<T>, Clien
     if effect == Effect::Once && !has(Bug::RepeatUnknown) {
         return Err(ClientError::Unknown { what: call.what, why });
     }
-    Ok(Err(Setback { pause: Pause::Grow, why, lost: true }))
+    Ok(Err(RetryReason { pause: RetryDelay::Grow, why, lost: true }))
 }
 
 /// Merges the errors of two groups. An unknown outcome of one group makes the outcome of the whole call unknown.

@@ -14,7 +14,7 @@ use crate::channel::{ChannelError, StoreChannel};
 const SUSPECT_FOR: Duration = Duration::from_secs(1);
 /// This long after a store failed, the client trusts a follower that reports it as leader: the follower would have
 /// noticed a broken connection too. A node can restart and lead again in less than [`SUSPECT_FOR`].
-const BELIEVED_AFTER: Duration = Duration::from_millis(100);
+const TRUST_HINT_AFTER: Duration = Duration::from_millis(100);
 
 /// One store's channel, opened by the first caller that needs it. Concurrent callers share the result, even a failure:
 /// if each tried in turn, the last of hundreds would wait for seconds to learn that the store is down. A failed slot is
@@ -47,11 +47,11 @@ impl Stores {
 
     /// Like [`Self::forget`], and marks the store as suspect.
     pub(crate) fn fail(&self, store: StoreId, slot: &Arc<Slot>, now: Duration) -> bool {
-        let is_news = self.forget(store, slot);
-        if is_news {
+        let is_new = self.forget(store, slot);
+        if is_new {
             self.suspects.insert(store, now);
         }
-        is_news
+        is_new
     }
 
     pub(crate) fn is_suspect(&self, store: StoreId, now: Duration) -> bool {
@@ -60,8 +60,8 @@ impl Stores {
 
     /// Handles a replica's report that its leader is on `store`. Returns false if that store failed so recently that
     /// the replica may not have noticed.
-    pub(crate) fn vouch_for(&self, store: StoreId, now: Duration) -> bool {
-        self.suspects.remove_if(&store, |_, failed| now >= *failed + BELIEVED_AFTER);
+    pub(crate) fn on_leader_hint(&self, store: StoreId, now: Duration) -> bool {
+        self.suspects.remove_if(&store, |_, failed| now >= *failed + TRUST_HINT_AFTER);
         !self.suspects.contains_key(&store)
     }
 }

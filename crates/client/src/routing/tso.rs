@@ -6,8 +6,8 @@ use std::time::Duration;
 use cribwork_types::{Runtime, RuntimeExt, Timestamp};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::backoff::Backoff;
 use crate::channel::{ChannelError, PdChannel};
+use crate::routing::backoff::Backoff;
 
 /// Most timestamps in one request; far below the 2^18 that fit into a millisecond.
 const BATCH_MAX: usize = 4096;
@@ -38,9 +38,9 @@ impl TsoBatcher {
     /// Returns a timestamp greater than all allocated before this call.
     pub(crate) async fn timestamp(&self) -> Result<Timestamp, ChannelError> {
         let ended = || ChannelError::Unsent("the runtime has shut down".to_owned());
-        let (waiter, answer) = oneshot::channel();
+        let (waiter, response) = oneshot::channel();
         self.queue.send(waiter).await.map_err(|_| ended())?;
-        answer.await.map_err(|_| ended())?
+        response.await.map_err(|_| ended())?
     }
 }
 

@@ -20,8 +20,8 @@ use tokio::sync::Notify;
 use super::TestRuntime;
 use super::data::Data;
 use crate::{
-    AdminChannel, Answer, ChannelError, Client, ClientOptions, Command, Connector, Members,
-    PdChannel, Placed, StoreAddress, StoreChannel, UnaryAnswer, UnaryRequest,
+    AdminChannel, ChannelError, Client, ClientOptions, Command, CommandResponse, Connector,
+    Members, PdChannel, RangeLocation, StoreAddress, StoreChannel, UnaryRequest, UnaryResponse,
 };
 
 /// How much simulated time a test waits for something, so that it fails rather than hangs.
@@ -34,16 +34,16 @@ pub(crate) enum Fault {
     /// The request is lost; the client sees an unknown outcome.
     LostRequest,
     /// The request is executed, but its response is lost.
-    LostAnswer,
+    LostResponse,
     /// The request hangs forever.
-    Silent,
+    Hang,
     /// No fault: the next one applies to the following request.
-    Spared,
+    Skip,
 }
 
 pub(crate) struct Cluster {
     pub(crate) runtime: Arc<TestRuntime>,
-    pub(crate) ranges: Mutex<Vec<Placed>>,
+    pub(crate) ranges: Mutex<Vec<RangeLocation>>,
     pub(crate) data: Mutex<Data>,
     /// Each is consumed by the next request with its name.
     faults: Mutex<VecDeque<(&'static str, Fault)>>,
@@ -66,7 +66,7 @@ pub(crate) struct Cluster {
     kept: Mutex<BTreeMap<Bytes, (Timestamp, Duration)>>,
 }
 
-fn range(id: u64, start: Bytes, end: Bytes) -> Placed {
+fn range(id: u64, start: Bytes, end: Bytes) -> RangeLocation {
     let replicas: Vec<_> = (1..=3)
         .map(|store| ReplicaDescriptor {
             id: ReplicaId(id * 10 + store),
@@ -81,7 +81,7 @@ fn range(id: u64, start: Bytes, end: Bytes) -> Placed {
         epoch: RangeEpoch::INITIAL,
         replicas,
     };
-    Placed { range, leader }
+    RangeLocation { range, leader }
 }
 
 impl Cluster {
@@ -166,7 +166,7 @@ impl Cluster {
     /// Moves the leadership of a range.
     pub(crate) fn lead(&self, id: u64, store: u64) {
         let mut ranges = self.ranges.lock();
-        let range = ranges.iter_mut().find(|placed| placed.range.id.get() == id).unwrap();
+        let range = ranges.iter_mut().find(|location| location.range.id.get() == id).unwrap();
         range.leader = range.range.replica_on(StoreId(store));
     }
 
@@ -174,7 +174,7 @@ impl Cluster {
     pub(crate) fn split(&self, bound: &str, id: u64) {
         let bound: Bytes = key::encode(bound.as_bytes()).into();
         let mut ranges = self.ranges.lock();
-        let at = ranges.iter().position(|placed| placed.range.span.contains(&bound)).unwrap();
+        let at = ranges.iter().position(|location| location.range.span.contains(&bound)).unwrap();
         let mut right = range(id, bound.clone(), ranges[at].range.span.end.clone());
         ranges[at].range.span.end = bound;
         ranges[at].range.epoch.version += 1;
@@ -196,18 +196,18 @@ impl Cluster {
         assert_eq!(peer.store_id, store, "sent to the wrong store");
         let ranges = self.ranges.lock();
         let id = RangeId(context.region_id);
-        let Some(placed) = ranges.iter().find(|placed| placed.range.id == id) else {
+        let Some(location) = ranges.iter().find(|location| location.range.id == id) else {
             error.region_not_found = Some(errorpb::RegionNotFound { region_id: id.get() });
             return Err(Box::new(error));
         };
         let anywhere = context.replica_read || context.stale_read;
-        if !anywhere && placed.leader.is_none_or(|leader| leader.store.get() != store) {
-            let leader = placed.leader.map(Into::into);
+        if !anywhere && location.leader.is_none_or(|leader| leader.store.get() != store) {
+            let leader = location.leader.map(Into::into);
             error.not_leader = Some(errorpb::NotLeader { region_id: id.get(), leader });
             return Err(Box::new(error));
         }
-        if RangeEpoch::from(context.region_epoch.unwrap()) != placed.range.epoch {
-            let current_regions = ranges.iter().map(|placed| (&placed.range).into()).collect();
+        if RangeEpoch::from(context.region_epoch.unwrap()) != location.range.epoch {
+            let current_regions = ranges.iter().map(|location| (&location.range).into()).collect();
             error.epoch_not_match = Some(errorpb::EpochNotMatch { current_regions });
             return Err(Box::new(error));
         }
@@ -218,7 +218,7 @@ impl Cluster {
     fn span(&self, context: &kv::Context) -> KeyRange {
         let ranges = self.ranges.lock();
         let id = RangeId(context.region_id);
-        ranges.iter().find(|placed| placed.range.id == id).unwrap().range.span.clone()
+        ranges.iter().find(|location| location.range.id == id).unwrap().range.span.clone()
     }
 
     /// Splits at the last of the keys first, as stores do.
@@ -232,8 +232,8 @@ impl Cluster {
             self.split(std::str::from_utf8(key).unwrap(), id);
         }
         let ranges = self.ranges.lock();
-        let made = ranges.iter().filter(|placed| span.covers(&placed.range.span));
-        let regions = made.map(|placed| (&placed.range).into()).collect();
+        let made = ranges.iter().filter(|location| span.covers(&location.range.span));
+        let regions = made.map(|location| (&location.range).into()).collect();
         kv::SplitRegionResponse { regions, ..Default::default() }
     }
 
@@ -259,7 +259,7 @@ impl Cluster {
         if self.dead.lock().contains(&store) {
             return Err(ChannelError::Unsent("dead".into()));
         }
-        let fault = self.take_fault(name).filter(|fault| !matches!(fault, Fault::Spared));
+        let fault = self.take_fault(name).filter(|fault| !matches!(fault, Fault::Skip));
         if !matches!(fault, Some(Fault::Unsent)) {
             self.log.lock().push((store, name));
             self.changed.notify_waiters();
@@ -268,8 +268,8 @@ impl Cluster {
             Some(Fault::Region(error)) => return Ok(refuse(*error)),
             Some(Fault::Unsent) => return Err(ChannelError::Unsent("scripted".into())),
             Some(Fault::LostRequest) => return Err(unknown()),
-            Some(Fault::Silent) => std::future::pending().await,
-            Some(Fault::LostAnswer | Fault::Spared) | None => {}
+            Some(Fault::Hang) => std::future::pending().await,
+            Some(Fault::LostResponse | Fault::Skip) | None => {}
         }
         if let Err(error) = self.check(store, context) {
             return Ok(refuse(*error));
@@ -281,9 +281,9 @@ impl Cluster {
         }
     }
 
-    fn find(&self, holds: impl Fn(&RangeDescriptor) -> bool) -> Option<Placed> {
+    fn find(&self, holds: impl Fn(&RangeDescriptor) -> bool) -> Option<RangeLocation> {
         self.lookups.fetch_add(1, Ordering::Relaxed);
-        self.ranges.lock().iter().find(|placed| holds(&placed.range)).cloned()
+        self.ranges.lock().iter().find(|location| holds(&location.range)).cloned()
     }
 }
 
@@ -317,11 +317,11 @@ macro_rules! serve {
 
 #[async_trait]
 impl StoreChannel for Link {
-    async fn call(&self, command: Command) -> Result<Answer, ChannelError> {
+    async fn call(&self, command: Command) -> Result<CommandResponse, ChannelError> {
         if self.cluster.silent.lock().contains(&self.store) {
             std::future::pending::<()>().await;
         }
-        serve! { self, command, Command => Answer:
+        serve! { self, command, Command => CommandResponse:
             RawGet(RawGetResponse) raw_get;
             RawPut(RawPutResponse) raw_put;
             RawDelete(RawDeleteResponse) raw_delete;
@@ -345,7 +345,7 @@ impl StoreChannel for Link {
         }
     }
 
-    async fn unary(&self, request: UnaryRequest) -> Result<UnaryAnswer, ChannelError> {
+    async fn unary(&self, request: UnaryRequest) -> Result<UnaryResponse, ChannelError> {
         if let UnaryRequest::Refresh(request) = &request {
             let context = request.context.as_ref().unwrap();
             let refuse = |error| RefreshResponse {
@@ -357,7 +357,7 @@ impl StoreChannel for Link {
                 data.refresh(request)
             };
             let answer = self.cluster.serve(self.store, "Refresh", context, refuse, refresh).await;
-            return answer.map(UnaryAnswer::Refresh);
+            return answer.map(UnaryResponse::Refresh);
         }
         if let UnaryRequest::Traces(request) = &request {
             let context = request.context.as_ref().unwrap();
@@ -371,7 +371,7 @@ impl StoreChannel for Link {
                 data.traces(request, &range)
             };
             let answer = self.cluster.serve(self.store, "Traces", context, refuse, look).await;
-            return answer.map(UnaryAnswer::Traces);
+            return answer.map(UnaryResponse::Traces);
         }
         if let UnaryRequest::SplitRegion(request) = &request {
             let context = request.context.as_ref().unwrap();
@@ -382,9 +382,9 @@ impl StoreChannel for Link {
             let split = |_: &mut Data| self.cluster.split_at(request);
             let answer =
                 self.cluster.serve(self.store, "SplitRegion", context, refuse, split).await;
-            return answer.map(UnaryAnswer::SplitRegion);
+            return answer.map(UnaryResponse::SplitRegion);
         }
-        serve! { self, request, UnaryRequest => UnaryAnswer:
+        serve! { self, request, UnaryRequest => UnaryResponse:
             RawCompareAndSwap(RawCasResponse) compare_and_swap;
             RawChecksum(RawChecksumResponse) checksum;
         }
@@ -407,11 +407,11 @@ impl PdChannel for Link {
         Ok(Timestamp(last))
     }
 
-    async fn get_region(&self, key: Bytes) -> Result<Option<Placed>, ChannelError> {
+    async fn get_region(&self, key: Bytes) -> Result<Option<RangeLocation>, ChannelError> {
         Ok(self.cluster.find(|range| range.span.contains(&key)))
     }
 
-    async fn get_prev_region(&self, key: Bytes) -> Result<Option<Placed>, ChannelError> {
+    async fn get_prev_region(&self, key: Bytes) -> Result<Option<RangeLocation>, ChannelError> {
         let Some(found) = self.cluster.find(|range| range.span.contains(&key)) else {
             return Ok(None);
         };
@@ -420,14 +420,18 @@ impl PdChannel for Link {
             .find(|range| !range.span.end.is_empty() && range.span.end == found.range.span.start))
     }
 
-    async fn get_region_by_id(&self, id: RangeId) -> Result<Option<Placed>, ChannelError> {
+    async fn get_region_by_id(&self, id: RangeId) -> Result<Option<RangeLocation>, ChannelError> {
         Ok(self.cluster.find(|range| range.id == id))
     }
 
-    async fn scan_regions(&self, span: KeyRange, limit: u32) -> Result<Vec<Placed>, ChannelError> {
+    async fn scan_regions(
+        &self,
+        span: KeyRange,
+        limit: u32,
+    ) -> Result<Vec<RangeLocation>, ChannelError> {
         let limit = if limit == 0 { usize::MAX } else { limit as usize };
         let ranges = self.cluster.ranges.lock();
-        let inside = ranges.iter().filter(|placed| placed.range.span.overlaps(&span));
+        let inside = ranges.iter().filter(|location| location.range.span.overlaps(&span));
         Ok(inside.take(limit).cloned().collect())
     }
 

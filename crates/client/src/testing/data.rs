@@ -33,7 +33,7 @@ pub(crate) struct Data {
     /// This many commits find that a reader has pushed them.
     pub(crate) pushes: u32,
     /// The next request with this name gets an "undetermined" response.
-    pub(crate) doubted: Option<&'static str>,
+    pub(crate) undetermined: Option<&'static str>,
     /// Simulates transactions so old that the store cannot tell whether an earlier prewrite committed them.
     pub(crate) forgets: bool,
     writes: BTreeMap<Bytes, Vec<Record>>,
@@ -70,7 +70,7 @@ fn conflict(start: u64, key: &Bytes, winner: &Record) -> kv::WriteConflict {
 
 impl Data {
     fn doubt(&mut self, name: &'static str) -> Option<kv::KeyError> {
-        self.doubted.take_if(|doubted| *doubted == name)?;
+        self.undetermined.take_if(|undetermined| *undetermined == name)?;
         let abort = "undetermined: the node is shutting down".to_owned();
         Some(kv::KeyError { abort, ..Default::default() })
     }

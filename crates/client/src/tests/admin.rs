@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cribwork_proto::cribwork::admin;
 use cribwork_types::{ClusterId, RangeId, Runtime, StoreId};
 
-use crate::endpoints::Survey;
+use crate::channel::endpoints::Survey;
 use crate::testing::TestRuntime;
 use crate::{
     AdminChannel, AdminClient, ChannelError, ClientError, ClientOptions, Connector, PdChannel,
@@ -165,7 +165,7 @@ async fn reads_go_on_to_the_next_endpoint() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn changes_are_not_repeated_when_their_answer_is_lost() {
+async fn changes_are_not_retried_after_a_lost_response() {
     let outcome = client(&["down", "mute", "up"]).split("k").await;
     assert!(matches!(outcome, Err(ClientError::Unknown { .. })));
     client(&["mute", "up"]).transfer_leader(RangeId(1), StoreId(2)).await.unwrap();

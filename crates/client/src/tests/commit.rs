@@ -35,7 +35,7 @@ async fn a_transaction_in_one_range_takes_one_round_trip_after_its_reads() {
 async fn a_transaction_over_ranges_takes_one_round_of_prewrites_after_its_reads() {
     let (cluster, client) = setup().await;
     // A commit that waited for a commit record would hang here.
-    fail(&cluster, "Commit", 4, || Fault::Silent);
+    fail(&cluster, "Commit", 4, || Fault::Hang);
     let transaction = client.begin().await.unwrap();
     transaction.get("a").await.unwrap();
     transaction.put("a", "1").unwrap();
@@ -51,7 +51,7 @@ async fn a_transaction_over_ranges_takes_one_round_of_prewrites_after_its_reads(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_may_leave_the_decision_to_the_client() {
+async fn a_store_may_decline_1pc_and_async_commit() {
     for declines in [KeyRange::all(), KeyRange::new("a", "d"), KeyRange::new("m", "")] {
         let (cluster, client) = setup().await;
         cluster.data.lock().declines = Some(declines);
@@ -79,7 +79,7 @@ async fn a_large_transaction_goes_in_two_phases() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_split_in_between_changes_the_way_and_nothing_else() {
+async fn a_concurrent_split_changes_only_the_commit_protocol() {
     let (cluster, client) = setup().await;
     put(&client, &[("a", "0"), ("c", "0")]).await;
     cluster.split("b", 9);
@@ -91,7 +91,7 @@ async fn a_split_in_between_changes_the_way_and_nothing_else() {
     );
     cluster.log.lock().clear();
     // The response to the only prewrite is lost, and the retry finds two ranges.
-    cluster.fail_next("Prewrite", Fault::LostAnswer);
+    cluster.fail_next("Prewrite", Fault::LostResponse);
     let transaction = client.begin().await.unwrap();
     transaction.put("e", "2").unwrap();
     transaction.put("g", "2").unwrap();
@@ -106,11 +106,11 @@ async fn a_split_in_between_changes_the_way_and_nothing_else() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_proves_nothing_after_a_lost_answer() {
+async fn a_rejection_proves_nothing_after_a_lost_response() {
     let (cluster, client) = setup().await;
     // A client that did not see the lost response, and so does not avoid the store.
     let other = cluster.client().await;
-    cluster.fail_next("Prewrite", Fault::LostAnswer);
+    cluster.fail_next("Prewrite", Fault::LostResponse);
     let transaction = client.begin().await.unwrap();
     // Only an existence check remains, which leaves no record.
     transaction.insert("e", "1").unwrap();
@@ -128,14 +128,14 @@ async fn a_refusal_proves_nothing_after_a_lost_answer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_decision_is_learnt() {
+async fn the_outcome_of_a_lost_prewrite_is_determined() {
     // With one range and with two, and with a given number of prewrites executed.
     for (keys, executed) in
         [(&["a"][..], 1), (&["a"], 0), (&["a", "z"], 2), (&["a", "z"], 1), (&["a", "z"], 0)]
     {
         let (cluster, client) = setup().await;
-        fail(&cluster, "Prewrite", executed, || Fault::LostAnswer);
-        fail(&cluster, "Prewrite", 12, || Fault::Silent);
+        fail(&cluster, "Prewrite", executed, || Fault::LostResponse);
+        fail(&cluster, "Prewrite", 12, || Fault::Hang);
         let transaction = client.begin().await.unwrap();
         for key in keys {
             transaction.put(*key, "1").unwrap();
@@ -155,12 +155,12 @@ async fn a_lost_decision_is_learnt() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_decision_that_cannot_be_learnt_is_unknown() {
+async fn a_lost_prewrite_is_unknown_if_the_status_check_fails() {
     for keys in [&["a"][..], &["a", "z"]] {
         let (cluster, client) = setup().await;
-        fail(&cluster, "Prewrite", keys.len(), || Fault::LostAnswer);
-        fail(&cluster, "Prewrite", 12, || Fault::Silent);
-        fail(&cluster, "CheckSecondaryLocks", 12, || Fault::Silent);
+        fail(&cluster, "Prewrite", keys.len(), || Fault::LostResponse);
+        fail(&cluster, "Prewrite", 12, || Fault::Hang);
+        fail(&cluster, "CheckSecondaryLocks", 12, || Fault::Hang);
         let transaction = client.begin().await.unwrap();
         for key in keys {
             transaction.put(*key, "1").unwrap();
@@ -174,7 +174,7 @@ async fn a_decision_that_cannot_be_learnt_is_unknown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_range_that_was_never_reached_makes_no_doubt() {
+async fn an_unreachable_range_does_not_make_the_outcome_unknown() {
     let (cluster, client) = setup().await;
     put(&client, &[("a", "0"), ("z", "0")]).await;
     unlocked(&cluster).await;
@@ -189,7 +189,7 @@ async fn a_range_that_was_never_reached_makes_no_doubt() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_that_nobody_waits_for_any_more_ends_all_the_same() {
+async fn a_dropped_commit_runs_to_completion() {
     for mode in [Mode::Optimistic, Mode::Pessimistic] {
         let (cluster, client) = setup().await;
         // Forces a second phase between the prewrites and the commit point.
@@ -216,15 +216,15 @@ async fn a_program_can_wait_for_its_locks_to_go_before_it_ends() {
     let (cluster, client) = setup().await;
     put(&client, &[("a", "1"), ("z", "1")]).await;
     assert_eq!(cluster.data.lock().locks.len(), 2);
-    client.settled().await;
+    client.wait_for_cleanup().await;
     assert!(cluster.data.lock().locks.is_empty());
     let options = TransactionOptions { mode: Mode::Pessimistic, ..Default::default() };
     let transaction = client.begin_with(options).await.unwrap();
     transaction.get_for_update("a").await.unwrap();
-    client.settled().await;
+    client.wait_for_cleanup().await;
     drop(transaction);
     assert_eq!(cluster.data.lock().locks.len(), 1);
-    client.settled().await;
+    client.wait_for_cleanup().await;
     assert!(cluster.data.lock().locks.is_empty());
     // A dropped commit continues, and starts its own cleanup when it ends. Backoffs delay both.
     for request in ["Prewrite", "Commit"] {
@@ -234,13 +234,13 @@ async fn a_program_can_wait_for_its_locks_to_go_before_it_ends() {
     transaction.put("a", "2").unwrap();
     transaction.put("z", "2").unwrap();
     assert!(transaction.commit().now_or_never().is_none());
-    client.settled().await;
+    client.wait_for_cleanup().await;
     assert!(cluster.data.lock().locks.is_empty());
     assert_eq!(get(&client, "z").await, Some(bytes("2")));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_is_not_in_its_own_way() {
+async fn a_client_does_not_conflict_with_its_own_commits() {
     let (_, client) = setup().await;
     // No time passes, so each transaction begins right after the previous commit.
     for round in 0..5 {
@@ -259,7 +259,7 @@ async fn a_commit_leaves_time_before_the_deadline_to_learn_its_outcome() {
     client.set_deadline(Some(deadline));
     let transaction = client.begin().await.unwrap();
     transaction.put("a", "1").unwrap();
-    cluster.fail_next("Prewrite", Fault::Silent);
+    cluster.fail_next("Prewrite", Fault::Hang);
     let error = transaction.commit().await.unwrap_err();
     assert!(!matches!(error, ClientError::Unknown { .. }), "{error}");
     assert!(cluster.runtime.now() < deadline, "{:?}", cluster.runtime.now());

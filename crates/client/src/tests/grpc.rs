@@ -23,13 +23,13 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::testing::{TestRuntime, bytes};
 use crate::{
-    AdminClient, Answer, Client, ClientError, ClientOptions, Command, Connector, GrpcConnector,
-    UnaryAnswer, UnaryRequest,
+    AdminClient, Client, ClientError, ClientOptions, Command, CommandResponse, Connector,
+    GrpcConnector, UnaryRequest, UnaryResponse,
 };
 
 const CLUSTER: u64 = 42;
 
-type Answered<'a, T> = Pin<Box<dyn Future<Output = Result<Response<T>, Status>> + Send + 'a>>;
+type RpcFuture<'a, T> = Pin<Box<dyn Future<Output = Result<Response<T>, Status>> + Send + 'a>>;
 type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// One store and the placement driver of a cluster with one range.
@@ -42,7 +42,7 @@ struct Node {
 /// Implements a service: methods with a body return its result, the others return `Unimplemented`.
 macro_rules! rpcs {
     ($($name:ident($request:ty) -> $response:ty $(= |$node:ident, $argument:ident| $body:expr)?;)*) => {$(
-        fn $name<'a, 'b>(&'a self, _request: Request<$request>) -> Answered<'b, $response>
+        fn $name<'a, 'b>(&'a self, _request: Request<$request>) -> RpcFuture<'b, $response>
         where
             'a: 'b,
             Self: 'b,
@@ -67,22 +67,22 @@ fn header() -> Option<pd::ResponseHeader> {
 
 impl Node {
     /// `None`: the store breaks the stream.
-    fn execute(&self, command: Command) -> Option<Answer> {
+    fn execute(&self, command: Command) -> Option<CommandResponse> {
         Some(match command {
             Command::RawPut(put) if put.key == "break" => return None,
             Command::RawPut(put) => {
                 self.data.lock().insert(put.key, put.value);
-                Answer::RawPut(Default::default())
+                CommandResponse::RawPut(Default::default())
             }
             Command::RawGet(get) => {
                 let value = self.data.lock().get(&get.key).cloned();
-                Answer::RawGet(kv::RawGetResponse {
+                CommandResponse::RawGet(kv::RawGetResponse {
                     not_found: value.is_none(),
                     value: value.unwrap_or_default(),
                     ..Default::default()
                 })
             }
-            _ => Answer::Empty(Default::default()),
+            _ => CommandResponse::Empty(Default::default()),
         })
     }
 
@@ -140,7 +140,7 @@ impl Tikv for Node {
     fn batch_commands<'a, 'b>(
         &'a self,
         request: Request<Streaming<BatchCommandsRequest>>,
-    ) -> Answered<'b, Self::BatchCommandsStream>
+    ) -> RpcFuture<'b, Self::BatchCommandsStream>
     where
         'a: 'b,
         Self: 'b,
@@ -206,7 +206,7 @@ impl Pd for Node {
     fn tso<'a, 'b>(
         &'a self,
         request: Request<Streaming<pd::TsoRequest>>,
-    ) -> Answered<'b, Self::TsoStream>
+    ) -> RpcFuture<'b, Self::TsoStream>
     where
         'a: 'b,
         Self: 'b,
@@ -310,6 +310,8 @@ async fn connect() -> Client {
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let endpoints = [closed.local_addr().unwrap().to_string(), Node::serve().await];
+    // Keep the port reserved: the client may try it again later.
+    std::mem::forget(closed);
     Client::connect(ClientOptions::new(endpoints), TestRuntime::new()).await.unwrap()
 }
 
@@ -326,17 +328,17 @@ async fn commands_share_the_batch_stream() {
 }
 
 #[tokio::test]
-async fn what_tikv_does_not_have_goes_to_a_service_of_its_own() {
+async fn extension_rpcs_use_their_own_service() {
     let limit = Duration::from_secs(10);
     let connector = GrpcConnector::new(TestRuntime::new(), limit, limit);
     let store = connector.connect_store(&Node::serve().await).await.unwrap();
     let request = txn::RefreshRequest { start_ts: 3, to: 5, ..Default::default() };
     let answer = store.unary(UnaryRequest::Refresh(request)).await;
-    let Ok(UnaryAnswer::Refresh(answer)) = answer else { panic!("{answer:?}") };
+    let Ok(UnaryResponse::Refresh(answer)) = answer else { panic!("{answer:?}") };
     assert_eq!(answer.errors[0].abort, "3 to 5");
     let request = txn::TracesRequest { start: bytes("here"), ..Default::default() };
     let answer = store.unary(UnaryRequest::Traces(request)).await;
-    let Ok(UnaryAnswer::Traces(answer)) = answer else { panic!("{answer:?}") };
+    let Ok(UnaryResponse::Traces(answer)) = answer else { panic!("{answer:?}") };
     assert_eq!(answer.next, "here");
 }
 
@@ -359,7 +361,7 @@ async fn timestamps_come_in_order() {
 }
 
 #[tokio::test]
-async fn administration_tells_refusals_from_answers() {
+async fn admin_calls_distinguish_rejections_from_responses() {
     let options = ClientOptions::new([Node::serve().await]);
     let admin = AdminClient::new(options, TestRuntime::new());
     assert_eq!(admin.status().await.unwrap().cluster_id, CLUSTER);

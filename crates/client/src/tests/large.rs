@@ -61,7 +61,7 @@ async fn nothing_is_locked_before_the_primary() {
         let options = TransactionOptions { mode, ..Default::default() };
         let transaction = client.begin_with(options).await.unwrap();
         (0..5000).for_each(|number| transaction.put(key(number, 9), "1").unwrap());
-        cluster.fail_next(request, Fault::Silent);
+        cluster.fail_next(request, Fault::Hang);
         let commit = tokio::time::timeout(Duration::from_millis(10), transaction.commit()).await;
         assert!(commit.is_err(), "{commit:?}");
         assert!(cluster.data.lock().locks.is_empty());
@@ -69,7 +69,7 @@ async fn nothing_is_locked_before_the_primary() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_the_primary_waits_for_costs_the_rest_no_patience() {
+async fn the_lock_wait_restarts_after_the_primary() {
     let (cluster, client) = setup().await;
     // Two clients have died, and the second lock expires just after the first.
     abandon(&cluster, &client, &["a"]).await;
@@ -91,7 +91,7 @@ async fn a_primary_that_is_locked_is_prewritten_before_the_rest() {
     let transaction = client.begin_with(options).await.unwrap();
     transaction.get_for_update("zz").await.unwrap();
     (0..5000).for_each(|number| transaction.put(key(number, 9), "1").unwrap());
-    cluster.fail_next("Prewrite", Fault::Silent);
+    cluster.fail_next("Prewrite", Fault::Hang);
     let commit = tokio::time::timeout(Duration::from_millis(10), transaction.commit()).await;
     assert!(commit.is_err(), "{commit:?}");
     let data = cluster.data.lock();
@@ -100,10 +100,10 @@ async fn a_primary_that_is_locked_is_prewritten_before_the_rest() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_heartbeat_that_is_held_up_does_not_put_off_the_next() {
+async fn a_slow_heartbeat_does_not_delay_the_next() {
     let (cluster, client) = setup().await;
     for request in ["Prewrite", "Prewrite", "TxnHeartBeat"] {
-        cluster.fail_next(request, Fault::Silent);
+        cluster.fail_next(request, Fault::Hang);
     }
     let transaction = client.begin().await.unwrap();
     transaction.put("a", "1").unwrap();
@@ -114,7 +114,7 @@ async fn a_heartbeat_that_is_held_up_does_not_put_off_the_next() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn too_much_is_refused_for_good() {
+async fn an_oversized_transaction_can_never_commit() {
     let (cluster, client) = setup().await;
     for mode in [Mode::Optimistic, Mode::Pessimistic] {
         let options = TransactionOptions { mode, ..Default::default() };

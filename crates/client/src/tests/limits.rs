@@ -64,7 +64,7 @@ async fn a_client_may_do_without_time_limits() {
 
 /// `transact` retries after `Locked`, but not after `Timeout`.
 #[tokio::test(start_paused = true)]
-async fn a_lock_that_outlasts_the_call_is_named_whatever_got_lost_before() {
+async fn a_lock_timeout_is_reported_as_locked_even_after_lost_responses() {
     for (mode, request) in [(Mode::Optimistic, "Prewrite"), (Mode::Pessimistic, "PessimisticLock")]
     {
         let (cluster, client) = setup().await;
@@ -77,7 +77,7 @@ async fn a_lock_that_outlasts_the_call_is_named_whatever_got_lost_before() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_does_not_wait_tells_the_server() {
+async fn a_zero_lock_wait_is_sent_to_the_server() {
     let (cluster, client) = setup().await;
     lock_for(&cluster, &client, 1000 * SECOND).await;
     let options = TransactionOptions {
@@ -131,7 +131,7 @@ async fn a_commit_waits_no_longer_than_it_may_for_another_handle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_does_not_wait_for_locks_still_outlasts_them() {
+async fn retries_outlast_a_lock_even_with_a_zero_lock_wait() {
     for mode in [Mode::Optimistic, Mode::Pessimistic] {
         let (cluster, client) = setup().await;
         lock_for(&cluster, &client, 5 * SECOND).await;
@@ -145,7 +145,7 @@ async fn who_does_not_wait_for_locks_still_outlasts_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_that_no_other_can_follow_waits_for_locks() {
+async fn the_last_attempt_waits_for_locks() {
     for (attempts_max, timeout) in [(1, 30 * SECOND), (64, Duration::ZERO)] {
         let (cluster, client) = setup().await;
         lock_for(&cluster, &client, 5 * SECOND).await;
@@ -157,7 +157,7 @@ async fn a_run_that_no_other_can_follow_waits_for_locks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_body_that_does_not_end_is_given_up_and_lets_go() {
+async fn a_body_that_times_out_releases_its_locks() {
     let (cluster, client) = setup().await;
     let options = TransactOptions {
         body_timeout: Some(5 * SECOND),

@@ -36,7 +36,7 @@ async fn a_transaction_lives_for_hours_if_it_asks_for_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_ends_holds_nothing_back() {
+async fn an_ended_transaction_releases_its_safe_point() {
     let (cluster, client) = setup().await;
     let options = TransactionOptions { lives_for: Some(HOUR), ..Default::default() };
     for drops in [false, true] {
@@ -54,7 +54,7 @@ async fn whoever_ends_holds_nothing_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn by_default_an_open_transaction_is_given_up_after_ten_minutes() {
+async fn by_default_an_open_transaction_expires_after_ten_minutes() {
     let (cluster, client) = setup().await;
     let options = TransactionOptions { mode: Mode::Pessimistic, ..Default::default() };
     let transaction = client.begin_with(options).await.unwrap();
@@ -69,7 +69,7 @@ async fn by_default_an_open_transaction_is_given_up_after_ten_minutes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_comes_too_late_to_be_told_of_its_commit_is_not_kept_waiting() {
+async fn a_permanently_undetermined_commit_fails_fast() {
     let (cluster, client) = setup().await;
     let transaction = client.begin().await.unwrap();
     transaction.put("a", "late").unwrap();

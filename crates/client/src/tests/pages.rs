@@ -39,7 +39,7 @@ async fn large_rows_are_read_as_small_ones_are() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_walk_holds_a_page_and_goes_on_after_errors() {
+async fn a_paged_scan_holds_one_page_and_resumes_after_errors() {
     let (cluster, client) = setup().await;
     let rows = rows();
     let transaction = client.begin().await.unwrap();
@@ -48,23 +48,24 @@ async fn a_walk_holds_a_page_and_goes_on_after_errors() {
     unlocked(&cluster).await;
     cluster.data.lock().answer_bytes_max = Some(100_000);
 
-    let (mut walk, mut seen) = (snapshot.walk(KeyRange::new("a0001", "")), rows[..1].to_vec());
-    while let Some(page) = walk.next().await.unwrap() {
+    let (mut scan, mut seen) =
+        (snapshot.scan_pages(KeyRange::new("a0001", "")), rows[..1].to_vec());
+    while let Some(page) = scan.next().await.unwrap() {
         assert!((1..=100).contains(&page.len()), "{}", page.len());
         seen.extend(page);
         if seen.len() > 500 && cluster.ranges.lock().len() == 3 {
             cluster.split("a0650", 4);
             cluster.data.lock().answer_bytes_max = Some(1);
-            assert!(matches!(walk.next().await, Err(ClientError::Refused { .. })));
+            assert!(matches!(scan.next().await, Err(ClientError::Refused { .. })));
             cluster.data.lock().answer_bytes_max = Some(100_000);
         }
     }
     assert!(seen == rows);
-    assert_eq!((walk.next().await, walk.next().await), (Ok(None), Ok(None)));
+    assert_eq!((scan.next().await, scan.next().await), (Ok(None), Ok(None)));
 
-    let mut walk = snapshot.walk(KeyRange::new("", "f0800")).keys_only();
+    let mut scan = snapshot.scan_pages(KeyRange::new("", "f0800")).keys_only();
     let mut keys = Vec::new();
-    while let Some(page) = walk.next().await.unwrap() {
+    while let Some(page) = scan.next().await.unwrap() {
         assert!(page.iter().all(|(_, value)| value.is_empty()));
         keys.extend(page.into_iter().map(|(key, _)| key));
     }
@@ -72,7 +73,7 @@ async fn a_walk_holds_a_page_and_goes_on_after_errors() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transaction_walks_over_its_own_writes_too() {
+async fn a_paged_scan_includes_the_transactions_writes() {
     let (cluster, client) = setup().await;
     let mut expected: BTreeMap<Bytes, Bytes> = rows().into_iter().collect();
     let transaction = client.begin().await.unwrap();
@@ -82,8 +83,8 @@ async fn a_transaction_walks_over_its_own_writes_too() {
     cluster.data.lock().answer_bytes_max = Some(100_000);
 
     let transaction = client.begin().await.unwrap();
-    let mut walk = transaction.walk(KeyRange::all());
-    let mut seen = walk.next().await.unwrap().expect("a page");
+    let mut scan = transaction.scan_pages(KeyRange::all());
+    let mut seen = scan.next().await.unwrap().expect("a page");
     // Write ahead of the scan: empty pages, more rows than fit in a page, and a changed row.
     for (key, _) in &rows()[700..1400] {
         transaction.delete(key.clone()).unwrap();
@@ -94,17 +95,17 @@ async fn a_transaction_walks_over_its_own_writes_too() {
         transaction.put(key.clone(), "own").unwrap();
         expected.insert(key.into(), bytes("own"));
     }
-    while let Some(page) = walk.next().await.unwrap() {
+    while let Some(page) = scan.next().await.unwrap() {
         assert!((1..=SCAN_LIMIT_MAX as usize + 100).contains(&page.len()), "{}", page.len());
         seen.extend(page);
     }
     assert!(seen.into_iter().eq(expected));
 
-    let mut walk = transaction.walk(KeyRange::new("g", "h")).keys_only();
-    let page = walk.next().await.unwrap().expect("a page");
+    let mut scan = transaction.scan_pages(KeyRange::new("g", "h")).keys_only();
+    let page = scan.next().await.unwrap().expect("a page");
     assert!(page.iter().all(|(_, value)| value.is_empty()));
     transaction.rollback();
-    assert_eq!(walk.next().await, Err(ClientError::Finished));
+    assert_eq!(scan.next().await, Err(ClientError::Finished));
 }
 
 #[tokio::test(start_paused = true)]
@@ -132,7 +133,7 @@ async fn followers_are_asked_first_and_leaders_where_they_cannot_help() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_no_smaller_question_mends_is_an_error_that_stays() {
+async fn a_single_oversized_row_is_a_permanent_error() {
     let (cluster, client) = setup().await;
     put(&client, &[("a", "1"), ("b", "2")]).await;
     client.raw().put("a", "1").await.unwrap();

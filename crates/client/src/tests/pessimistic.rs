@@ -43,7 +43,7 @@ async fn a_locked_key_is_read_as_it_is_now_and_stays_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_locks_first_is_waited_for_and_nobody_has_to_begin_again() {
+async fn lock_waiters_queue_instead_of_restarting() {
     let (cluster, client) = setup().await;
     put(&client, &[("n", "0")]).await;
     let options = TransactOptions {
@@ -85,7 +85,11 @@ async fn no_update_is_lost_that_was_written_before_its_key_was_locked() {
     put(&client, &[("a", "2")]).await;
     transaction.put("a", "1 + 1").unwrap();
     transaction.put("b", "2").unwrap();
-    assert_eq!(transaction.get_for_update("b").await, Ok(Some(bytes("2"))), "no other transaction wrote it");
+    assert_eq!(
+        transaction.get_for_update("b").await,
+        Ok(Some(bytes("2"))),
+        "no other transaction wrote it"
+    );
     let outcome = transaction.get_for_update("a").await;
     assert!(matches!(outcome, Err(ClientError::Conflict(_))), "{outcome:?}");
     assert_eq!(transaction.commit().await, Err(ClientError::Finished));
@@ -133,12 +137,12 @@ async fn locks_live_as_long_as_their_transaction() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_that_was_given_up_lets_its_locks_go() {
+async fn a_cancelled_commit_releases_its_locks() {
     let (cluster, client) = setup().await;
     let transaction = begin(&client).await;
     transaction.get_for_update("a").await.unwrap();
     transaction.put("z", "1").unwrap();
-    cluster.fail_next("PessimisticLock", Fault::Silent);
+    cluster.fail_next("PessimisticLock", Fault::Hang);
     let commit = tokio::time::timeout(Duration::from_millis(10), transaction.commit()).await;
     assert!(commit.is_err(), "{commit:?}");
     // Even though a handle still exists.
@@ -147,7 +151,7 @@ async fn a_commit_that_was_given_up_lets_its_locks_go() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_locks_a_key_late_is_not_sent_away() {
+async fn a_key_with_a_newer_version_is_still_locked() {
     let (cluster, client) = setup().await;
     let transaction = begin(&client).await;
     put(&client, &[("a", "new")]).await;
@@ -161,7 +165,7 @@ async fn who_locks_a_key_late_is_not_sent_away() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadlock_says_who_waits_for_whom_and_ends_the_transaction() {
+async fn a_deadlock_reports_its_cycle_and_ends_the_transaction() {
     let (cluster, client) = setup().await;
     let transaction = begin(&client).await;
     transaction.get_for_update("a").await.unwrap();
@@ -189,11 +193,11 @@ async fn a_deadlock_says_who_waits_for_whom_and_ends_the_transaction() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_was_given_up_has_to_be_made_again() {
+async fn a_cancelled_lock_request_must_be_repeated() {
     for again in [false, true] {
         let (cluster, client) = setup().await;
         let transaction = begin(&client).await;
-        cluster.fail_next("PessimisticLock", Fault::Silent);
+        cluster.fail_next("PessimisticLock", Fault::Hang);
         let request =
             tokio::time::timeout(Duration::from_millis(10), transaction.get_for_update("a"));
         assert!(request.await.is_err());
@@ -211,7 +215,7 @@ async fn a_request_that_was_given_up_has_to_be_made_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_serializable_one_looks_again_at_what_it_read_before_it_locked() {
+async fn a_serializable_transaction_refreshes_keys_read_before_locking() {
     let (cluster, client) = setup().await;
     let options = TransactionOptions {
         mode: Mode::Pessimistic,

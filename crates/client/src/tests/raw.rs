@@ -61,7 +61,7 @@ async fn scans_go_both_ways_across_ranges() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ranges_of_keys_are_deleted_and_summed_up() {
+async fn spans_are_deleted_and_checksummed() {
     let raw = filled().await;
     let sum = raw.checksum(KeyRange::new("c", "z")).await.unwrap();
     let crc64_xor = u64::from(b'c' ^ b'f' ^ b'h' ^ b'p');
@@ -105,7 +105,7 @@ async fn each_range_of_a_delete_gets_the_whole_timeout() {
     let busy = errorpb::Error { server_is_busy: Some(busy), ..Default::default() };
     for _ in 0..3 {
         cluster.refuse_next("RawDeleteRange", busy.clone());
-        cluster.fail_next("RawDeleteRange", Fault::Spared);
+        cluster.fail_next("RawDeleteRange", Fault::Skip);
     }
     let begun = cluster.runtime.now();
     raw.delete_range(KeyRange::all()).await.unwrap();

@@ -9,7 +9,7 @@ use cribwork_proto::errorpb::{self, Error};
 use cribwork_proto::kvrpcpb;
 use cribwork_types::{KeyRange, Runtime};
 
-use crate::request::Effect;
+use crate::routing::request::Effect;
 use crate::testing::{Cluster, Fault, bytes};
 use crate::{Client, ClientError};
 
@@ -23,7 +23,7 @@ async fn warm(bounds: &[&str]) -> (Arc<Cluster>, Client) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_passing_region_error_is_repaired() {
+async fn every_transient_region_error_is_retried() {
     let errors = [
         Error { not_leader: Some(Default::default()), ..Default::default() },
         Error { region_not_found: Some(Default::default()), ..Default::default() },
@@ -51,7 +51,7 @@ async fn every_passing_region_error_is_repaired() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_who_wait_for_a_dead_store_learn_it_from_one_attempt() {
+async fn concurrent_callers_share_one_failed_connection_attempt() {
     let cluster = Cluster::new(&[]);
     let client = cluster.client().await;
     let mut call = client.core().call("route", Effect::Read);
@@ -135,7 +135,7 @@ async fn a_leader_that_was_guessed_is_remembered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_falls_silent_is_left_for_the_next_one() {
+async fn an_unresponsive_leader_is_left_for_the_next_one() {
     let (cluster, client) = warm(&[]).await;
     cluster.data.lock().raw.insert(bytes("a"), bytes("1"));
     cluster.silent.lock().push(1);
@@ -191,7 +191,7 @@ async fn a_busy_store_gets_the_time_it_asks_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn errors_that_do_not_pass_end_the_call() {
+async fn permanent_errors_end_the_call() {
     let (cluster, client) = warm(&[]).await;
     cluster
         .refuse_next("RawPut", Error { disk_full: Some(Default::default()), ..Default::default() });
@@ -211,8 +211,8 @@ async fn a_put_that_may_have_been_done_is_not_done_again() {
         Error { undetermined_result: Some(Default::default()), ..Default::default() };
     let faults = [
         Fault::LostRequest,
-        Fault::LostAnswer,
-        Fault::Silent,
+        Fault::LostResponse,
+        Fault::Hang,
         Fault::Region(Box::new(undetermined)),
     ];
     for fault in faults {
@@ -229,14 +229,14 @@ async fn reads_and_unsent_writes_are_repeated() {
     let (cluster, client) = warm(&[]).await;
     cluster.fail_next("RawPut", Fault::Unsent);
     client.raw().put("a", "1").await.unwrap();
-    for fault in [Fault::LostRequest, Fault::LostAnswer, Fault::Silent] {
+    for fault in [Fault::LostRequest, Fault::LostResponse, Fault::Hang] {
         cluster.fail_next("RawGet", fault);
         assert_eq!(client.raw().get("a").await, Ok(Some(bytes("1"))));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_ends_when_its_time_is_up() {
+async fn a_call_times_out() {
     let (cluster, client) = warm(&[]).await;
     cluster.ranges.lock()[0].leader = None;
     let outcome = client.raw().put("a", "1").await;
@@ -266,7 +266,7 @@ async fn a_call_without_time_left_sends_nothing_and_says_so() {
 #[tokio::test(start_paused = true)]
 async fn one_lost_group_makes_a_batch_unknown() {
     let (cluster, client) = warm(&["m"]).await;
-    cluster.fail_next("RawBatchPut", Fault::LostAnswer);
+    cluster.fail_next("RawBatchPut", Fault::LostResponse);
     let outcome = client.raw().batch_put([("a", "1"), ("z", "2")]).await;
     assert!(matches!(outcome, Err(ClientError::Unknown { .. })), "{outcome:?}");
     let value = Bytes::from_static(b"2");

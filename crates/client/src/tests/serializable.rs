@@ -83,16 +83,16 @@ async fn what_a_scan_did_not_find_counts_and_what_it_did_not_reach_does_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_walk_counts_as_far_as_it_has_got() {
+async fn a_paged_scan_adds_only_scanned_keys_to_the_read_set() {
     // A page ends with its range: at d, at m, and at the end.
     for (written, pages, lost) in [("c", 1, true), ("e", 1, false), ("e", 2, true), ("y", 3, true)]
     {
         let (_, client) = setup().await;
         put(&client, &[("b", "1"), ("f", "1"), ("n", "1")]).await;
         let transaction = serializable(&client).await;
-        let mut walk = transaction.walk(KeyRange::all());
+        let mut scan = transaction.scan_pages(KeyRange::all());
         for _ in 0..pages {
-            assert_eq!(walk.next().await.unwrap().map(|page| page.len()), Some(1));
+            assert_eq!(scan.next().await.unwrap().map(|page| page.len()), Some(1));
         }
         transaction.put("zz", "1").unwrap();
         put(&client, &[(written, "2")]).await;
@@ -105,7 +105,7 @@ async fn a_walk_counts_as_far_as_it_has_got() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_paid_for_where_there_is_nothing_to_look_at() {
+async fn an_empty_read_set_needs_no_refresh() {
     let (cluster, client) = setup().await;
     let reader = serializable(&client).await;
     reader.scan(KeyRange::all(), 10).await.unwrap();
@@ -135,7 +135,7 @@ async fn nothing_is_paid_for_where_there_is_nothing_to_look_at() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reads_are_looked_at_wherever_their_ranges_are_now() {
+async fn a_refresh_follows_splits_and_leader_changes() {
     let (cluster, client) = setup().await;
     put(&client, &[("a", "1"), ("z", "1")]).await;
     let transaction = serializable(&client).await;
@@ -152,7 +152,7 @@ async fn reads_are_looked_at_wherever_their_ranges_are_now() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_younger_transaction_is_put_off() {
+async fn a_younger_transaction_is_pushed() {
     let (cluster, client) = setup().await;
     let transaction = serializable(&client).await;
     transaction.get("z").await.unwrap();
@@ -190,7 +190,7 @@ async fn an_older_transaction_is_waited_for_a_little() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_that_is_pushed_looks_again() {
+async fn a_pushed_commit_refreshes_again() {
     for pushes in 0..4 {
         let (cluster, client) = setup().await;
         let transaction = serializable(&client).await;
@@ -226,9 +226,9 @@ async fn what_changes_before_a_later_timestamp_counts_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_look_that_gets_lost_leaves_no_doubt() {
+async fn a_lost_refresh_does_not_make_the_outcome_unknown() {
     let (cluster, client) = setup().await;
-    (0..12).for_each(|_| cluster.fail_next("Refresh", Fault::Silent));
+    (0..12).for_each(|_| cluster.fail_next("Refresh", Fault::Hang));
     let transaction = serializable(&client).await;
     transaction.get("z").await.unwrap();
     transaction.put("a", "1").unwrap();

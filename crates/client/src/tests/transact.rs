@@ -27,7 +27,7 @@ async fn overtake(client: &Client, key: &'static str) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_that_nobody_disturbs_costs_nothing_extra() {
+async fn an_uncontended_attempt_costs_nothing_extra() {
     let (cluster, client) = setup().await;
     let asked = cluster.tso_requests.load(Ordering::Relaxed);
     let body = |transaction: crate::Transaction| async move { transaction.put("a", "1") };
@@ -37,7 +37,7 @@ async fn a_run_that_nobody_disturbs_costs_nothing_extra() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_loses_the_same_key_twice() {
+async fn a_transaction_does_not_conflict_on_the_same_key_twice() {
     // A written key always conflicts; a key that is only read conflicts in a serializable transaction.
     for (isolation, key) in
         [(Isolation::Snapshot, "a"), (Isolation::Serializable, "a"), (Isolation::Serializable, "z")]
@@ -67,7 +67,7 @@ async fn nobody_loses_the_same_key_twice() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_has_lost_waits_for_its_turn_and_reads_one_state_of_then() {
+async fn a_retry_queues_for_its_locks_and_reads_a_later_snapshot() {
     for isolation in [Isolation::Snapshot, Isolation::Serializable] {
         let (cluster, client) = setup().await;
         put(&client, &[("c", "0"), ("n", "0")]).await;
@@ -149,7 +149,7 @@ async fn keys_are_locked_in_order_and_ever_more_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_that_was_lost_is_not_made_good_by_a_late_request() {
+async fn a_late_request_does_not_restore_a_lost_lock() {
     let (cluster, client) = setup().await;
     let mut options = options(Isolation::Snapshot);
     options.transaction.mode = Mode::Pessimistic;

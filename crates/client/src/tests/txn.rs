@@ -110,7 +110,7 @@ async fn a_transaction_reads_its_writes_and_commits_across_ranges() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_writes_commit_asks_nobody() {
+async fn a_commit_without_writes_sends_no_request() {
     let (cluster, client) = setup().await;
     let transaction = client.begin().await.unwrap();
     assert_eq!(transaction.commit().await, Ok(transaction.start_ts()));
@@ -226,9 +226,9 @@ async fn transact_may_run_in_a_task() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_answers_on_the_way_do_not_matter() {
+async fn lost_responses_are_retried() {
     for name in ["Prewrite", "Commit"] {
-        for fault in [Fault::LostRequest, Fault::LostAnswer, Fault::Silent] {
+        for fault in [Fault::LostRequest, Fault::LostResponse, Fault::Hang] {
             let (cluster, client) = setup().await;
             cluster.fail_next(name, fault);
             put(&client, &[("a", "1"), ("z", "1")]).await;
@@ -239,8 +239,8 @@ async fn lost_answers_on_the_way_do_not_matter() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_does_not_know_what_became_of_a_request_is_asked_again() {
-    for doubted in [
+async fn an_undetermined_request_is_retried() {
+    for undetermined in [
         "PessimisticLock",
         "CheckTxnStatus",
         "CheckSecondaryLocks",
@@ -257,14 +257,14 @@ async fn a_store_that_does_not_know_what_became_of_a_request_is_asked_again() {
         }
         cluster.runtime.sleep(Duration::from_secs(5)).await;
         cluster.data.lock().declines = Some(KeyRange::all());
-        cluster.data.lock().doubted = Some(doubted);
+        cluster.data.lock().undetermined = Some(undetermined);
         let options = TransactionOptions { mode: Mode::Pessimistic, ..Default::default() };
         let transaction = client.begin_with(options).await.unwrap();
         transaction.put("z", "1").unwrap();
         let outcome = transaction.commit().await;
-        assert!(outcome.is_ok(), "{doubted}: {outcome:?}");
-        assert_eq!(cluster.data.lock().doubted, None, "it was not asked");
-        assert_eq!(get(&client, "z").await, Some(bytes("1")), "{doubted}");
+        assert!(outcome.is_ok(), "{undetermined}: {outcome:?}");
+        assert_eq!(cluster.data.lock().undetermined, None, "it was not asked");
+        assert_eq!(get(&client, "z").await, Some(bytes("1")), "{undetermined}");
     }
 }
 
@@ -272,10 +272,10 @@ async fn a_store_that_does_not_know_what_became_of_a_request_is_asked_again() {
 fn lose_commits(cluster: &Cluster, executed: bool) {
     cluster.data.lock().declines = Some(KeyRange::all());
     if executed {
-        cluster.fail_next("Commit", Fault::LostAnswer);
+        cluster.fail_next("Commit", Fault::LostResponse);
     }
     for _ in 0..4 {
-        cluster.fail_next("Commit", Fault::Silent);
+        cluster.fail_next("Commit", Fault::Hang);
     }
 }
 
@@ -301,7 +301,7 @@ async fn an_outcome_that_cannot_be_learnt_is_unknown() {
     let (cluster, client) = setup().await;
     lose_commits(&cluster, true);
     for _ in 0..4 {
-        cluster.fail_next("CheckTxnStatus", Fault::Silent);
+        cluster.fail_next("CheckTxnStatus", Fault::Hang);
     }
     let transaction = client.begin().await.unwrap();
     transaction.put("a", "1").unwrap();
@@ -310,7 +310,7 @@ async fn an_outcome_that_cannot_be_learnt_is_unknown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn readers_finish_what_others_left() {
+async fn readers_resolve_abandoned_locks() {
     let (cluster, client) = setup().await;
     let start_ts = abandon(&cluster, &client, &["a", "z"]).await;
     // Before the lock expires, the reader bypasses it: the transaction can only commit above the reader.
@@ -352,7 +352,7 @@ async fn a_lock_whose_transaction_has_another_primary_by_now_is_not_waited_for()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_that_is_prewritten_before_it_is_let_go_stays() {
+async fn a_pessimistic_rollback_keeps_a_prewrite_lock() {
     let (cluster, client) = setup().await;
     let start_ts = abandon(&cluster, &client, &["c", "b"]).await;
     let prewritten = leave_behind(&cluster, start_ts).unwrap();
@@ -369,7 +369,7 @@ async fn a_lock_that_is_prewritten_before_it_is_let_go_stays() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_expired_transaction_is_rolled_back_by_whoever_meets_it() {
+async fn an_expired_transaction_is_rolled_back_by_lock_resolution() {
     let (cluster, client) = setup().await;
     abandon(&cluster, &client, &["a", "z"]).await;
     put(&client, &[("z", "1")]).await;
@@ -429,7 +429,7 @@ async fn a_lock_that_lasts_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_holds_locks_gives_way_to_an_older_one_and_waits_for_a_younger_one() {
+async fn a_lock_holder_yields_to_an_older_transaction_and_waits_for_a_younger_one() {
     // Each holds the lock that the other wants next: if both waited, both would time out.
     let (cluster, client) = setup().await;
     let older = client.begin().await.unwrap();
@@ -462,7 +462,7 @@ async fn one_that_holds_locks_gives_way_to_an_older_one_and_waits_for_a_younger_
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_holds_locks_outlasts_a_dead_client_but_no_lock_that_lives_for_long() {
+async fn a_lock_holder_waits_out_a_dead_client_but_not_a_long_lived_lock() {
     for (ttl_ms, commits) in [(3000, true), (20_000, false)] {
         let (cluster, client) = setup().await;
         let older = client.begin().await.unwrap();
@@ -480,7 +480,7 @@ async fn one_that_holds_locks_outlasts_a_dead_client_but_no_lock_that_lives_for_
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_holds_locks_gives_way_to_who_wants_to_read_behind_them() {
+async fn a_lock_holder_yields_to_a_pessimistic_lock() {
     let (cluster, client) = setup().await;
     let older = client.begin().await.unwrap();
     older.put("a", "1").unwrap();
@@ -526,7 +526,7 @@ async fn a_slow_commit_keeps_its_locks_alive() {
     let (cluster, client) = setup().await;
     cluster.data.lock().declines = Some(KeyRange::all());
     // Prewritten, then unresponsive for a whole attempt timeout.
-    cluster.fail_next("Commit", Fault::Silent);
+    cluster.fail_next("Commit", Fault::Hang);
     put(&client, &[("a", "1")]).await;
     assert!(cluster.sent("TxnHeartBeat") >= 1);
 }
@@ -557,7 +557,7 @@ async fn a_commit_pushed_by_a_reader_takes_a_later_timestamp() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reader_asks_nobody_about_a_lock_that_goes_at_once() {
+async fn a_reader_skips_the_status_check_for_a_short_lived_lock() {
     let (cluster, client) = setup().await;
     put(&client, &[("a", "free")]).await;
     let start_ts = abandon(&cluster, &client, &["b"]).await;

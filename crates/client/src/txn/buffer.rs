@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cribwork_proto::kvrpcpb::{self, Op};
 use cribwork_types::KeyRange;
 
-use crate::raw::KvPair;
+use crate::routing::pages::KvPair;
 
 /// The pending operation on a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_locked_key_is_as_it_was_found() {
+    fn a_locked_key_keeps_the_value_read_under_the_lock() {
         let mut buffer = Buffer::default();
         for (key, value) in [("a", Some("new")), ("b", None), ("c", Some("new"))] {
             buffer.lock(bytes(key));

@@ -26,15 +26,15 @@ use futures::future::{Either, select};
 
 use super::finish;
 use super::limits::Limits;
-use super::locks::Held;
-use super::prewrite::{Prewritten, Shortcuts};
+use super::pessimistic::Held;
+use super::prewrite::{FastPaths, Prewritten};
 use super::progress::Counts;
 use super::resolve::key_failure;
 use crate::ClientError;
-use crate::call::{Call, Pause, Setback};
-use crate::core::Core;
-use crate::request::Effect;
-use crate::send::{REQUEST_BYTES_MAX, REQUEST_KEYS_MAX, TxnKey, txn_route_key};
+use crate::routing::call::{Call, RetryDelay, RetryReason};
+use crate::routing::core::Core;
+use crate::routing::request::Effect;
+use crate::routing::send::{REQUEST_BYTES_MAX, REQUEST_KEYS_MAX, TxnKey, txn_route_key};
 
 /// Most commit timestamps at which a transaction refreshes its reads.
 const REFRESHES_MAX: u32 = 3;
@@ -52,7 +52,7 @@ pub(super) struct Committer {
     pub(super) progress: Arc<Counts>,
     /// The reads that must still be valid at the commit timestamp.
     reads: Vec<ReadSpan>,
-    pub(super) shortcuts: Shortcuts,
+    pub(super) fast_paths: FastPaths,
     /// True once a 1PC or async commit prewrite has been built, which may commit the transaction by itself.
     pub(super) may_decide: AtomicBool,
 }
@@ -94,9 +94,9 @@ impl Committer {
         let first = mutations.iter().find(writes).or(mutations.first())?.key.clone();
         let primary = held.as_ref().map_or(first, |held| held.primary.clone());
         // 1PC and async commit would commit before the reads could be refreshed.
-        let shortcuts = match reads.is_empty() {
-            true => Shortcuts::of(&mutations),
-            false => Shortcuts::NONE,
+        let fast_paths = match reads.is_empty() {
+            true => FastPaths::of(&mutations),
+            false => FastPaths::NONE,
         };
         Some(Self {
             core,
@@ -106,7 +106,7 @@ impl Committer {
             limits,
             progress,
             reads,
-            shortcuts,
+            fast_paths,
             mutations,
             primary,
             may_decide: AtomicBool::new(false),
@@ -182,11 +182,11 @@ impl Committer {
     ) -> Result<Committed, Failed> {
         // After a lost response, even a rejection does not prove failure: an earlier prewrite may have committed the
         // other keys, and an existence check keeps no record of it.
-        if self.may_decide.load(Ordering::Relaxed) && (call.lost || is_vague(&error)) {
-            return self.learn_from_all(error).await;
+        if self.may_decide.load(Ordering::Relaxed) && (call.lost || is_undetermined(&error)) {
+            return self.check_all_keys(error).await;
         }
         // Without a commit record the transaction has no effect, whatever the outcome of its prewrites.
-        let error = error.without_doubt();
+        let error = error.known_not_committed();
         let mut to_roll_back = self.locked_keys();
         // In a pessimistic transaction, rejected keys still hold their pessimistic locks.
         if !call.lost && self.held.is_none() {
@@ -220,9 +220,10 @@ impl Committer {
                 Ok(Decision::Pushed(min_commit_ts)) => least = min_commit_ts,
                 // Unless a store rejected the commit, its record may be written or still in flight.
                 Err(error)
-                    if call.lost && !error.is_transaction_retryable() || is_vague(&error) =>
+                    if call.lost && !error.is_transaction_retryable()
+                        || is_undetermined(&error) =>
                 {
-                    return self.learn_from_primary(error, locked).await;
+                    return self.check_primary(error, locked).await;
                 }
                 Err(error) => return Err(Failed { error, to_roll_back: locked }),
             }
@@ -240,9 +241,11 @@ impl Committer {
     ) -> Result<Timestamp, ClientError> {
         let mut commit_ts = self.core.timestamp(call).await?;
         while commit_ts < least {
-            let setback =
-                Setback::new(Pause::Grow, "a reader pushed the commit timestamp ahead of the TSO");
-            call.pause(&*self.core.runtime, vec![setback]).await?;
+            let reason = RetryReason::new(
+                RetryDelay::Grow,
+                "a reader pushed the commit timestamp ahead of the TSO",
+            );
+            call.pause(&*self.core.runtime, vec![reason]).await?;
             commit_ts = self.core.timestamp(call).await?;
         }
         if self.reads.is_empty() || has(Bug::RefreshSkipped) {
@@ -255,8 +258,8 @@ impl Committer {
         *refreshes += 1;
         // Use a separate call: a lost refresh does not make the outcome of the commit unknown.
         let left = call.remaining(&*self.core.runtime);
-        let mut look = Call::new(&*self.core.runtime, "refresh", Effect::Read, left);
-        self.core.refresh(&mut look, self.start_ts, &self.reads, commit_ts).await?;
+        let mut refresh_call = Call::new(&*self.core.runtime, "refresh", Effect::Read, left);
+        self.core.refresh(&mut refresh_call, self.start_ts, &self.reads, commit_ts).await?;
         Ok(commit_ts)
     }
 
@@ -291,8 +294,8 @@ impl Committer {
             };
             let response = match self.core.attempt(call, &route, request).await? {
                 Ok(response) => response,
-                Err(setback) => {
-                    call.pause(&*self.core.runtime, vec![setback]).await?;
+                Err(reason) => {
+                    call.pause(&*self.core.runtime, vec![reason]).await?;
                     continue;
                 }
             };
@@ -330,6 +333,6 @@ impl Committer {
 }
 
 /// True if the request may have taken effect despite the error.
-pub(super) fn is_vague(error: &ClientError) -> bool {
+pub(super) fn is_undetermined(error: &ClientError) -> bool {
     matches!(error, ClientError::Unknown { .. } | ClientError::Protocol { .. })
 }

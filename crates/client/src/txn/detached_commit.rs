@@ -11,22 +11,22 @@ use std::task::{Context, Poll};
 use cribwork_types::{BoxFuture, Timestamp};
 
 use crate::ClientError;
-use crate::core::Core;
+use crate::routing::core::Core;
 
 /// Runs in the caller's task, and moves to a background task only if it is dropped before completion.
-pub(super) struct UnderWay {
+pub(super) struct DetachedCommit {
     core: Arc<Core>,
     /// `None` after completion.
     work: Option<BoxFuture<Result<Timestamp, ClientError>>>,
 }
 
-impl UnderWay {
+impl DetachedCommit {
     pub(super) fn new(core: Arc<Core>, work: BoxFuture<Result<Timestamp, ClientError>>) -> Self {
         Self { core, work: Some(work) }
     }
 }
 
-impl Future for UnderWay {
+impl Future for DetachedCommit {
     type Output = Result<Timestamp, ClientError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -40,10 +40,10 @@ impl Future for UnderWay {
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for DetachedCommit {
     fn drop(&mut self) {
         if let Some(work) = self.work.take() {
-            self.core.leave(async move {
+            self.core.spawn_background(async move {
                 let outcome = work.await;
                 tracing::debug!(?outcome, "a detached commit finished");
             });

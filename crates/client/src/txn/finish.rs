@@ -7,9 +7,9 @@ use cribwork_proto::kvrpcpb::{self, CommandPri};
 use cribwork_types::Timestamp;
 use cribwork_types::quirk::{Quirk, strikes};
 
-use crate::core::Core;
-use crate::request::Effect;
-use crate::send::TxnKey;
+use crate::routing::core::Core;
+use crate::routing::request::Effect;
+use crate::routing::send::TxnKey;
 
 /// Writes the commit records of `keys`. Set `urgent` if other transactions are likely to be waiting for the locks.
 /// Otherwise the requests may linger to share a batch.

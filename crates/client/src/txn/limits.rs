@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use super::options::TransactionOptions;
-use crate::call::Call;
-use crate::core::Core;
-use crate::request::Effect;
+use crate::routing::call::Call;
+use crate::routing::core::Core;
+use crate::routing::request::Effect;
 
 /// Time reserved for the response to a request that waits for a lock on the server. If the request timed out instead,
 /// the client would treat the store as failed.
-const ANSWER_TIME: Duration = Duration::from_millis(200);
+const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
 
 /// The limits of one API call. Instants are on the runtime's clock.
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +57,7 @@ impl Limits {
     /// Returns the `wait_timeout` field for a request that times out after `attempt`: milliseconds from `now`, or
     /// negative for no wait. A server may wait less.
     pub(super) fn wait_timeout(&self, since: Duration, now: Duration, attempt: Duration) -> i64 {
-        let most = attempt.saturating_sub(ANSWER_TIME);
+        let most = attempt.saturating_sub(RESPONSE_MARGIN);
         let wait =
             self.waits_until(since).map_or(most, |until| until.saturating_sub(now).min(most));
         match wait.as_millis() {
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wait_leaves_time_for_the_answer() {
+    fn a_lock_wait_leaves_time_for_the_response() {
         let ms = Duration::from_millis;
         let wait = |lock_wait, attempt| {
             let limits = Limits::of_lock(&TransactionOptions { lock_wait, ..Default::default() });

@@ -1,38 +1,47 @@
-//! Transactions as Percolator and TiKV do them: writes are
-//! buffered until commit, locked at every key (prewrite), and become visible with the commit record
-//! of one of them, the primary. Where the stores can decide that the transaction is committed, the record is
-//! not waited for (`commit`). Readers and writers that meet a lock find out from its primary
-//! what became of the transaction and finish it (`resolve`). Serializable ones look at what they have read once
-//! more before they commit (`refresh`). What a transaction has left behind can be looked for (`traces`). What is read
-//! for hours has to be kept from garbage collection (`keep`).
+//! The transactional API: Percolator, as TiKV implements it.
+//!
+//! A transaction buffers its writes. Its commit locks every key (prewrite), then writes the commit record of one key,
+//! the primary, which makes all writes visible. With 1PC or async commit, the prewrites themselves are the commit point.
+//! A reader or writer that encounters a lock checks the status of its primary and resolves it.
+//!
+//! * `transaction`, `options`, `buffer`: the [`Transaction`] handle, its options and its write buffer.
+//! * `snapshot`, `paged_scan`: reads at one timestamp, including follower reads.
+//! * `pessimistic`: pessimistic locks.
+//! * `commit`, `prewrite`: two-phase commit, 1PC and async commit.
+//! * `read_set`, `refresh`: validation of the reads of serializable transactions.
+//! * `outcome`: the outcome of a commit whose response was lost.
+//! * `finish`: background commit of secondaries, and rollback.
+//! * `detached_commit`: keeps a commit running if its caller drops it.
+//! * `resolve`: resolution of other transactions' locks.
+//! * `ttl_heartbeat`: keeps the primary lock alive.
+//! * `limits`, `progress`: the time limits and the progress of a commit.
+//! * `service_safe_point`: protects long-lived snapshots from garbage collection.
+//! * `records`: finds the locks and MVCC records of one transaction.
 
-mod alive;
 mod buffer;
 mod commit;
+mod detached_commit;
 mod finish;
-mod keep;
 mod limits;
-mod locks;
 mod options;
 mod outcome;
+mod paged_scan;
+mod pessimistic;
 mod prewrite;
 mod progress;
-mod reads;
+mod read_set;
+mod records;
 mod refresh;
 mod resolve;
+mod service_safe_point;
 mod snapshot;
-mod traces;
-mod transact;
 mod transaction;
-mod under_way;
-mod walk;
+mod ttl_heartbeat;
 
-pub use keep::KeptVersions;
 pub use options::{Isolation, Mode, TransactionOptions};
+pub use paged_scan::PagedScan;
 pub use progress::Progress;
-pub(crate) use resolve::StatusCache;
+pub use records::{TxnRecordScan, TxnRecords};
+pub use service_safe_point::ServiceSafePoint;
 pub use snapshot::{ReadFrom, Snapshot};
-pub use traces::{Traces, TracesWalk};
-pub use transact::{TransactOptions, Transacted};
 pub use transaction::Transaction;
-pub use walk::RowsWalk;

@@ -6,12 +6,12 @@ use cribwork_types::Timestamp;
 
 use super::commit::{Committed, Committer, Failed};
 use crate::ClientError;
-use crate::call::Call;
-use crate::request::Effect;
-use crate::send::{TxnKey, txn_route_key};
+use crate::routing::call::Call;
+use crate::routing::request::Effect;
+use crate::routing::send::{TxnKey, txn_route_key};
 
 /// The transaction's status according to the stores.
-enum Fate {
+enum Outcome {
     Committed(Timestamp),
     RolledBack,
     /// No record exists: the transaction never wrote one, or it has been garbage collected.
@@ -20,45 +20,47 @@ enum Fate {
 
 impl Committer {
     /// Determines the outcome of a two-phase commit after the primary's commit request was sent.
-    pub(super) async fn learn_from_primary(
+    pub(super) async fn check_primary(
         &self,
         error: ClientError,
         locked: Vec<TxnKey>,
     ) -> Result<Committed, Failed> {
         let mut call = self.core.call("commit", Effect::Idempotent);
         let request =
-            kvrpcpb::CheckTxnStatusRequest { force_sync_commit: true, ..self.final_question() };
+            kvrpcpb::CheckTxnStatusRequest { force_sync_commit: true, ..self.final_status_check() };
         let primary = txn_route_key(&self.primary);
-        let fate = match self.core.send_key(&mut call, &primary, &request).await {
+        let outcome = match self.core.send_key(&mut call, &primary, &request).await {
             Ok(status) if status.commit_version > 0 => {
-                Some(Fate::Committed(Timestamp(status.commit_version)))
+                Some(Outcome::Committed(Timestamp(status.commit_version)))
             }
             Ok(status) if status.action() == kvrpcpb::Action::LockNotExistRollback => {
-                Some(Fate::NoTrace)
+                Some(Outcome::NoTrace)
             }
-            Ok(status) if status.lock_ttl == 0 && status.error.is_none() => Some(Fate::RolledBack),
+            Ok(status) if status.lock_ttl == 0 && status.error.is_none() => {
+                Some(Outcome::RolledBack)
+            }
             _ => None,
         };
-        self.conclude(&mut call, error, fate, locked).await
+        self.conclude(&mut call, error, outcome, locked).await
     }
 
     /// Determines the outcome after 1PC or async commit prewrites were sent.
-    pub(super) async fn learn_from_all(&self, error: ClientError) -> Result<Committed, Failed> {
+    pub(super) async fn check_all_keys(&self, error: ClientError) -> Result<Committed, Failed> {
         let mut call = self.core.call("commit", Effect::Idempotent);
         let locked = self.locked_keys();
-        let question = self.final_question();
+        let status_check = self.final_status_check();
         let keys = locked.iter().map(|key| key.0.clone()).collect();
-        let fate = match self.core.settle(&mut call, question, keys).await {
-            Ok(Some(commit_ts)) => Some(Fate::Committed(commit_ts)),
+        let outcome = match self.core.force_outcome(&mut call, status_check, keys).await {
+            Ok(Some(commit_ts)) => Some(Outcome::Committed(commit_ts)),
             // Garbage-collected records look the same as a rollback.
-            Ok(None) => Some(Fate::NoTrace),
+            Ok(None) => Some(Outcome::NoTrace),
             Err(_) => None,
         };
-        self.conclude(&mut call, error, fate, locked).await
+        self.conclude(&mut call, error, outcome, locked).await
     }
 
     /// Builds a status check that rolls back the primary unless the transaction is already decided.
-    fn final_question(&self) -> kvrpcpb::CheckTxnStatusRequest {
+    fn final_status_check(&self) -> kvrpcpb::CheckTxnStatusRequest {
         kvrpcpb::CheckTxnStatusRequest {
             primary_key: self.primary.clone(),
             lock_ts: self.start_ts.get(),
@@ -75,14 +77,16 @@ impl Committer {
         &self,
         call: &mut Call,
         error: ClientError,
-        fate: Option<Fate>,
+        outcome: Option<Outcome>,
         locked: Vec<TxnKey>,
     ) -> Result<Committed, Failed> {
         let why = error.to_string();
-        let rolled_back = match fate {
-            Some(Fate::Committed(commit_ts)) => return Ok(Committed { commit_ts, rest: locked }),
-            Some(Fate::RolledBack) => true,
-            Some(Fate::NoTrace) => self.leaves_traces(call).await,
+        let rolled_back = match outcome {
+            Some(Outcome::Committed(commit_ts)) => {
+                return Ok(Committed { commit_ts, rest: locked });
+            }
+            Some(Outcome::RolledBack) => true,
+            Some(Outcome::NoTrace) => self.records_survive_gc(call).await,
             None => false,
         };
         if !rolled_back {
@@ -99,8 +103,8 @@ impl Committer {
     }
 
     /// True if garbage collection cannot have removed this transaction's records.
-    async fn leaves_traces(&self, call: &mut Call) -> bool {
-        let asked = self.core.ask_pd(call, |pd| async move { pd.gc_safe_point().await }).await;
+    async fn records_survive_gc(&self, call: &mut Call) -> bool {
+        let asked = self.core.call_pd(call, |pd| async move { pd.gc_safe_point().await }).await;
         asked.is_ok_and(|safe_point| safe_point < self.start_ts)
     }
 }

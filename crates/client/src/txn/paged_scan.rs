@@ -1,70 +1,84 @@
-//! Scans of any length, a page at a time.
+//! Transactional scans of any length, one page at a time.
 
 use cribwork_types::KeyRange;
-use cribwork_types::limits::SCAN_LIMIT_MAX;
 
 use super::snapshot::Snapshot;
 use super::transaction::Transaction;
 use crate::ClientError;
-use crate::pages::Pages;
-use crate::raw::KvPair;
+use crate::routing::call::Call;
+use crate::routing::pages::{KvPair, PageSource, Pages};
 
-/// A walk over the rows of a snapshot, or over what a transaction sees, in order. However many there are, it holds one
-/// page of them: a few MiB.
-pub struct RowsWalk {
+/// A paged scan of a snapshot or a transaction. It holds one page of a few MiB in memory, however many rows there are.
+pub struct PagedScan {
     snapshot: Snapshot,
     pages: Pages,
-    /// Whose writes are laid over the snapshot.
+    /// The transaction whose buffered writes are applied to the snapshot.
     writer: Option<Transaction>,
 }
 
-impl RowsWalk {
+impl PagedScan {
     pub(super) fn new(snapshot: Snapshot, pages: Pages) -> Self {
         Self { snapshot, pages, writer: None }
     }
 
-    /// The same as `writer` sees it, whose snapshot it is.
+    /// Includes the buffered writes of `writer`, which owns the snapshot.
     pub(super) fn seen_by(self, writer: Transaction) -> Self {
         Self { writer: Some(writer), ..self }
     }
 
-    /// The same without values: all are empty, and stores do not send them.
+    /// Omits the values: stores do not send them, and every returned value is empty.
     pub fn keys_only(mut self) -> Self {
         self.pages.keys_only = true;
         self
     }
 
-    /// The same, asking stores for at most `rows` at a time: for a caller that needs only the first few.
+    /// Requests at most `rows` rows at a time. Use it if only the first few rows are needed.
     pub fn page_rows(mut self, rows: u32) -> Self {
-        self.pages.rows_max = rows.max(1);
+        self.pages.limit_rows(rows);
         self
     }
 
-    /// The next rows, at least one; `None` at the end. Each page is a call of its own, as far as time limits go.
+    /// Returns the next page, which has at least one row; `None` at the end. Each page has its own timeout.
     ///
     /// # Errors
-    /// As [`Snapshot::scan`]; the walk can go on where it was. [`ClientError::Finished`] if it is that of a transaction
-    /// which is over.
+    /// As [`Snapshot::scan`]; the scan can continue where it stopped. [`ClientError::Finished`] if the scan belongs to
+    /// a transaction that has ended.
     pub async fn next(&mut self) -> Result<Option<Vec<KvPair>>, ClientError> {
-        while let Some(rest) = self.pages.rest().cloned() {
-            let part = match &self.writer {
-                None => KeyRange::all(),
-                Some(writer) => writer.page_of(&rest),
-            };
-            let mut call = self.snapshot.scan_call();
-            let page = self.snapshot.page(&mut call, &mut self.pages, SCAN_LIMIT_MAX, &part);
-            let mut rows = page.await?;
-            if let Some(writer) = &self.writer {
-                let end = self.pages.rest().map_or(rest.end, |left| left.start.clone());
-                rows = writer.sees(KeyRange { start: rest.start, end }, rows)?;
-                if self.pages.keys_only {
-                    rows.iter_mut().for_each(|(_, value)| value.clear());
-                }
-            }
-            if !rows.is_empty() {
-                return Ok(Some(rows));
-            }
+        let snapshot = &self.snapshot;
+        match &self.writer {
+            None => self.pages.next_page(snapshot).await,
+            Some(writer) => self.pages.next_page(&WithWrites { snapshot, writer }).await,
         }
-        Ok(None)
+    }
+}
+
+/// Reads a snapshot in ascending order with a transaction's buffered writes applied. Those may add rows beyond `limit`.
+struct WithWrites<'s> {
+    snapshot: &'s Snapshot,
+    writer: &'s Transaction,
+}
+
+impl PageSource for WithWrites<'_> {
+    type Row = KvPair;
+
+    fn start_call(&self) -> Call {
+        self.snapshot.start_call()
+    }
+
+    async fn read_page(
+        &self,
+        call: &mut Call,
+        pages: &mut Pages,
+        limit: u32,
+    ) -> Result<Vec<KvPair>, ClientError> {
+        let Some(rest) = pages.rest().cloned() else { return Ok(Vec::new()) };
+        let part = self.writer.page_of(&rest);
+        let rows = self.snapshot.page(call, pages, limit, &part).await?;
+        let end = pages.rest().map_or(rest.end, |left| left.start.clone());
+        let mut rows = self.writer.overlay_page(KeyRange { start: rest.start, end }, rows)?;
+        if pages.keys_only {
+            rows.iter_mut().for_each(|(_, value)| value.clear());
+        }
+        Ok(rows)
     }
 }

@@ -22,12 +22,12 @@ use tokio::sync::oneshot;
 use super::finish;
 use super::limits::Limits;
 use super::options::TransactionOptions;
-use super::prewrite::{PATIENCE, primary_first};
+use super::prewrite::{DEADLOCK_WAIT, primary_first};
 use super::progress::Counts;
 use super::resolve::{Waiter, key_failure};
 use crate::ClientError;
-use crate::core::Core;
-use crate::send::{REQUEST_BYTES_MAX, REQUEST_KEYS_MAX, TxnKey, txn_route_key};
+use crate::routing::core::Core;
+use crate::routing::send::{REQUEST_BYTES_MAX, REQUEST_KEYS_MAX, TxnKey, txn_route_key};
 
 /// How long an open transaction sends heartbeats unless it sets `lives_for`. Equals the default `gc_life_time`: after
 /// it the transaction could no longer read, and its locks would block garbage collection.
@@ -73,9 +73,9 @@ struct Taken {
 }
 
 /// Releases all locks if the commit is dropped while it acquires them. Nothing else would release them.
-struct LetGo<'l>(Option<&'l Locks>);
+struct ReleaseGuard<'l>(Option<&'l Locks>);
 
-impl Drop for LetGo<'_> {
+impl Drop for ReleaseGuard<'_> {
     fn drop(&mut self) {
         if let Some(locks) = self.0 {
             drop(locks.release());
@@ -104,22 +104,26 @@ impl Locks {
     /// of these keys.
     ///
     /// All callers lock in key order, so they cannot deadlock with each other.
-    pub(super) async fn take_ahead(
+    pub(super) async fn acquire_up_front(
         self: &Arc<Self>,
         keys: &[Bytes],
     ) -> Result<Timestamp, ClientError> {
-        let outcome = self.try_take_ahead(keys).await.map_err(ClientError::without_doubt);
+        let outcome =
+            self.try_acquire_up_front(keys).await.map_err(ClientError::known_not_committed);
         if let Err(error) = &outcome {
-            self.give_up(error).await;
+            self.abort(error).await;
         }
         outcome
     }
 
-    async fn try_take_ahead(self: &Arc<Self>, keys: &[Bytes]) -> Result<Timestamp, ClientError> {
-        let primary = self.ask_for(keys)?;
+    async fn try_acquire_up_front(
+        self: &Arc<Self>,
+        keys: &[Bytes],
+    ) -> Result<Timestamp, ClientError> {
+        let primary = self.record_requested(keys)?;
         let (mut left, mut most) = (keys, 1);
         while !left.is_empty() {
-            let taken = self.take_some(&primary, left, most).await?;
+            let taken = self.acquire_batch(&primary, left, most).await?;
             left = &left[taken..];
             // Lock contended keys one at a time, and uncontended keys in batches of doubling size.
             most = if taken == 0 { 1 } else { REQUEST_KEYS_MAX.min(2 * most) };
@@ -132,7 +136,7 @@ impl Locks {
     /// Locks up to `most` of `keys` within the range of the first key, and returns how many. Only a request for a
     /// single key waits. A request for several locks none if any is locked: waiting for all of them to be free at once
     /// could starve.
-    async fn take_some(
+    async fn acquire_batch(
         &self,
         primary: &Bytes,
         keys: &[Bytes],
@@ -161,16 +165,16 @@ impl Locks {
                 wait_timeout,
                 ..self.request(primary, locks)
             };
-            let answer = match core.attempt(&call, &route, request).await? {
-                Ok(answer) => answer,
-                Err(setback) => {
-                    call.pause(&*core.runtime, vec![setback]).await?;
+            let response = match core.attempt(&call, &route, request).await? {
+                Ok(response) => response,
+                Err(reason) => {
+                    call.pause(&*core.runtime, vec![reason]).await?;
                     continue;
                 }
             };
-            let Some(error) = answer.errors.into_iter().next() else {
+            let Some(error) = response.errors.into_iter().next() else {
                 let mut taken = self.taken.lock();
-                for (key, row) in keys.iter().zip(&answer.results) {
+                for (key, row) in keys.iter().zip(&response.results) {
                     taken.keys.insert(key.clone(), Some(self.locked_as_of(row)));
                 }
                 return Ok(count);
@@ -198,16 +202,19 @@ impl Locks {
     }
 
     /// Locks a key and returns its latest value.
-    pub(super) async fn take(self: &Arc<Self>, key: &Bytes) -> Result<Option<Bytes>, ClientError> {
+    pub(super) async fn acquire(
+        self: &Arc<Self>,
+        key: &Bytes,
+    ) -> Result<Option<Bytes>, ClientError> {
         let _turn = self.turn.lock().await;
-        self.try_take(key).await.map_err(ClientError::without_doubt)
+        self.try_acquire(key).await.map_err(ClientError::known_not_committed)
     }
 
-    async fn try_take(self: &Arc<Self>, key: &Bytes) -> Result<Option<Bytes>, ClientError> {
+    async fn try_acquire(self: &Arc<Self>, key: &Bytes) -> Result<Option<Bytes>, ClientError> {
         let limits = Limits::of_lock(&self.options);
         let mut call = limits.call(&self.core, "lock");
         let met_at = self.core.runtime.now();
-        let primary = self.ask_for([key])?;
+        let primary = self.record_requested([key])?;
         let request = PessimisticLockRequest {
             return_values: true,
             // Force the lock even if the key has a newer version. A conflict error would send the longest waiter to the
@@ -257,29 +264,29 @@ impl Locks {
     /// Locks the keys of `mutations` that are not locked yet. Fails if one was written after the transaction's
     /// snapshot, because the transaction may have read it there. On success the caller owns the locks; on failure all
     /// are released.
-    pub(super) async fn take_rest(
+    pub(super) async fn acquire_remaining(
         self: &Arc<Self>,
         mutations: &[Mutation],
         limits: Limits,
         progress: &Counts,
     ) -> Result<Held, ClientError> {
-        let mut let_go = LetGo(Some(self));
+        let mut guard = ReleaseGuard(Some(self));
         let call = limits.call(&self.core, "lock");
         let left = call.remaining(&*self.core.runtime);
         let Ok(_turn) = self.core.runtime.timeout(left, self.turn.lock()).await else {
-            return Err(call.out_of_time("another of its handles is locking a key".to_owned()));
+            return Err(call.timeout_error("another of its handles is locking a key".to_owned()));
         };
-        let outcome = self.try_take_rest(mutations, limits, progress).await;
-        let outcome = outcome.map_err(ClientError::without_doubt);
-        let_go.0 = None;
+        let outcome = self.try_acquire_remaining(mutations, limits, progress).await;
+        let outcome = outcome.map_err(ClientError::known_not_committed);
+        guard.0 = None;
         match &outcome {
             Ok(_) => *self.taken.lock() = Taken { ended: true, ..Taken::default() },
-            Err(error) => self.give_up(error).await,
+            Err(error) => self.abort(error).await,
         }
         outcome
     }
 
-    async fn try_take_rest(
+    async fn try_acquire_remaining(
         self: &Arc<Self>,
         mutations: &[Mutation],
         limits: Limits,
@@ -294,11 +301,11 @@ impl Locks {
         }
         let unlocked = mutations.iter().filter(|mutation| !known.contains_key(&mutation.key));
         let unlocked: Vec<Mutation> = unlocked.map(lock_for).collect();
-        let primary = self.ask_for(unlocked.iter().map(|mutation| &mutation.key))?;
+        let primary = self.record_requested(unlocked.iter().map(|mutation| &mutation.key))?;
         let (mut pending, mut later) = primary_first(unlocked, &primary);
         progress.locked_before(known.len());
-        let count = |group: &[Mutation], answer: &PessimisticLockResponse| {
-            progress.locked(group, &answer.errors);
+        let count = |group: &[Mutation], response: &PessimisticLockResponse| {
+            progress.locked(group, &response.errors);
         };
         let (met_at, mut met_locks_at) = (self.core.runtime.now(), None);
         while !pending.is_empty() {
@@ -312,9 +319,10 @@ impl Locks {
                     ..self.request(&primary, group.to_vec())
                 }
             };
-            let answers = self.core.send_locking(&mut call, sent, &primary, request, count).await?;
+            let responses =
+                self.core.send_locking(&mut call, sent, &primary, request, count).await?;
             let (mut locks, mut in_commit) = (Vec::new(), false);
-            for (group, response) in answers {
+            for (group, response) in responses {
                 if response.errors.is_empty() {
                     continue;
                 }
@@ -351,7 +359,7 @@ impl Locks {
     /// briefly.
     fn waiter(&self, lock_type: Op, met_at: Duration, until: Option<Duration>) -> Waiter<'static> {
         let may_be_circle = lock_type != Op::PessimisticLock && self.taken.lock().keys.len() > 1;
-        let gives_way_at = may_be_circle.then_some(met_at + PATIENCE);
+        let gives_way_at = may_be_circle.then_some(met_at + DEADLOCK_WAIT);
         Waiter::Writer { start_ts: self.start_ts, gives_way_at, until }
     }
 
@@ -369,7 +377,7 @@ impl Locks {
     }
 
     /// Records keys that may be locked from now on. Returns the primary.
-    fn ask_for<'k>(
+    fn record_requested<'k>(
         self: &Arc<Self>,
         keys: impl IntoIterator<Item = &'k Bytes>,
     ) -> Result<Bytes, ClientError> {
@@ -395,17 +403,17 @@ impl Locks {
     }
 
     /// Returns the commit timestamp of a write to `key` that came after the transaction's snapshot and before its lock.
-    pub(super) fn passed_at(&self, key: &[u8]) -> Option<Timestamp> {
+    pub(super) fn newer_commit_ts(&self, key: &[u8]) -> Option<Timestamp> {
         let as_of = self.taken.lock().keys.get(key).copied().flatten();
         as_of.filter(|as_of| *as_of > self.reads_at())
     }
 
     /// Releases all locks because of `error`. A deadlock victim waits for the release: retrying earlier would cause
     /// another deadlock.
-    pub(super) async fn give_up(&self, error: &ClientError) {
+    pub(super) async fn abort(&self, error: &ClientError) {
         let released = self.release();
         if matches!(error, ClientError::Deadlock { .. }) {
-            drop(self.core.runtime.timeout(PATIENCE, released).await);
+            drop(self.core.runtime.timeout(DEADLOCK_WAIT, released).await);
         }
     }
 
@@ -417,7 +425,7 @@ impl Locks {
         if !keys.is_empty() {
             let (core, start_ts) = (self.core.clone(), self.start_ts);
             let keys = keys.into_keys().map(TxnKey).collect();
-            self.core.leave(async move {
+            self.core.spawn_background(async move {
                 finish::unlock(&core, start_ts, keys).await;
                 drop(done);
             });

@@ -9,15 +9,15 @@ use cribwork_proto::kvrpcpb::{LockInfo, Mutation, Op, PrewriteRequest, PrewriteR
 use cribwork_types::Timestamp;
 use cribwork_types::seeded::{Bug, has};
 
-use super::commit::{Committed, Committer, is_vague};
+use super::commit::{Committed, Committer, is_undetermined};
 use super::resolve::{Waiter, key_failure};
 use crate::ClientError;
-use crate::call::Call;
-use crate::send::{REQUEST_BYTES_MAX, REQUEST_KEYS_MAX};
+use crate::routing::call::Call;
+use crate::routing::send::{REQUEST_BYTES_MAX, REQUEST_KEYS_MAX};
 
 /// How long a transaction that holds locks waits for another one if a deadlock is possible. Several times the duration
 /// of a commit.
-pub(super) const PATIENCE: Duration = Duration::from_millis(100);
+pub(super) const DEADLOCK_WAIT: Duration = Duration::from_millis(100);
 
 /// How long past the lock TTL a transaction that holds locks waits for a dead client's lock. Allows for clock error and
 /// the polling interval.
@@ -38,14 +38,14 @@ pub(super) enum Prewritten {
 
 /// The fast commit protocols that a transaction may use.
 #[derive(Clone, Copy)]
-pub(super) struct Shortcuts {
+pub(super) struct FastPaths {
     /// 1PC, if one request carries all keys.
     one_phase: bool,
     /// Async commit.
     async_commit: bool,
 }
 
-impl Shortcuts {
+impl FastPaths {
     /// For transactions that need a step between the prewrite and the commit.
     pub(super) const NONE: Self = Self { one_phase: false, async_commit: false };
 
@@ -66,13 +66,13 @@ impl Shortcuts {
 
 /// The commit protocol that a prewrite request asks for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum CommitProtocol {
     /// 1PC: the request has all keys and commits them.
     OnePhase,
     /// Async commit: the transaction is committed once all keys are locked.
     Async,
     /// Two-phase commit: the request only locks.
-    TwoPhases,
+    TwoPhase,
 }
 
 /// A summary of the prewrite responses so far.
@@ -85,23 +85,23 @@ struct Tally {
 
 impl Committer {
     /// Returns the protocol for a request with these mutations.
-    fn way(&self, group: &[Mutation]) -> Way {
+    fn protocol(&self, group: &[Mutation]) -> CommitProtocol {
         let has_all = group.len() == self.mutations.len();
-        match self.shortcuts {
-            Shortcuts { one_phase: true, .. } if has_all => Way::OnePhase,
-            Shortcuts { async_commit: true, .. } => Way::Async,
-            Shortcuts { .. } => Way::TwoPhases,
+        match self.fast_paths {
+            FastPaths { one_phase: true, .. } if has_all => CommitProtocol::OnePhase,
+            FastPaths { async_commit: true, .. } => CommitProtocol::Async,
+            FastPaths { .. } => CommitProtocol::TwoPhase,
         }
     }
 
     fn prewrite_request(&self, group: &[Mutation]) -> PrewriteRequest {
-        let way = self.way(group);
-        if way != Way::TwoPhases {
+        let protocol = self.protocol(group);
+        if protocol != CommitProtocol::TwoPhase {
             self.may_decide.store(true, Ordering::Relaxed);
         }
         let has_primary = group.iter().any(|mutation| mutation.key == self.primary);
         let others = || self.mutations.iter().map(|mutation| &mutation.key);
-        let secondaries: Vec<Bytes> = match way == Way::Async && has_primary {
+        let secondaries: Vec<Bytes> = match protocol == CommitProtocol::Async && has_primary {
             true => others().filter(|key| **key != self.primary).cloned().collect(),
             false => Vec::new(),
         };
@@ -125,8 +125,8 @@ impl Committer {
             for_update_ts,
             pessimistic_actions,
             for_update_ts_constraints: (0..).zip(group).filter_map(constraint).collect(),
-            try_one_pc: way == Way::OnePhase,
-            use_async_commit: way == Way::Async,
+            try_one_pc: protocol == CommitProtocol::OnePhase,
+            use_async_commit: protocol == CommitProtocol::Async,
             secondaries,
             ..Default::default()
         }
@@ -142,20 +142,20 @@ impl Committer {
         let (mut pending, mut later) = primary_first(self.mutations.to_vec(), &self.primary);
         let (mut tally, mut met_locks_at) = (Tally::default(), None);
         let request = |group: &[Mutation]| self.prewrite_request(group);
-        let count = |group: &[Mutation], answer: &PrewriteResponse| {
-            self.progress.written(group, &answer.errors);
+        let count = |group: &[Mutation], response: &PrewriteResponse| {
+            self.progress.written(group, &response.errors);
         };
         loop {
             let sent = std::mem::take(&mut pending);
-            let answers = self
+            let responses = self
                 .core
                 .send_locking(call, sent, &self.primary, request, count)
                 .await
                 .map_err(|error| (error, Vec::new()))?;
             let (mut locks, mut failure) = (Vec::new(), None);
-            for (group, response) in answers {
+            for (group, response) in responses {
                 if response.errors.is_empty() {
-                    if let Some(commit_ts) = tally.add(self.way(&group), &response) {
+                    if let Some(commit_ts) = tally.add(self.protocol(&group), &response) {
                         let committed = Committed { commit_ts, rest: Vec::new() };
                         return Ok(Prewritten::Committed(committed));
                     }
@@ -168,7 +168,7 @@ impl Committer {
                         Ok(lock) => locks.push(lock),
                         Err(error) => {
                             // These keys may be locked despite the error, now or later.
-                            call.lost |= is_vague(&error);
+                            call.lost |= is_undetermined(&error);
                             failure = failure.or(Some(error));
                         }
                     }
@@ -198,7 +198,7 @@ impl Committer {
 
     /// Returns the wait policy for `locks`. `met` is when the first lock was encountered, on the runtime's clock.
     fn waiter(&self, locks: &[LockInfo], met: Duration, holds_locks: bool) -> Waiter<'static> {
-        let gives_way_at = holds_locks.then_some(met + PATIENCE);
+        let gives_way_at = holds_locks.then_some(met + DEADLOCK_WAIT);
         // The holder of a pessimistic lock may be waiting to read a key that this transaction has locked. No deadlock
         // detector sees that cycle, whichever is older. The holder also commits after this one's start, so waiting
         // rarely helps.
@@ -207,8 +207,8 @@ impl Committer {
         // abort or its client may be dead. By this deadline it has aborted or its lock has expired, unless its client
         // never aborts or uses a long TTL. The deadline is needed because this transaction's locks block others
         // meanwhile.
-        let in_vain_at = holds_locks.then_some(met + self.core.options.lock_ttl + EXPIRY_MARGIN);
-        let limits = [self.limits.waits_until(met).or(in_vain_at), gives_way_at.filter(|_| ahead)];
+        let expired_by = holds_locks.then_some(met + self.core.options.lock_ttl + EXPIRY_MARGIN);
+        let limits = [self.limits.waits_until(met).or(expired_by), gives_way_at.filter(|_| ahead)];
         let until = limits.into_iter().flatten().min();
         Waiter::Writer { start_ts: self.start_ts, gives_way_at, until }
     }
@@ -240,12 +240,12 @@ pub(super) fn primary_first(
 
 impl Tally {
     /// Adds a successful response. Returns the commit timestamp if it committed the transaction with 1PC.
-    fn add(&mut self, way: Way, response: &PrewriteResponse) -> Option<Timestamp> {
-        if way == Way::OnePhase && response.one_pc_commit_ts > 0 {
+    fn add(&mut self, protocol: CommitProtocol, response: &PrewriteResponse) -> Option<Timestamp> {
+        if protocol == CommitProtocol::OnePhase && response.one_pc_commit_ts > 0 {
             return Some(Timestamp(response.one_pc_commit_ts));
         }
         // Zero means that the store declined async commit.
-        self.undecided |= way != Way::Async || response.min_commit_ts == 0;
+        self.undecided |= protocol != CommitProtocol::Async || response.min_commit_ts == 0;
         self.min_commit_ts = match self.min_commit_ts {
             known if known > 0 && has(Bug::AsyncCommitTooLow) => known.min(response.min_commit_ts),
             known => known.max(response.min_commit_ts),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use cribwork_types::KeyRange;
 
-use crate::pages::successor;
+use crate::routing::pages::successor;
 
 /// Most spans that are refreshed. Beyond this, neighbouring spans are merged with the gaps between them, which can
 /// cause false conflicts.
@@ -29,8 +29,8 @@ impl ReadSet {
     /// Returns the spans without the single keys that are `guarded` by a lock: sorted, disjoint, and at most
     /// [`SPANS_MAX`].
     pub(super) fn into_unguarded(self, guarded: impl Fn(&[u8]) -> bool) -> Vec<KeyRange> {
-        let needs_a_look = |span: &KeyRange| !single_key(span).is_some_and(&guarded);
-        covering(self.spans.into_iter().filter(needs_a_look).collect())
+        let needs_refresh = |span: &KeyRange| !single_key(span).is_some_and(&guarded);
+        covering(self.spans.into_iter().filter(needs_refresh).collect())
     }
 }
 
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_guarded_needs_no_look() {
+    fn locked_keys_need_no_refresh() {
         let mut reads = ReadSet::default();
         for key in ["d", "a", "b", "b"] {
             reads.add(point(key.into()));

@@ -8,13 +8,13 @@ use cribwork_proto::kvrpcpb::LockInfo;
 use cribwork_types::{KeyRange, RangeId, Timestamp};
 
 use crate::ClientError;
-use crate::core::Core;
-use crate::request::Effect;
-use crate::send::txn_route_key;
+use crate::routing::core::Core;
+use crate::routing::request::Effect;
+use crate::routing::send::txn_route_key;
 
 /// The locks and MVCC records of a transaction in part of a range.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Traces {
+pub struct TxnRecords {
     /// The range.
     pub range: RangeId,
     /// Its locks, in key order.
@@ -25,14 +25,14 @@ pub struct Traces {
 
 /// A read-only scan for one transaction's locks and records. It is not a snapshot: each part is read when it is
 /// requested.
-pub struct TracesWalk {
+pub struct TxnRecordScan {
     core: Arc<Core>,
     start_ts: Timestamp,
     /// The remaining span, encoded; `None` at the end.
     rest: Option<KeyRange>,
 }
 
-impl TracesWalk {
+impl TxnRecordScan {
     /// Starts a scan of the user keys in `keys`.
     pub(crate) fn new(core: Arc<Core>, start_ts: Timestamp, keys: &KeyRange) -> Self {
         let end = match keys.end.is_empty() {
@@ -50,10 +50,10 @@ impl TracesWalk {
     ///
     /// # Errors
     /// [`ClientError`]; the scan can continue where it stopped.
-    pub async fn next(&mut self) -> Result<Option<Traces>, ClientError> {
+    pub async fn next(&mut self) -> Result<Option<TxnRecords>, ClientError> {
         let Some(KeyRange { start, end }) = self.rest.clone() else { return Ok(None) };
         let mut call = self.core.call("scan transaction records", Effect::Read);
-        let (route, answer) = loop {
+        let (route, response) = loop {
             let route = self.core.route(&mut call, &start).await?;
             let request = TracesRequest {
                 start_ts: self.start_ts.get(),
@@ -62,17 +62,17 @@ impl TracesWalk {
                 ..Default::default()
             };
             match self.core.attempt(&call, &route, request).await? {
-                Ok(answer) => break (route, answer),
-                Err(setback) => call.pause(&*self.core.runtime, vec![setback]).await?,
+                Ok(response) => break (route, response),
+                Err(reason) => call.pause(&*self.core.runtime, vec![reason]).await?,
             }
         };
-        if !answer.error.is_empty() {
-            return Err(ClientError::server(answer.error));
+        if !response.error.is_empty() {
+            return Err(ClientError::server(response.error));
         }
         let range = &route.descriptor;
-        let next = if answer.next.is_empty() { range.span.end.clone() } else { answer.next };
+        let next = if response.next.is_empty() { range.span.end.clone() } else { response.next };
         let rest = KeyRange { start: next, end };
         self.rest = (!rest.start.is_empty() && !rest.is_empty()).then_some(rest);
-        Ok(Some(Traces { range: range.id, locks: answer.locks, records: answer.records }))
+        Ok(Some(TxnRecords { range: range.id, locks: response.locks, records: response.records }))
     }
 }

@@ -10,13 +10,13 @@ use cribwork_proto::kvrpcpb::Context;
 use cribwork_types::Timestamp;
 use parking_lot::Mutex;
 
-use super::prewrite::PATIENCE;
+use super::prewrite::DEADLOCK_WAIT;
 use super::resolve::{Waiter, key_failure};
-use super::snapshot::plain_bound;
+use super::snapshot::user_bound;
 use crate::ClientError;
-use crate::call::Call;
-use crate::core::Core;
-use crate::send::{Item, txn_route_key};
+use crate::routing::call::Call;
+use crate::routing::core::Core;
+use crate::routing::send::{Item, txn_route_key};
 
 impl Item for ReadSpan {
     fn route_key(&self) -> Bytes {
@@ -31,7 +31,7 @@ impl Item for ReadSpan {
         if bound.is_empty() || (!self.end.is_empty() && txn_route_key(&self.end) <= *bound) {
             return Ok(None);
         }
-        let bound = plain_bound(bound)?;
+        let bound = user_bound(bound)?;
         let rest = Self { start: bound.clone(), end: self.end.clone(), from: self.from };
         self.end = bound;
         Ok(Some(rest))
@@ -50,11 +50,11 @@ impl Core {
     ) -> Result<(), ClientError> {
         let mut spans = reads.to_vec();
         // Transactions that have been pushed above `to`. Valid only for this `to`.
-        let passed: Mutex<Vec<u64>> = Mutex::default();
+        let pushed_txns: Mutex<Vec<u64>> = Mutex::default();
         let mut met_locks_at = None;
         loop {
-            let resolved_locks = passed.lock().clone();
-            let answers = self
+            let resolved_locks = pushed_txns.lock().clone();
+            let responses = self
                 .send_grouped(call, std::mem::take(&mut spans), |group| RefreshRequest {
                     context: Some(Context {
                         resolved_locks: resolved_locks.clone(),
@@ -66,7 +66,7 @@ impl Core {
                 })
                 .await?;
             let mut locks = Vec::new();
-            for (group, response) in answers {
+            for (group, response) in responses {
                 if !response.errors.is_empty() {
                     spans.extend(group);
                 }
@@ -78,8 +78,9 @@ impl Core {
                 return Ok(());
             }
             let met = *met_locks_at.get_or_insert(self.runtime.now());
-            let gives_way_at = met + PATIENCE;
-            let waiter = Waiter::Refresher { start_ts, to, passed: &passed, gives_way_at };
+            let gives_way_at = met + DEADLOCK_WAIT;
+            let waiter =
+                Waiter::Refresher { start_ts, to, pushed_txns: &pushed_txns, gives_way_at };
             self.wait_for_locks(call, locks, waiter).await?;
         }
     }

@@ -5,77 +5,26 @@
 //! rejects late prewrites), and alive until its primary lock expires. An *async commit* transaction is committed as
 //! soon as all its keys are locked, so the status of an expired one is determined by checking every secondary.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_proto::deadlock::WaitForEntry;
 use cribwork_proto::kvrpcpb::{self, LockInfo};
 use cribwork_types::Timestamp;
-use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::seeded::{Bug, has};
 use futures::StreamExt;
 use parking_lot::Mutex;
 
-use crate::call::{Call, Pause, Setback};
-use crate::core::Core;
 use crate::error::{ClientError, Conflict, Wait, refused, undetermined};
-use crate::request::Effect;
-use crate::send::{TxnKey, txn_route_key};
-
-/// Most cached statuses. With the cache, many locks of one transaction need only one status check.
-const STATUSES_MAX: usize = 4096;
+use crate::routing::call::{Call, RetryDelay, RetryReason};
+use crate::routing::core::Core;
+use crate::routing::request::Effect;
+use crate::routing::send::{TxnKey, txn_route_key};
+use crate::routing::status_cache::TxnStatus;
 
 /// Most transactions that one call resolves concurrently.
 const RESOLVED_AT_ONCE: usize = 16;
-
-/// The status of a transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
-    /// Committed at this timestamp.
-    Committed(u64),
-    RolledBack,
-    /// Undecided. `pushed` is true if it can no longer commit at or below the caller's timestamp.
-    Alive {
-        pushed: bool,
-    },
-}
-
-/// Commit timestamps (0: rolled back) of finished transactions by start timestamp.
-#[derive(Default)]
-pub(crate) struct StatusCache {
-    inner: Mutex<(HashMap<u64, u64>, VecDeque<u64>)>,
-}
-
-impl StatusCache {
-    fn get(&self, start_ts: u64) -> Option<Fate> {
-        self.inner.lock().0.get(&start_ts).map(|commit_ts| match commit_ts {
-            0 => Fate::RolledBack,
-            commit_ts => Fate::Committed(*commit_ts),
-        })
-    }
-
-    /// Returns the transaction's commit timestamp, 0 if it was rolled back, or `None` if it is not cached.
-    pub(super) fn commit_ts(&self, start_ts: u64) -> Option<u64> {
-        self.inner.lock().0.get(&start_ts).copied()
-    }
-
-    /// Caches a status. A `commit_ts` of 0 means rolled back.
-    pub(super) fn insert(&self, start_ts: u64, commit_ts: u64) {
-        if at_work(Quirk::LeaveLocks) {
-            return;
-        }
-        let (fates, order) = &mut *self.inner.lock();
-        if fates.insert(start_ts, commit_ts).is_none() {
-            order.push_back(start_ts);
-        }
-        if order.len() > STATUSES_MAX
-            && let Some(oldest) = order.pop_front()
-        {
-            fates.remove(&oldest);
-        }
-    }
-}
 
 /// The caller that encountered the locks, and its wait policy.
 pub(super) enum Waiter<'a> {
@@ -90,20 +39,20 @@ pub(super) enum Waiter<'a> {
         /// If set, it waits for no transaction after this time.
         until: Option<Duration>,
     },
-    /// A read refresh at `to` by a transaction that holds locks. It pushes younger transactions (`passed`), and waits
+    /// A read refresh at `to` by a transaction that holds locks. It pushes younger transactions (`pushed_txns`), and waits
     /// for older ones until `gives_way_at` (runtime clock). If it could push older ones too, two transactions could
     /// push each other forever.
     Refresher {
         start_ts: Timestamp,
         to: Timestamp,
-        passed: &'a Mutex<Vec<u64>>,
+        pushed_txns: &'a Mutex<Vec<u64>>,
         gives_way_at: Duration,
     },
 }
 
 impl Waiter<'_> {
     /// Returns the timestamp that `holder` is pushed above; zero for no push.
-    fn asks_above(&self, holder: u64) -> u64 {
+    fn push_ts(&self, holder: u64) -> u64 {
         match self {
             Waiter::Reader { ts, pushes: true, .. } => ts.get(),
             Waiter::Refresher { start_ts, to, .. } if holder > start_ts.get() => to.get(),
@@ -112,20 +61,21 @@ impl Waiter<'_> {
     }
 
     /// Records that `holder` was pushed, so that its locks are bypassed. Returns false if this waiter did not push it.
-    fn passes(&self, holder: u64) -> bool {
-        let passed = match self {
-            _ if self.asks_above(holder) == 0 => return false,
-            Waiter::Reader { bypassed: passed, .. } | Waiter::Refresher { passed, .. } => passed,
+    fn record_pushed(&self, holder: u64) -> bool {
+        let pushed_txns = match self {
+            _ if self.push_ts(holder) == 0 => return false,
+            Waiter::Reader { bypassed: pushed_txns, .. }
+            | Waiter::Refresher { pushed_txns, .. } => pushed_txns,
             Waiter::Writer { .. } => return false,
         };
-        passed.lock().push(holder);
+        pushed_txns.lock().push(holder);
         true
     }
 
     /// True if the caller must stop waiting for `holder`. Writers that hold locks and wait for each other would
     /// deadlock until one times out. If only the older one waits, no cycle can form (wait-die: Rosenkrantz, Stearns,
     /// Lewis, System Level Concurrency Control, 1978).
-    fn gives_way(&self, holder: u64, now: Duration) -> bool {
+    fn stops_waiting(&self, holder: u64, now: Duration) -> bool {
         match self {
             Waiter::Reader { .. } => false,
             Waiter::Writer { start_ts, gives_way_at, until } => {
@@ -205,61 +155,64 @@ impl Core {
         }
         let (left, mut asked) = (call.remaining(&*self.runtime), Vec::new());
         for ((start_ts, ..), locks) in by_txn {
-            let caller = waiter.asks_above(start_ts);
+            let caller = waiter.push_ts(start_ts);
             // Use separate calls: a response lost here does not make the caller's outcome unknown.
             let mut call = Call::new(&*self.runtime, "resolve", Effect::Idempotent, left);
-            asked.push(async move { (self.deal_with(&mut call, &locks, caller).await, locks) });
+            asked.push(async move { (self.resolve_txn(&mut call, &locks, caller).await, locks) });
         }
-        let mut fates = futures::stream::iter(asked).buffer_unordered(RESOLVED_AT_ONCE);
+        let mut outcomes = futures::stream::iter(asked).buffer_unordered(RESOLVED_AT_ONCE);
         let mut blocking = None;
-        while let Some((fate, locks)) = fates.next().await {
+        while let Some((txn_status, locks)) = outcomes.next().await {
             let Some(first) = locks.first() else { continue };
-            match fate.map_err(|error| self.outlasted(error.without_doubt(), first))? {
-                Fate::Committed(_) | Fate::RolledBack => {}
-                Fate::Alive { pushed: true } if waiter.passes(first.lock_version) => {}
-                Fate::Alive { .. } => {
-                    if waiter.gives_way(first.lock_version, self.runtime.now()) {
+            match txn_status
+                .map_err(|error| self.timeout_as_locked(error.known_not_committed(), first))?
+            {
+                TxnStatus::Committed(_) | TxnStatus::RolledBack => {}
+                TxnStatus::Alive { pushed: true } if waiter.record_pushed(first.lock_version) => {}
+                TxnStatus::Alive { .. } => {
+                    if waiter.stops_waiting(first.lock_version, self.runtime.now()) {
                         return Err(self.locked(first));
                     }
                     blocking = Some(first.clone());
                 }
             }
         }
-        drop(fates);
+        drop(outcomes);
         let Some(lock) = blocking else {
             // Bounds a call that keeps encountering new locks.
             return match call.remaining(&*self.runtime).is_zero() {
-                true => Err(call.out_of_time("too many locks".to_owned())),
+                true => Err(call.timeout_error("too many locks".to_owned())),
                 false => Ok(()),
             };
         };
         let why = format!("locked by transaction {}", lock.lock_version);
-        let paused = call.pause(&*self.runtime, vec![Setback::new(Pause::Lock, why)]).await;
+        let paused =
+            call.pause(&*self.runtime, vec![RetryReason::new(RetryDelay::Lock, why)]).await;
         // The call has recorded any lost response. Report the lock, which caused the timeout.
-        paused.map_err(|error| self.outlasted(error.without_doubt(), &lock))
+        paused.map_err(|error| self.timeout_as_locked(error.known_not_committed(), &lock))
     }
 
     /// Checks the status of the transaction that holds `locks`, and resolves them if it has finished. The locks have
     /// one type and one primary. `caller` is the timestamp to push the transaction above, or zero.
-    async fn deal_with(
+    async fn resolve_txn(
         &self,
         call: &mut Call,
         locks: &[LockInfo],
         caller: u64,
-    ) -> Result<Fate, ClientError> {
-        let Some(first) = locks.first() else { return Ok(Fate::RolledBack) };
-        let fate = self.fate(call, first, caller).await?;
-        match fate {
-            Fate::Committed(commit_ts) => {
+    ) -> Result<TxnStatus, ClientError> {
+        let Some(first) = locks.first() else { return Ok(TxnStatus::RolledBack) };
+        let txn_status = self.txn_status(call, first, caller).await?;
+        match txn_status {
+            TxnStatus::Committed(commit_ts) => {
                 self.finish(call, first.lock_version, commit_ts, locks).await?;
             }
-            Fate::RolledBack if is_pessimistic(first) => {
-                self.let_go(call, first.lock_version, locks).await?;
+            TxnStatus::RolledBack if is_pessimistic(first) => {
+                self.pessimistic_rollback(call, first.lock_version, locks).await?;
             }
-            Fate::RolledBack => self.finish(call, first.lock_version, 0, locks).await?,
-            Fate::Alive { .. } => {}
+            TxnStatus::RolledBack => self.finish(call, first.lock_version, 0, locks).await?,
+            TxnStatus::Alive { .. } => {}
         }
-        Ok(fate)
+        Ok(txn_status)
     }
 
     fn locked(&self, lock: &LockInfo) -> ClientError {
@@ -274,24 +227,24 @@ impl Core {
     }
 
     /// Turns a timeout during lock resolution into [`ClientError::Locked`].
-    fn outlasted(&self, error: ClientError, lock: &LockInfo) -> ClientError {
+    fn timeout_as_locked(&self, error: ClientError, lock: &LockInfo) -> ClientError {
         match error {
             ClientError::Timeout { .. } => self.locked(lock),
             error => error,
         }
     }
 
-    async fn fate(
+    async fn txn_status(
         &self,
         call: &mut Call,
         lock: &LockInfo,
         caller: u64,
-    ) -> Result<Fate, ClientError> {
+    ) -> Result<TxnStatus, ClientError> {
         if has(Bug::RollBackCommitted) {
-            return Ok(Fate::RolledBack);
+            return Ok(TxnStatus::RolledBack);
         }
-        if let Some(fate) = self.statuses.get(lock.lock_version) {
-            return Ok(fate);
+        if let Some(txn_status) = self.statuses.get(lock.lock_version) {
+            return Ok(txn_status);
         }
         let now = self.timestamp(call).await?;
         let started_ms = Timestamp(lock.lock_version).physical_ms();
@@ -309,70 +262,72 @@ impl Core {
             ..Default::default()
         };
         let primary = txn_route_key(&lock.primary_lock);
-        let answer = self.send_key(call, &primary, &request).await?;
-        if let Some(error) = answer.error {
+        let response = self.send_key(call, &primary, &request).await?;
+        if let Some(error) = response.error {
             // The transaction abandoned this primary and later locked it as a secondary. Its earlier locks are stale
             // however long it stays alive, and nothing else would remove them.
             if error.primary_mismatch.is_some() && is_pessimistic(lock) {
-                return Ok(Fate::RolledBack);
+                return Ok(TxnStatus::RolledBack);
             }
             let undecided = error.txn_not_found.is_some() || error.primary_mismatch.is_some();
             if undecided {
-                return Ok(Fate::Alive { pushed: false });
+                return Ok(TxnStatus::Alive { pushed: false });
             }
             return Err(ClientError::Aborted { why: format!("{error:?}") });
         }
-        if answer.commit_version > 0 {
-            self.statuses.insert(lock.lock_version, answer.commit_version);
-            return Ok(Fate::Committed(answer.commit_version));
+        if response.commit_version > 0 {
+            self.statuses.insert(lock.lock_version, response.commit_version);
+            return Ok(TxnStatus::Committed(response.commit_version));
         }
-        if answer.lock_ttl == 0 {
+        if response.lock_ttl == 0 {
             // Do not cache this for a pessimistic lock: its transaction may choose another primary and commit.
             if !is_pessimistic(lock) {
                 self.statuses.insert(lock.lock_version, 0);
             }
-            return Ok(Fate::RolledBack);
+            return Ok(TxnStatus::RolledBack);
         }
-        let primary_lock = answer.lock_info.clone().unwrap_or_default();
-        if primary_lock.use_async_commit && is_over(answer.lock_ttl) {
-            return self.async_fate(call, request, primary_lock).await;
+        let primary_lock = response.lock_info.clone().unwrap_or_default();
+        if primary_lock.use_async_commit && is_over(response.lock_ttl) {
+            return self.async_commit_status(call, request, primary_lock).await;
         }
-        let pushed = answer.action() == kvrpcpb::Action::MinCommitTsPushed;
-        Ok(Fate::Alive { pushed })
+        let pushed = response.action() == kvrpcpb::Action::MinCommitTsPushed;
+        Ok(TxnStatus::Alive { pushed })
     }
 
     /// Forces the outcome of a 1PC or async commit transaction. Returns its commit timestamp, or `None` if it can never
     /// commit. `keys` are all keys that it locks, and `status_check` rolls back its primary.
-    pub(super) async fn settle(
+    pub(super) async fn force_outcome(
         &self,
         call: &mut Call,
-        question: kvrpcpb::CheckTxnStatusRequest,
+        status_check: kvrpcpb::CheckTxnStatusRequest,
         keys: Vec<Bytes>,
     ) -> Result<Option<Timestamp>, ClientError> {
         let primary = LockInfo {
-            primary_lock: question.primary_key.clone(),
-            lock_version: question.lock_ts,
+            primary_lock: status_check.primary_key.clone(),
+            lock_version: status_check.lock_ts,
             secondaries: keys,
             ..Default::default()
         };
-        match self.async_fate(call, question, primary).await? {
-            Fate::Committed(commit_ts) => Ok(Some(Timestamp(commit_ts))),
-            Fate::RolledBack => Ok(None),
-            Fate::Alive { .. } => Err(ClientError::Aborted { why: "its outcome is still undecided".to_owned() }),
+        match self.async_commit_status(call, status_check, primary).await? {
+            TxnStatus::Committed(commit_ts) => Ok(Some(Timestamp(commit_ts))),
+            TxnStatus::RolledBack => Ok(None),
+            TxnStatus::Alive { .. } => {
+                Err(ClientError::Aborted { why: "its outcome is still undecided".to_owned() })
+            }
         }
     }
 
     /// Determines the status of an expired async commit transaction from its secondaries. Checking an unlocked
     /// secondary writes a rollback record, which prevents a late prewrite.
-    async fn async_fate(
+    async fn async_commit_status(
         &self,
         call: &mut Call,
-        mut question: kvrpcpb::CheckTxnStatusRequest,
+        mut status_check: kvrpcpb::CheckTxnStatusRequest,
         primary: LockInfo,
-    ) -> Result<Fate, ClientError> {
+    ) -> Result<TxnStatus, ClientError> {
         let start_ts = primary.lock_version;
         let keys: Vec<TxnKey> = primary.secondaries.iter().cloned().map(TxnKey).collect();
-        let answers = self
+        let responses = self
             .send_grouped(call, keys, |group| kvrpcpb::CheckSecondaryLocksRequest {
                 keys: group.iter().map(|key| key.0.clone()).collect(),
                 start_version: start_ts,
@@ -381,24 +336,24 @@ impl Core {
             .await?;
         let (mut all_locked, mut fell_back) = (true, false);
         let (mut committed, mut min_commit_ts) = (0, primary.min_commit_ts);
-        for (group, answer) in answers {
-            if let Some(error) = answer.error {
+        for (group, response) in responses {
+            if let Some(error) = response.error {
                 return Err(ClientError::Aborted { why: format!("{error:?}") });
             }
-            committed = committed.max(answer.commit_ts);
-            all_locked &= answer.locks.len() == group.len();
-            for lock in answer.locks {
+            committed = committed.max(response.commit_ts);
+            all_locked &= response.locks.len() == group.len();
+            for lock in response.locks {
                 fell_back |= !lock.use_async_commit;
                 min_commit_ts = min_commit_ts.max(lock.min_commit_ts);
             }
         }
         if committed == 0 && fell_back && all_locked {
-            question.force_sync_commit = true;
-            let key = txn_route_key(&question.primary_key);
-            let answer = self.send_key(call, &key, &question).await?;
-            committed = answer.commit_version;
-            if answer.lock_ttl > 0 || answer.error.is_some() {
-                return Ok(Fate::Alive { pushed: false });
+            status_check.force_sync_commit = true;
+            let key = txn_route_key(&status_check.primary_key);
+            let response = self.send_key(call, &key, &status_check).await?;
+            committed = response.commit_version;
+            if response.lock_ttl > 0 || response.error.is_some() {
+                return Ok(TxnStatus::Alive { pushed: false });
             }
         } else if committed == 0 && all_locked {
             committed = min_commit_ts;
@@ -409,14 +364,14 @@ impl Core {
         self.finish(call, start_ts, committed, &locks).await?;
         self.statuses.insert(start_ts, committed);
         match committed {
-            0 => Ok(Fate::RolledBack),
-            commit_ts => Ok(Fate::Committed(commit_ts)),
+            0 => Ok(TxnStatus::RolledBack),
+            commit_ts => Ok(TxnStatus::Committed(commit_ts)),
         }
     }
 
     /// Removes pessimistic locks, but not prewrite locks that have replaced them: the transaction may be alive and have
     /// prewritten the keys under another primary.
-    async fn let_go(
+    async fn pessimistic_rollback(
         &self,
         call: &mut Call,
         start_ts: u64,
@@ -424,7 +379,7 @@ impl Core {
     ) -> Result<(), ClientError> {
         let for_update_ts = locks.iter().map(|lock| lock.lock_for_update_ts).max().unwrap_or(0);
         let keys = locks.iter().map(|lock| TxnKey(lock.key.clone())).collect();
-        let answers = self
+        let responses = self
             .send_grouped(call, keys, |group| kvrpcpb::PessimisticRollbackRequest {
                 start_version: start_ts,
                 for_update_ts,
@@ -432,7 +387,7 @@ impl Core {
                 context: None,
             })
             .await?;
-        match answers.into_iter().find_map(|(_, answer)| answer.errors.into_iter().next()) {
+        match responses.into_iter().find_map(|(_, response)| response.errors.into_iter().next()) {
             Some(error) => Err(ClientError::Aborted { why: format!("{error:?}") }),
             None => Ok(()),
         }
@@ -447,7 +402,7 @@ impl Core {
         locks: &[LockInfo],
     ) -> Result<(), ClientError> {
         let keys = locks.iter().map(|lock| TxnKey(lock.key.clone())).collect();
-        let answers = self
+        let responses = self
             .send_grouped(call, keys, |group| kvrpcpb::ResolveLockRequest {
                 start_version: start_ts,
                 commit_version: commit_ts,
@@ -455,7 +410,7 @@ impl Core {
                 ..Default::default()
             })
             .await?;
-        match answers.into_iter().find_map(|(_, answer)| answer.error) {
+        match responses.into_iter().find_map(|(_, response)| response.error) {
             Some(error) => Err(ClientError::Aborted { why: format!("{error:?}") }),
             None => Ok(()),
         }
@@ -473,18 +428,6 @@ fn lock_of(primary: &LockInfo, key: Bytes) -> LockInfo {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn remembers_a_bounded_number_of_fates() {
-        let cache = StatusCache::default();
-        for start_ts in 0..STATUSES_MAX as u64 + 10 {
-            cache.insert(start_ts, start_ts % 2);
-        }
-        assert_eq!(cache.get(9), None, "the oldest are forgotten");
-        assert_eq!(cache.get(10), Some(Fate::RolledBack));
-        assert_eq!(cache.get(11), Some(Fate::Committed(1)));
-        assert_eq!(cache.inner.lock().0.len(), STATUSES_MAX);
-    }
 
     #[test]
     fn key_errors_become_what_they_mean() {

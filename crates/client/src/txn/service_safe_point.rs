@@ -11,8 +11,8 @@ use cribwork_types::{RuntimeExt, Timestamp};
 use tokio::sync::oneshot;
 
 use crate::ClientError;
-use crate::core::Core;
-use crate::request::Effect;
+use crate::routing::core::Core;
+use crate::routing::request::Effect;
 
 /// TTL of a registration.
 const POINT_TTL: Duration = Duration::from_secs(60);
@@ -24,7 +24,7 @@ const RENEWAL_PERIOD: Duration = Duration::from_secs(20);
 /// [`crate::Client::keep_versions`].
 #[must_use = "versions are kept only until this is dropped"]
 #[derive(Debug)]
-pub struct KeptVersions {
+pub struct ServiceSafePoint {
     ts: Timestamp,
     /// Dropping this stops the renewal task.
     alive: oneshot::Sender<()>,
@@ -32,7 +32,7 @@ pub struct KeptVersions {
     released: oneshot::Receiver<()>,
 }
 
-impl KeptVersions {
+impl ServiceSafePoint {
     pub(crate) async fn new(
         core: &Arc<Core>,
         ts: Timestamp,
@@ -41,8 +41,8 @@ impl KeptVersions {
         let until = core.runtime.now().saturating_add(at_most);
         // The random suffix separates readers of the same timestamp.
         let service = format!("cribwork-client-{ts}-{:x}", core.runtime.random_u64());
-        let point = Point { core: core.clone(), service: service.into(), ts };
-        let lowest = point.register(POINT_TTL).await?;
+        let registration = Registration { core: core.clone(), service: service.into(), ts };
+        let lowest = registration.register(POINT_TTL).await?;
         if lowest > ts {
             let why = format!("{ts} is below the GC safe point {lowest}");
             return Err(ClientError::Invalid { what: "timestamp", why });
@@ -50,7 +50,7 @@ impl KeptVersions {
         let (alive, ended) = oneshot::channel();
         let (holding, released) = oneshot::channel();
         core.runtime.spawn(Box::pin(async move {
-            point.hold(until, ended).await;
+            registration.hold(until, ended).await;
             drop(holding);
         }));
         Ok(Self { ts, alive, released })
@@ -71,20 +71,20 @@ impl KeptVersions {
 }
 
 /// A registration with the placement driver.
-struct Point {
+struct Registration {
     core: Arc<Core>,
     service: Bytes,
     ts: Timestamp,
 }
 
-impl Point {
+impl Registration {
     /// Registers the safe point for `ttl`, or removes it (zero). Returns the minimum service safe point, which is above
     /// `self.ts` if GC has already passed it.
     async fn register(&self, ttl: Duration) -> Result<Timestamp, ClientError> {
         let mut call = self.core.call("keep versions", Effect::Idempotent);
         let (service, ts) = (self.service.clone(), self.ts);
         self.core
-            .ask_pd(&mut call, move |pd| {
+            .call_pd(&mut call, move |pd| {
                 let service = service.clone();
                 async move { pd.hold_gc_safe_point(service, ttl, ts).await }
             })

@@ -8,27 +8,27 @@ use cribwork_proto::kvrpcpb;
 use cribwork_types::{KeyRange, Timestamp, key};
 use parking_lot::Mutex;
 
+use super::paged_scan::PagedScan;
 use super::resolve::{Waiter, key_failure};
-use super::walk::RowsWalk;
 use crate::ClientError;
-use crate::call::{Call, Pause, Setback};
-use crate::core::Core;
-use crate::pages::{Pages, Sought, halved};
-use crate::raw::{KvPair, checked_count, checked_key, checked_limit};
-use crate::request::Effect;
-use crate::send::{TxnKey, txn_route_key};
+use crate::routing::call::{Call, RetryDelay, RetryReason};
+use crate::routing::core::Core;
+use crate::routing::pages::{BatchKey, KvPair, PageSource, Pages, halved};
+use crate::routing::request::Effect;
+use crate::routing::send::{TxnKey, txn_route_key};
+use crate::validate::{checked_count, checked_key, checked_limit};
 
 /// How many times a reader retries before it pushes the lock holder's commit timestamp. These retries take about as
 /// long as a commit.
-const PATIENT_LOOKS: usize = 3;
+const RETRIES_BEFORE_PUSH: usize = 3;
 /// How many times a reader retries without checking the status of a young transaction. The check costs a timestamp and
 /// one or two requests, and most transactions finish sooner.
-const QUIET_LOOKS: usize = 2;
+const RETRIES_BEFORE_STATUS_CHECK: usize = 2;
 /// A transaction is young if it started less than this many milliseconds before the snapshot.
 const YOUNG_MS: u64 = 100;
 /// Most transactions that a snapshot lists in `committed_locks`, and in `resolved_locks`, instead of resolving their
 /// locks.
-const NAMED_MAX: usize = 256;
+const LISTED_MAX: usize = 256;
 
 /// Which replicas serve a snapshot's reads. The results are the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -92,17 +92,17 @@ impl Snapshot {
     /// If the client has cached `holder`'s commit timestamp, usually because it has just committed it, lists `holder`
     /// in later requests, as TiKV's Go client does. Resolving its locks would duplicate a commit that is in flight.
     /// Returns false if nothing was added.
-    fn reads_past(&self, holder: u64) -> bool {
-        let mut named = match self.core.statuses.commit_ts(holder) {
+    fn bypass_known_commit(&self, holder: u64) -> bool {
+        let mut listed = match self.core.statuses.commit_ts(holder) {
             None | Some(0) => return false,
             Some(commit_ts) if commit_ts <= self.ts.get() => self.committed.lock(),
             Some(_) => self.bypassed.lock(),
         };
-        let is_news = named.len() < NAMED_MAX && !named.contains(&holder);
-        if is_news {
-            named.push(holder);
+        let is_new = listed.len() < LISTED_MAX && !listed.contains(&holder);
+        if is_new {
+            listed.push(holder);
         }
-        is_news
+        is_new
     }
 
     async fn wait(
@@ -114,23 +114,26 @@ impl Snapshot {
             self.ts.physical_ms().saturating_sub(Timestamp(lock.lock_version).physical_ms())
         };
         let is_young = |lock: &kvrpcpb::LockInfo| age_ms(lock) < YOUNG_MS.min(lock.lock_ttl);
-        let mut is_news = false;
+        let mut is_new = false;
         for lock in locks.iter().filter(|lock| is_young(lock)) {
-            is_news |= self.reads_past(lock.lock_version);
+            is_new |= self.bypass_known_commit(lock.lock_version);
         }
-        if is_news {
+        if is_new {
             return Ok(());
         }
         let is_known =
             |lock: &kvrpcpb::LockInfo| self.core.statuses.commit_ts(lock.lock_version).is_some();
-        if call.turn < QUIET_LOOKS && locks.iter().all(|lock| is_young(lock) && !is_known(lock)) {
-            let setback = Setback::new(Pause::Lock, "locked by a recently started transaction");
+        if call.turn < RETRIES_BEFORE_STATUS_CHECK
+            && locks.iter().all(|lock| is_young(lock) && !is_known(lock))
+        {
+            let reason =
+                RetryReason::new(RetryDelay::Lock, "locked by a recently started transaction");
             // If there is no time left to back off, the code below reports the lock.
-            if call.pause(&*self.core.runtime, vec![setback]).await.is_ok() {
+            if call.pause(&*self.core.runtime, vec![reason]).await.is_ok() {
                 return Ok(());
             }
         }
-        let pushes = call.turn >= PATIENT_LOOKS;
+        let pushes = call.turn >= RETRIES_BEFORE_PUSH;
         let waiter = Waiter::Reader { ts: self.ts, bypassed: &self.bypassed, pushes };
         Box::pin(self.core.wait_for_locks(call, locks, waiter)).await?;
         // Send the retry to the leader: followers may not have applied the lock resolution yet.
@@ -171,30 +174,30 @@ impl Snapshot {
     ) -> Result<Vec<KvPair>, ClientError> {
         let mut keys = keys
             .into_iter()
-            .map(|key| Ok(Sought::new(TxnKey(checked_key(key)?))))
+            .map(|key| Ok(BatchKey::new(TxnKey(checked_key(key)?))))
             .collect::<Result<Vec<_>, ClientError>>()?;
         checked_count(keys.len())?;
         let mut call = self.core.call("batch get", Effect::Read);
         let mut rows = Vec::new();
         loop {
             let pending = std::mem::take(&mut keys);
-            let answers = self
+            let responses = self
                 .core
                 .send_grouped(&mut call, pending, |group| kvrpcpb::BatchGetRequest {
                     context: self.context(),
-                    keys: group.iter().map(|sought| sought.key.0.clone()).collect(),
+                    keys: group.iter().map(|item| item.key.0.clone()).collect(),
                     version: self.ts.get(),
                     need_commit_ts: false,
                 })
                 .await?;
             let mut locks = Vec::new();
-            for (mut group, mut response) in answers {
+            for (mut group, mut response) in responses {
                 if response.error.is_none() && names_locks_only(&response.pairs) {
                     // Keep the rows that were not locked: they cannot change at this timestamp.
                     let read = response.pairs.extract_if(.., |pair| pair.error.is_none());
                     rows.extend(read.map(|pair| (pair.key, pair.value)));
                     let locked: HashSet<_> = response.pairs.iter().filter_map(locked_key).collect();
-                    group.retain(|sought| locked.contains(&sought.key.0));
+                    group.retain(|item| locked.contains(&item.key.0));
                 }
                 match take_rows(response.error, response.pairs) {
                     Ok(Ok(found)) => rows.extend(found),
@@ -238,13 +241,13 @@ impl Snapshot {
     }
 
     /// Scans all of `span` in key order, one page at a time. Use it for results that do not fit in memory.
-    pub fn walk(&self, span: KeyRange) -> RowsWalk {
-        RowsWalk::new(self.clone(), Pages::new(span, false))
+    pub fn scan_pages(&self, span: KeyRange) -> PagedScan {
+        PagedScan::new(self.clone(), Pages::new(span, false))
     }
 
     /// As [`Self::scan_pages`], in descending order.
-    pub fn reverse_walk(&self, span: KeyRange) -> RowsWalk {
-        RowsWalk::new(self.clone(), Pages::new(span, true))
+    pub fn reverse_scan_pages(&self, span: KeyRange) -> PagedScan {
+        PagedScan::new(self.clone(), Pages::new(span, true))
     }
 
     /// Scans in either direction, without checking `limit`.
@@ -254,17 +257,7 @@ impl Snapshot {
         limit: u32,
         reverse: bool,
     ) -> Result<Vec<KvPair>, ClientError> {
-        let mut call = self.scan_call();
-        let (mut rows, mut pages) = (Vec::new(), Pages::new(span, reverse));
-        while rows.len() < limit as usize && pages.rest().is_some() {
-            let left = limit - rows.len() as u32;
-            rows.extend(self.page(&mut call, &mut pages, left, &KeyRange::all()).await?);
-        }
-        Ok(rows)
-    }
-
-    pub(super) fn scan_call(&self) -> Call {
-        self.core.call("scan", Effect::Read)
+        Pages::new(span, reverse).collect(self, self.start_call(), limit).await
     }
 
     /// Reads the next page of at most `limit` rows within `part`. A page may be empty before the end of the scan,
@@ -278,13 +271,13 @@ impl Snapshot {
     ) -> Result<Vec<KvPair>, ClientError> {
         while let Some(rest) = pages.rest() {
             let route = pages.route(&self.core, call, txn_route_key).await?;
-            let range = plain_span(&route.descriptor.span)?.intersection(part);
+            let range = user_span(&route.descriptor.span)?.intersection(part);
             let asked = pages.rows(limit);
             let request = self.scan_request(rest.intersection(&range), asked, pages);
             let response = match self.core.attempt(call, &route, request).await? {
                 Ok(response) => response,
-                Err(setback) => {
-                    call.pause(&*self.core.runtime, vec![setback]).await?;
+                Err(reason) => {
+                    call.pause(&*self.core.runtime, vec![reason]).await?;
                     continue;
                 }
             };
@@ -318,6 +311,23 @@ impl Snapshot {
     }
 }
 
+impl PageSource for Snapshot {
+    type Row = KvPair;
+
+    fn start_call(&self) -> Call {
+        self.core.call("scan", Effect::Read)
+    }
+
+    async fn read_page(
+        &self,
+        call: &mut Call,
+        pages: &mut Pages,
+        limit: u32,
+    ) -> Result<Vec<KvPair>, ClientError> {
+        self.page(call, pages, limit, &KeyRange::all()).await
+    }
+}
+
 fn locked_key(pair: &kvrpcpb::KvPair) -> Option<&Bytes> {
     Some(&pair.error.as_ref()?.locked.as_ref()?.key)
 }
@@ -347,12 +357,12 @@ fn take_rows(
 }
 
 /// Decodes the bounds of a range to user keys.
-fn plain_span(span: &KeyRange) -> Result<KeyRange, ClientError> {
-    Ok(KeyRange { start: plain_bound(&span.start)?, end: plain_bound(&span.end)? })
+fn user_span(span: &KeyRange) -> Result<KeyRange, ClientError> {
+    Ok(KeyRange { start: user_bound(&span.start)?, end: user_bound(&span.end)? })
 }
 
 /// Decodes a range bound to a user key. An empty bound stays empty.
-pub(super) fn plain_bound(bound: &Bytes) -> Result<Bytes, ClientError> {
+pub(super) fn user_bound(bound: &Bytes) -> Result<Bytes, ClientError> {
     match bound.is_empty() {
         true => Ok(Bytes::new()),
         false => key::decode(bound)

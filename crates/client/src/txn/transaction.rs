@@ -14,18 +14,18 @@ use parking_lot::Mutex;
 
 use super::buffer::Buffer;
 use super::commit::Committer;
-use super::keep::KeptVersions;
+use super::detached_commit::DetachedCommit;
 use super::limits::Limits;
-use super::locks::Locks;
 use super::options::{Isolation, Mode, TransactionOptions};
+use super::paged_scan::PagedScan;
+use super::pessimistic::Locks;
 use super::progress::{Counts, Progress};
-use super::reads::{ReadSet, point};
+use super::read_set::{ReadSet, point};
+use super::service_safe_point::ServiceSafePoint;
 use super::snapshot::Snapshot;
-use super::under_way::UnderWay;
-use super::walk::RowsWalk;
-use crate::core::Core;
-use crate::pages::successor;
-use crate::raw::{KvPair, checked_key, checked_limit, checked_value};
+use crate::routing::core::Core;
+use crate::routing::pages::{KvPair, successor};
+use crate::validate::{checked_key, checked_limit, checked_value};
 use crate::{ClientError, Conflict};
 
 /// Most keys that a transaction may write.
@@ -62,7 +62,7 @@ struct State {
     /// Empty unless it is serializable.
     reads: ReadSet,
     /// Protects the snapshot from garbage collection if `lives_for` is set.
-    kept: Option<KeptVersions>,
+    kept: Option<ServiceSafePoint>,
     finished: bool,
     /// After a failed commit, the keys that it tried to write, in order.
     lost: Vec<Bytes>,
@@ -73,7 +73,7 @@ impl Transaction {
         core: Arc<Core>,
         start_ts: Timestamp,
         options: TransactionOptions,
-        kept: Option<KeptVersions>,
+        kept: Option<ServiceSafePoint>,
     ) -> Self {
         let begun = core.runtime.now();
         let locks = match options.mode {
@@ -94,11 +94,11 @@ impl Transaction {
 
     /// Locks the sorted `keys` before any read, and moves the snapshot to a timestamp after the last lock. The
     /// transaction thus sees one consistent snapshot, in which these keys cannot change until it ends.
-    pub(super) async fn holding(mut self, keys: &[Bytes]) -> Result<Self, ClientError> {
+    pub(crate) async fn lock_up_front(mut self, keys: &[Bytes]) -> Result<Self, ClientError> {
         let (core, start_ts, begun) = (self.core.clone(), self.start_ts, self.begun);
         let options = self.options;
         let new = || Locks::new(core, start_ts, begun, options);
-        let reads_at = self.locks.get_or_insert_with(new).take_ahead(keys).await?;
+        let reads_at = self.locks.get_or_insert_with(new).acquire_up_front(keys).await?;
         // The commit releases only locks on buffered keys, so buffer these even if they are never written.
         keys.iter().try_for_each(|key| self.lock(key.clone()))?;
         self.snapshot = Snapshot::new(self.core.clone(), reads_at);
@@ -155,13 +155,13 @@ impl Transaction {
         // An optimistic transaction may hold locks too, but never reads anything newer than its snapshot.
         let locks = self.locks.as_ref().filter(|_| self.options.mode == Mode::Pessimistic);
         if let Some(locks) = locks.filter(|locks| !locks.holds(&key)) {
-            let taken = match Box::pin(locks.take(&key)).await {
+            let taken = match Box::pin(locks.acquire(&key)).await {
                 Ok(value) => self.hold(locks, &key, value),
                 Err(error) => Err(error),
             };
             if let Err(error) = taken {
                 if self.finish().is_ok() {
-                    Box::pin(locks.give_up(&error)).await;
+                    Box::pin(locks.abort(&error)).await;
                 }
                 return Err(error);
             }
@@ -173,7 +173,7 @@ impl Transaction {
     /// on an earlier read, so a newer version is a conflict.
     fn hold(&self, locks: &Locks, key: &Bytes, value: Option<Bytes>) -> Result<(), ClientError> {
         let untouched = self.change(|buffer| buffer.hold(key.clone(), value))?;
-        match locks.passed_at(key).filter(|_| !untouched) {
+        match locks.newer_commit_ts(key).filter(|_| !untouched) {
             None => Ok(()),
             Some(winner_commit_ts) => Err(ClientError::Conflict(Box::new(Conflict {
                 key: key.clone(),
@@ -260,8 +260,8 @@ impl Transaction {
 
     /// Scans all of `span` in key order, one page at a time. Use it for results that do not fit in memory. Each page
     /// includes the transaction's writes up to that moment, so the scan sees keys written ahead of its position.
-    pub fn walk(&self, span: KeyRange) -> RowsWalk {
-        self.snapshot.walk(span).seen_by(self.clone())
+    pub fn scan_pages(&self, span: KeyRange) -> PagedScan {
+        self.snapshot.scan_pages(span).seen_by(self.clone())
     }
 
     /// Returns the prefix of `rest` that one page may cover, so that a page stays bounded however many writes are
@@ -271,7 +271,7 @@ impl Transaction {
     }
 
     /// Applies the buffered writes to `rows`, the snapshot's rows in `part`, and records the read.
-    pub(super) fn sees(
+    pub(super) fn overlay_page(
         &self,
         part: KeyRange,
         rows: Vec<KvPair>,
@@ -388,7 +388,7 @@ impl Transaction {
         &self,
         mutations: Arc<Vec<Mutation>>,
         reads: ReadSet,
-        kept: Option<KeptVersions>,
+        kept: Option<ServiceSafePoint>,
     ) -> Result<Timestamp, ClientError> {
         let start_ts = self.start_ts;
         let reads = self.to_refresh(reads, &mutations);
@@ -396,7 +396,7 @@ impl Transaction {
         let limits = Limits::of_commit(&self.options, &self.core);
         let held = match &self.locks {
             Some(locks) if !mutations.is_empty() => {
-                Some(Box::pin(locks.take_rest(&mutations, limits, &self.progress)).await?)
+                Some(Box::pin(locks.acquire_remaining(&mutations, limits, &self.progress)).await?)
             }
             _ => None,
         };
@@ -410,14 +410,14 @@ impl Transaction {
                     let _kept = kept;
                     committer.run().await
                 };
-                UnderWay::new(self.core.clone(), Box::pin(work)).await
+                DetachedCommit::new(self.core.clone(), Box::pin(work)).await
             }
             None => Ok(start_ts),
         }
     }
 
     /// Takes the sorted keys that a failed commit tried to write. Empty on a second call.
-    pub(super) fn take_lost(&self) -> Vec<Bytes> {
+    pub(crate) fn take_failed_keys(&self) -> Vec<Bytes> {
         std::mem::take(&mut self.state.lock().lost)
     }
 
@@ -439,8 +439,10 @@ impl Transaction {
             }
         }
         // A key that was read and later locked at a newer `for_update_ts` may have changed in between.
-        let passed_at = |key: &[u8]| self.locks.as_ref().and_then(|locks| locks.passed_at(key));
-        let spans = reads.into_unguarded(|key| locked.contains(key) && passed_at(key).is_none());
+        let newer_commit_ts =
+            |key: &[u8]| self.locks.as_ref().and_then(|locks| locks.newer_commit_ts(key));
+        let spans =
+            reads.into_unguarded(|key| locked.contains(key) && newer_commit_ts(key).is_none());
         let from = self.snapshot.ts().get();
         let read = |KeyRange { start, end }| ReadSpan { start, end, from };
         spans.into_iter().map(read).collect()

@@ -7,10 +7,10 @@ use cribwork_proto::kvrpcpb::TxnHeartBeatRequest;
 use cribwork_types::Timestamp;
 use cribwork_types::quirk::{Quirk, strikes};
 
-use crate::call::Call;
-use crate::core::Core;
-use crate::request::Effect;
-use crate::send::txn_route_key;
+use crate::routing::call::Call;
+use crate::routing::core::Core;
+use crate::routing::request::Effect;
+use crate::routing::send::txn_route_key;
 
 impl Core {
     /// Returns the interval between heartbeats: half the lock TTL, which leaves time for one to be late.

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::channel::{Answer, ChannelError, Command};
+use crate::channel::{ChannelError, Command, CommandResponse};
 
 /// Most requests in one message.
 const BATCH_MAX: usize = 256;
@@ -30,14 +30,14 @@ const BATCH_MAX: usize = 256;
 /// node's decoding limit.
 const BATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// How long background commits wait to share a message with another request.
-const PATIENCE: Duration = Duration::from_millis(3);
+const LINGER: Duration = Duration::from_millis(3);
 /// Most requests waiting to be batched.
 const QUEUE_MAX: usize = 1024;
 /// Most requests awaiting a response. Further ones are rejected.
 const PENDING_MAX: usize = 16 * 1024;
 
 struct Waiter {
-    answer: oneshot::Sender<Result<Answer, ChannelError>>,
+    response: oneshot::Sender<Result<CommandResponse, ChannelError>>,
     sent: bool,
 }
 
@@ -58,12 +58,12 @@ pub(super) struct BatchStream {
 }
 
 /// Removes the pending request when its caller is dropped, whether or not it was sent.
-struct Forget<'a> {
+struct PendingGuard<'a> {
     pending: &'a Shared,
     id: u64,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
         self.pending.lock().waiters.remove(&self.id);
     }
@@ -71,20 +71,20 @@ impl Drop for Forget<'_> {
 
 impl BatchStream {
     /// Returns the handle and the stream of messages to send.
-    pub(super) fn new(runtime: Arc<dyn Runtime>) -> (Self, Gather) {
+    pub(super) fn new(runtime: Arc<dyn Runtime>) -> (Self, Batcher) {
         let (queue, commands) = mpsc::channel(QUEUE_MAX);
         let pending = Shared::default();
-        let gather = Gather {
+        let batcher = Batcher {
             commands,
             pending: pending.clone(),
             batch: BatchCommandsRequest::default(),
             bytes: 0,
             yielded: false,
-            hurried: false,
-            patience: None,
+            urgent: false,
+            linger: None,
             runtime,
         };
-        (Self { queue, pending }, gather)
+        (Self { queue, pending }, batcher)
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -95,8 +95,8 @@ impl BatchStream {
         Receiver { pending: self.pending.clone() }
     }
 
-    pub(super) async fn call(&self, command: Command) -> Result<Answer, ChannelError> {
-        let (waiter, answer) = oneshot::channel();
+    pub(super) async fn call(&self, command: Command) -> Result<CommandResponse, ChannelError> {
+        let (waiter, response) = oneshot::channel();
         let id = {
             let mut pending = self.pending.lock();
             if let Some(why) = &pending.closed {
@@ -107,14 +107,14 @@ impl BatchStream {
             }
             pending.last_id += 1;
             let id = pending.last_id;
-            pending.waiters.insert(id, Waiter { answer: waiter, sent: false });
+            pending.waiters.insert(id, Waiter { response: waiter, sent: false });
             id
         };
-        let _forget = Forget { pending: &self.pending, id };
+        let _guard = PendingGuard { pending: &self.pending, id };
         if self.queue.send((id, command)).await.is_err() {
             return Err(ChannelError::Unsent("the stream has ended".to_owned()));
         }
-        answer
+        response
             .await
             .unwrap_or_else(|_| Err(ChannelError::Unknown("the runtime has shut down".to_owned())))
     }
@@ -132,10 +132,10 @@ impl Receiver {
             if let Some(waiter) = pending.waiters.remove(&id)
                 && !strikes(Quirk::LoseAnswer)
             {
-                let answer = response
-                    .cmd
-                    .ok_or_else(|| ChannelError::refused("the store does not support this command"));
-                let _ = waiter.answer.send(answer);
+                let response = response.cmd.ok_or_else(|| {
+                    ChannelError::refused("the store does not support this command")
+                });
+                let _ = waiter.response.send(response);
             }
         }
     }
@@ -152,38 +152,38 @@ impl Receiver {
                 true => ChannelError::Unknown(why.to_owned()),
                 false => ChannelError::Unsent(why.to_owned()),
             };
-            let _ = waiter.answer.send(Err(error));
+            let _ = waiter.response.send(Err(error));
         }
     }
 }
 
 /// The stream of messages to send.
-pub(super) struct Gather {
+pub(super) struct Batcher {
     commands: mpsc::Receiver<(u64, Command)>,
     pending: Shared,
     batch: BatchCommandsRequest,
     bytes: usize,
     yielded: bool,
     /// True if a caller is waiting for a request in the batch.
-    hurried: bool,
+    urgent: bool,
     /// Fires when a batch of only background commits must be sent.
-    patience: Option<BoxFuture<()>>,
+    linger: Option<BoxFuture<()>>,
     runtime: Arc<dyn Runtime>,
 }
 
 /// True for a background commit: its transaction has already been reported as committed.
-fn may_stay(command: &Command) -> bool {
+fn may_linger(command: &Command) -> bool {
     let Command::Commit(request) = command else { return false };
     request.context.as_ref().is_some_and(|context| context.priority() == CommandPri::Low)
 }
 
-impl Gather {
+impl Batcher {
     fn is_full(&self) -> bool {
         self.batch.request_ids.len() >= BATCH_MAX || self.bytes >= BATCH_BYTES_MAX
     }
 
     fn push(&mut self, id: u64, command: Command) {
-        self.hurried |= !may_stay(&command);
+        self.urgent |= !may_linger(&command);
         let request = Request { cmd: Some(command) };
         self.bytes += request.encoded_len();
         self.batch.requests.push(request);
@@ -194,8 +194,8 @@ impl Gather {
     fn take(&mut self) -> Option<BatchCommandsRequest> {
         self.bytes = 0;
         self.yielded = false;
-        self.hurried = false;
-        self.patience = None;
+        self.urgent = false;
+        self.linger = None;
         let mut batch = std::mem::take(&mut self.batch);
         let mut pending = self.pending.lock();
         let mut keep = batch.request_ids.iter().map(|id| match pending.waiters.get_mut(id) {
@@ -211,7 +211,7 @@ impl Gather {
     }
 }
 
-impl Stream for Gather {
+impl Stream for Batcher {
     type Item = BatchCommandsRequest;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -227,10 +227,10 @@ impl Stream for Gather {
                 }
                 Poll::Ready(None) => true,
                 Poll::Pending if this.batch.request_ids.is_empty() => return Poll::Pending,
-                Poll::Pending if !this.hurried => {
+                Poll::Pending if !this.urgent => {
                     let runtime = &this.runtime;
-                    let patience = this.patience.get_or_insert_with(|| runtime.sleep(PATIENCE));
-                    if patience.poll_unpin(context).is_pending() {
+                    let linger = this.linger.get_or_insert_with(|| runtime.sleep(LINGER));
+                    if linger.poll_unpin(context).is_pending() {
                         return Poll::Pending;
                     }
                     false

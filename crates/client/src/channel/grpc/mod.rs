@@ -26,7 +26,7 @@ use crate::channel::{AdminChannel, ChannelError, Connector, PdChannel, StoreChan
 const USER_AGENT: &str = concat!("cribwork-client/", env!("CARGO_PKG_VERSION"));
 /// Largest response that is decoded, in bytes. It exceeds the largest request because one message on the batch stream
 /// may carry several responses.
-const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// HTTP/2 ping interval while calls are in flight, and the ping timeout. Detects a machine that has disappeared.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// HTTP/2 windows, bytes: a full batch must not wait for a window update.

@@ -19,10 +19,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
-use super::{ANSWER_BYTES_MAX, GrpcConnector, channel_error};
-use crate::channel::{ChannelError, Members, PdChannel, Placed, StoreAddress};
-use crate::endpoints::Survey;
-use crate::silence::unless_silent;
+use super::{GrpcConnector, RESPONSE_BYTES_MAX, channel_error};
+use crate::channel::endpoints::Survey;
+use crate::channel::health_probe::await_with_probe;
+use crate::channel::{ChannelError, Members, PdChannel, RangeLocation, StoreAddress};
 
 /// Most timestamp requests in flight on one stream. The client's batcher sends one at a time.
 const TSO_QUEUE_MAX: usize = 4;
@@ -42,7 +42,7 @@ struct Link {
 
 struct TsoStream {
     requests: mpsc::Sender<pdpb::TsoRequest>,
-    answers: Streaming<pdpb::TsoResponse>,
+    responses: Streaming<pdpb::TsoResponse>,
 }
 
 pub(super) struct GrpcPd {
@@ -56,7 +56,7 @@ pub(super) struct GrpcPd {
     /// The node that failed last. The next search tries it last.
     failed: RwLock<Option<String>>,
     /// Held while searching for a node.
-    seeking: Mutex<()>,
+    searching: Mutex<()>,
 }
 
 impl GrpcPd {
@@ -73,9 +73,9 @@ impl GrpcPd {
             cluster: survey.cluster().unwrap_or(ClusterId(0)),
             link: RwLock::new(None),
             failed: RwLock::new(None),
-            seeking: Mutex::default(),
+            searching: Mutex::default(),
         };
-        let (link, members) = pd.seek(&survey).await?;
+        let (link, members) = pd.find_node(&survey).await?;
         pd.cluster = members.cluster;
         pd.adopt(link, members);
         Ok(pd)
@@ -92,10 +92,10 @@ impl GrpcPd {
 
     async fn try_node(&self, address: &str) -> Result<(Arc<Link>, Members), ChannelError> {
         let channel = self.connector.open(address).await?;
-        let client = Client::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-        let mut asked = client.clone();
+        let client = Client::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        let mut caller = client.clone();
         let limit = self.connector.attempt_timeout;
-        let request = asked.get_members(pdpb::GetMembersRequest::default());
+        let request = caller.get_members(pdpb::GetMembersRequest::default());
         let response = self.connector.runtime.timeout(limit, request).await;
         let response = response
             .map_err(|timed_out| ChannelError::Unknown(format!("{address}: {timed_out}")))?
@@ -112,7 +112,7 @@ impl GrpcPd {
     }
 
     /// Finds a responsive node, preferably the leader. Starts with the members that `survey` found.
-    async fn seek(&self, survey: &Survey) -> Result<(Arc<Link>, Members), ChannelError> {
+    async fn find_node(&self, survey: &Survey) -> Result<(Arc<Link>, Members), ChannelError> {
         let mut addresses = self.endpoints.clone();
         for member in self.members.read().iter() {
             if !addresses.contains(member) {
@@ -148,11 +148,11 @@ impl GrpcPd {
         if let Some(link) = self.link.read().clone() {
             return Ok(link);
         }
-        let _seeking = self.seeking.lock().await;
+        let _searching = self.searching.lock().await;
         if let Some(link) = self.link.read().clone() {
             return Ok(link);
         }
-        let (link, members) = self.seek(&Survey::default()).await?;
+        let (link, members) = self.find_node(&Survey::default()).await?;
         self.adopt(link.clone(), members);
         Ok(link)
     }
@@ -186,21 +186,21 @@ impl GrpcPd {
         };
         let who = || format!("the placement driver at {}", link.address);
         let runtime = &*self.connector.runtime;
-        let outcome = unless_silent(runtime, who, limit, run(link.clone()), probe).await;
+        let outcome = await_with_probe(runtime, who, limit, run(link.clone()), probe).await;
         if matches!(outcome, Err(ChannelError::Unsent(_) | ChannelError::Unknown(_))) {
             self.drop_link(&link);
         }
         outcome
     }
 
-    async fn ask<T, F>(&self, call: impl FnOnce(Client) -> F + Send) -> Result<T, ChannelError>
+    async fn call<T, F>(&self, call: impl FnOnce(Client) -> F + Send) -> Result<T, ChannelError>
     where
         T: Send,
         F: Future<Output = Result<Response<T>, Status>> + Send,
     {
         self.on_link(|link| {
-            let answer = call(link.client.clone());
-            async move { answer.await.map(Response::into_inner).map_err(channel_error) }
+            let response = call(link.client.clone());
+            async move { response.await.map(Response::into_inner).map_err(channel_error) }
         })
         .await
     }
@@ -212,9 +212,9 @@ impl Link {
         let (requests, queue) = mpsc::channel(TSO_QUEUE_MAX);
         let full = |_| ChannelError::Unsent("the timestamp stream is full".to_owned());
         requests.try_send(request).map_err(full)?;
-        let answers = self.client.clone().tso(ReceiverStream::new(queue)).await;
-        let answers = answers.map_err(channel_error)?.into_inner();
-        Ok(TsoStream { requests, answers })
+        let responses = self.client.clone().tso(ReceiverStream::new(queue)).await;
+        let responses = responses.map_err(channel_error)?.into_inner();
+        Ok(TsoStream { requests, responses })
     }
 
     async fn tso(&self, request: pdpb::TsoRequest) -> Result<Timestamp, ChannelError> {
@@ -228,12 +228,15 @@ impl Link {
             }
             None => self.open_tso(request).await?,
         };
-        let answer = stream.answers.message().await.map_err(channel_error)?.ok_or_else(ended)?;
-        checked(answer.header)?;
-        let last = answer.timestamp.ok_or_else(|| missing("timestamp"))?;
+        let response =
+            stream.responses.message().await.map_err(channel_error)?.ok_or_else(ended)?;
+        checked(response.header)?;
+        let last = response.timestamp.ok_or_else(|| missing("timestamp"))?;
         let last = Timestamp::try_from(last).map_err(unconvertible)?;
-        if answer.count != count || last.logical() + 1 < u64::from(count) {
-            return Err(ChannelError::Unknown("the response has the wrong number of timestamps".to_owned()));
+        if response.count != count || last.logical() + 1 < u64::from(count) {
+            return Err(ChannelError::Unknown(
+                "the response has the wrong number of timestamps".to_owned(),
+            ));
         }
         *slot = Some(stream);
         Ok(last)
@@ -276,16 +279,19 @@ fn members_of(response: pdpb::GetMembersResponse) -> Result<Members, ChannelErro
     })
 }
 
-fn placed(region: metapb::Region, leader: Option<metapb::Peer>) -> Result<Placed, ChannelError> {
-    Ok(Placed {
+fn location(
+    region: metapb::Region,
+    leader: Option<metapb::Peer>,
+) -> Result<RangeLocation, ChannelError> {
+    Ok(RangeLocation {
         range: RangeDescriptor::try_from(region).map_err(unconvertible)?,
         leader: leader.and_then(|peer| ReplicaDescriptor::try_from(peer).ok()),
     })
 }
 
-fn found(response: pdpb::GetRegionResponse) -> Result<Option<Placed>, ChannelError> {
+fn found(response: pdpb::GetRegionResponse) -> Result<Option<RangeLocation>, ChannelError> {
     checked(response.header)?;
-    response.region.map(|region| placed(region, response.leader)).transpose()
+    response.region.map(|region| location(region, response.leader)).transpose()
 }
 
 #[async_trait]
@@ -295,46 +301,50 @@ impl PdChannel for GrpcPd {
         self.on_link(|link| async move { link.tso(request).await }).await
     }
 
-    async fn get_region(&self, key: Bytes) -> Result<Option<Placed>, ChannelError> {
+    async fn get_region(&self, key: Bytes) -> Result<Option<RangeLocation>, ChannelError> {
         let request =
             pdpb::GetRegionRequest { header: self.header(), region_key: key, need_buckets: false };
-        found(self.ask(|mut pd| async move { pd.get_region(request).await }).await?)
+        found(self.call(|mut pd| async move { pd.get_region(request).await }).await?)
     }
 
-    async fn get_prev_region(&self, key: Bytes) -> Result<Option<Placed>, ChannelError> {
+    async fn get_prev_region(&self, key: Bytes) -> Result<Option<RangeLocation>, ChannelError> {
         let request =
             pdpb::GetRegionRequest { header: self.header(), region_key: key, need_buckets: false };
-        found(self.ask(|mut pd| async move { pd.get_prev_region(request).await }).await?)
+        found(self.call(|mut pd| async move { pd.get_prev_region(request).await }).await?)
     }
 
-    async fn get_region_by_id(&self, id: RangeId) -> Result<Option<Placed>, ChannelError> {
+    async fn get_region_by_id(&self, id: RangeId) -> Result<Option<RangeLocation>, ChannelError> {
         let request = pdpb::GetRegionByIdRequest {
             header: self.header(),
             region_id: id.get(),
             need_buckets: false,
         };
-        found(self.ask(|mut pd| async move { pd.get_region_by_id(request).await }).await?)
+        found(self.call(|mut pd| async move { pd.get_region_by_id(request).await }).await?)
     }
 
-    async fn scan_regions(&self, span: KeyRange, limit: u32) -> Result<Vec<Placed>, ChannelError> {
+    async fn scan_regions(
+        &self,
+        span: KeyRange,
+        limit: u32,
+    ) -> Result<Vec<RangeLocation>, ChannelError> {
         let request = pdpb::ScanRegionsRequest {
             header: self.header(),
             start_key: span.start,
             limit: i32::try_from(limit).unwrap_or(i32::MAX),
             end_key: span.end,
         };
-        let response = self.ask(|mut pd| async move { pd.scan_regions(request).await }).await?;
+        let response = self.call(|mut pd| async move { pd.scan_regions(request).await }).await?;
         checked(response.header)?;
         response
             .regions
             .into_iter()
-            .filter_map(|entry| Some(placed(entry.region?, entry.leader)))
+            .filter_map(|entry| Some(location(entry.region?, entry.leader)))
             .collect()
     }
 
     async fn get_store(&self, id: StoreId) -> Result<StoreAddress, ChannelError> {
         let request = pdpb::GetStoreRequest { header: self.header(), store_id: id.get() };
-        let response = self.ask(|mut pd| async move { pd.get_store(request).await }).await?;
+        let response = self.call(|mut pd| async move { pd.get_store(request).await }).await?;
         checked(response.header)?;
         let store = response.store.ok_or_else(|| missing("store"))?;
         Ok(StoreAddress { id: StoreId(store.id), address: store.address })
@@ -343,7 +353,7 @@ impl PdChannel for GrpcPd {
     async fn get_all_stores(&self) -> Result<Vec<StoreAddress>, ChannelError> {
         let request =
             pdpb::GetAllStoresRequest { header: self.header(), exclude_tombstone_stores: true };
-        let response = self.ask(|mut pd| async move { pd.get_all_stores(request).await }).await?;
+        let response = self.call(|mut pd| async move { pd.get_all_stores(request).await }).await?;
         checked(response.header)?;
         let gone = |store: &metapb::Store| store.state() == metapb::StoreState::Tombstone;
         let stores = response.stores.into_iter().filter(|store| !gone(store));
@@ -354,13 +364,13 @@ impl PdChannel for GrpcPd {
 
     async fn members(&self) -> Result<Members, ChannelError> {
         let request = pdpb::GetMembersRequest { header: self.header() };
-        members_of(self.ask(|mut pd| async move { pd.get_members(request).await }).await?)
+        members_of(self.call(|mut pd| async move { pd.get_members(request).await }).await?)
     }
 
     async fn gc_safe_point(&self) -> Result<Timestamp, ChannelError> {
         let request = pdpb::GetGcSafePointRequest { header: self.header() };
         let response =
-            self.ask(|mut pd| async move { pd.get_gc_safe_point(request).await }).await?;
+            self.call(|mut pd| async move { pd.get_gc_safe_point(request).await }).await?;
         checked(response.header)?;
         Ok(Timestamp(response.safe_point))
     }
@@ -369,7 +379,7 @@ impl PdChannel for GrpcPd {
         let request =
             pdpb::UpdateGcSafePointRequest { header: self.header(), safe_point: ts.get() };
         let response =
-            self.ask(|mut pd| async move { pd.update_gc_safe_point(request).await }).await?;
+            self.call(|mut pd| async move { pd.update_gc_safe_point(request).await }).await?;
         checked(response.header)?;
         Ok(Timestamp(response.new_safe_point))
     }
@@ -387,7 +397,7 @@ impl PdChannel for GrpcPd {
             safe_point: ts.get(),
         };
         let response =
-            self.ask(|mut pd| async move { pd.update_service_gc_safe_point(request).await });
+            self.call(|mut pd| async move { pd.update_service_gc_safe_point(request).await });
         let response = response.await?;
         checked(response.header)?;
         Ok(Timestamp(response.min_safe_point))

@@ -27,8 +27,8 @@ pub(super) async fn probe(connector: &GrpcConnector, address: &str) -> Probed {
     };
     let status =
         match PdClient::new(channel.clone()).get_members(GetMembersRequest::default()).await {
-            Ok(answer) => {
-                return match answer.into_inner().header.map_or(0, |header| header.cluster_id) {
+            Ok(response) => {
+                return match response.into_inner().header.map_or(0, |header| header.cluster_id) {
                     0 => Probed::Inconclusive,
                     cluster => Probed::Member(ClusterId(cluster)),
                 };
@@ -44,9 +44,7 @@ pub(super) async fn probe(connector: &GrpcConnector, address: &str) -> Probed {
             Probed::Foreign("it is another gRPC service".to_owned())
         }
         // A status has a source only if the connection failed.
-        None if status.source().is_some() => {
-            Probed::Foreign("it does not speak gRPC".to_owned())
-        }
+        None if status.source().is_some() => Probed::Foreign("it does not speak gRPC".to_owned()),
         None => Probed::Inconclusive,
     }
 }

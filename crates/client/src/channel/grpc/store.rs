@@ -9,9 +9,11 @@ use cribwork_types::Runtime;
 use parking_lot::RwLock;
 use tonic::transport::Channel;
 
-use super::batch::{BatchStream, Gather, Receiver};
-use super::{ANSWER_BYTES_MAX, chain, channel_error};
-use crate::channel::{Answer, ChannelError, Command, StoreChannel, UnaryAnswer, UnaryRequest};
+use super::batch::{BatchStream, Batcher, Receiver};
+use super::{RESPONSE_BYTES_MAX, chain, channel_error};
+use crate::channel::{
+    ChannelError, Command, CommandResponse, StoreChannel, UnaryRequest, UnaryResponse,
+};
 
 pub(super) struct GrpcStore {
     client: TikvClient<Channel>,
@@ -23,8 +25,8 @@ pub(super) struct GrpcStore {
 
 impl GrpcStore {
     pub(super) fn new(channel: Channel, runtime: Arc<dyn Runtime>) -> Self {
-        let txn = TxnClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX);
-        let client = TikvClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
+        let txn = TxnClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        let client = TikvClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
         Self { client, txn, runtime, stream: RwLock::default() }
     }
 
@@ -37,21 +39,21 @@ impl GrpcStore {
         if let Some(stream) = slot.clone().filter(is_open) {
             return stream;
         }
-        let (stream, gather) = BatchStream::new(self.runtime.clone());
-        self.runtime.spawn(Box::pin(run(self.client.clone(), gather, stream.receiver())));
+        let (stream, batcher) = BatchStream::new(self.runtime.clone());
+        self.runtime.spawn(Box::pin(run(self.client.clone(), batcher, stream.receiver())));
         slot.insert(Arc::new(stream)).clone()
     }
 }
 
 /// Drives the stream until it ends. Callers do not wait for the stream to open, because some servers send no headers
 /// before the first request.
-async fn run(mut client: TikvClient<Channel>, gather: Gather, receiver: Receiver) {
-    let mut answers = match client.batch_commands(gather).await {
-        Ok(answers) => answers.into_inner(),
+async fn run(mut client: TikvClient<Channel>, batcher: Batcher, receiver: Receiver) {
+    let mut responses = match client.batch_commands(batcher).await {
+        Ok(responses) => responses.into_inner(),
         Err(status) => return receiver.close(&chain(&status)),
     };
     let why = loop {
-        match answers.message().await {
+        match responses.message().await {
             Ok(Some(batch)) => receiver.deliver(batch),
             Ok(None) => break "the store ended the stream".to_owned(),
             Err(status) => break chain(&status),
@@ -62,44 +64,44 @@ async fn run(mut client: TikvClient<Channel>, gather: Gather, receiver: Receiver
 
 #[async_trait]
 impl StoreChannel for GrpcStore {
-    async fn call(&self, command: Command) -> Result<Answer, ChannelError> {
+    async fn call(&self, command: Command) -> Result<CommandResponse, ChannelError> {
         self.stream().call(command).await
     }
 
-    async fn unary(&self, request: UnaryRequest) -> Result<UnaryAnswer, ChannelError> {
+    async fn unary(&self, request: UnaryRequest) -> Result<UnaryResponse, ChannelError> {
         let mut client = self.client.clone();
-        let answer = match request {
+        let response = match request {
             UnaryRequest::RawCompareAndSwap(request) => client
                 .raw_compare_and_swap(request)
                 .await
-                .map(|answer| UnaryAnswer::RawCompareAndSwap(answer.into_inner())),
+                .map(|response| UnaryResponse::RawCompareAndSwap(response.into_inner())),
             UnaryRequest::RawGetKeyTtl(request) => client
                 .raw_get_key_ttl(request)
                 .await
-                .map(|answer| UnaryAnswer::RawGetKeyTtl(answer.into_inner())),
+                .map(|response| UnaryResponse::RawGetKeyTtl(response.into_inner())),
             UnaryRequest::RawChecksum(request) => client
                 .raw_checksum(request)
                 .await
-                .map(|answer| UnaryAnswer::RawChecksum(answer.into_inner())),
+                .map(|response| UnaryResponse::RawChecksum(response.into_inner())),
             UnaryRequest::UnsafeDestroyRange(request) => client
                 .unsafe_destroy_range(request)
                 .await
-                .map(|answer| UnaryAnswer::UnsafeDestroyRange(answer.into_inner())),
+                .map(|response| UnaryResponse::UnsafeDestroyRange(response.into_inner())),
             UnaryRequest::SplitRegion(request) => client
                 .split_region(request)
                 .await
-                .map(|answer| UnaryAnswer::SplitRegion(answer.into_inner())),
+                .map(|response| UnaryResponse::SplitRegion(response.into_inner())),
             UnaryRequest::Refresh(request) => {
                 let mut client = self.txn.clone();
-                let answer = client.refresh(request).await;
-                answer.map(|answer| UnaryAnswer::Refresh(answer.into_inner()))
+                let response = client.refresh(request).await;
+                response.map(|response| UnaryResponse::Refresh(response.into_inner()))
             }
             UnaryRequest::Traces(request) => {
                 let mut client = self.txn.clone();
-                let answer = client.traces(request).await;
-                answer.map(|answer| UnaryAnswer::Traces(answer.into_inner()))
+                let response = client.traces(request).await;
+                response.map(|response| UnaryResponse::Traces(response.into_inner()))
             }
         };
-        answer.map_err(channel_error)
+        response.map_err(channel_error)
     }
 }

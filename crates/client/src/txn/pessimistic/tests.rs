@@ -11,12 +11,12 @@ async fn a_second_request_does_not_hide_that_a_lock_was_lost() {
     let options = TransactionOptions::default();
     let locks = Locks::new(client.core().clone(), start_ts, Duration::ZERO, options);
     let key = bytes("a");
-    assert_eq!(locks.take(&key).await, Ok(None));
-    assert_eq!(locks.take(&key).await, Ok(None), "it is still there");
+    assert_eq!(locks.acquire(&key).await, Ok(None));
+    assert_eq!(locks.acquire(&key).await, Ok(None), "it is still there");
     cluster.data.lock().locks.clear();
     let other = client.begin().await.unwrap();
     other.put("a", "1").unwrap();
     other.commit().await.unwrap();
-    let again = locks.take(&key).await;
+    let again = locks.acquire(&key).await;
     assert!(matches!(again, Err(ClientError::Aborted { .. })), "{again:?}");
 }

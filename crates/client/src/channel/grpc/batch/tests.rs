@@ -13,17 +13,17 @@ fn get(key: &'static str) -> Command {
     Command::RawGet(kvrpcpb::RawGetRequest { key, ..Default::default() })
 }
 
-fn value(value: &'static str) -> Option<Answer> {
+fn value(value: &'static str) -> Option<CommandResponse> {
     let value = Bytes::from_static(value.as_bytes());
-    Some(Answer::RawGet(kvrpcpb::RawGetResponse { value, ..Default::default() }))
+    Some(CommandResponse::RawGet(kvrpcpb::RawGetResponse { value, ..Default::default() }))
 }
 
 #[tokio::test]
-async fn what_queues_together_leaves_together_and_answers_come_in_any_order() {
-    let (stream, mut gather) = BatchStream::new(TestRuntime::new());
+async fn queued_requests_share_a_message_and_responses_arrive_in_any_order() {
+    let (stream, mut batcher) = BatchStream::new(TestRuntime::new());
     let receiver = stream.receiver();
     let server = async {
-        let batch = gather.next().await.unwrap();
+        let batch = batcher.next().await.unwrap();
         assert_eq!(batch.request_ids, [1, 2]);
         assert_eq!(batch.requests[1].cmd, Some(get("b")));
         receiver.deliver(BatchCommandsResponse {
@@ -38,11 +38,11 @@ async fn what_queues_together_leaves_together_and_answers_come_in_any_order() {
 }
 
 #[tokio::test]
-async fn a_break_tells_sent_from_unsent() {
-    let (stream, mut gather) = BatchStream::new(TestRuntime::new());
+async fn closing_distinguishes_sent_from_unsent_requests() {
+    let (stream, mut batcher) = BatchStream::new(TestRuntime::new());
     let mut first = Box::pin(stream.call(get("a")));
     assert!(first.as_mut().now_or_never().is_none());
-    assert_eq!(gather.next().await.unwrap().request_ids, [1]);
+    assert_eq!(batcher.next().await.unwrap().request_ids, [1]);
     let mut second = Box::pin(stream.call(get("b")));
     assert!(second.as_mut().now_or_never().is_none());
     stream.receiver().close("broken");
@@ -52,20 +52,20 @@ async fn a_break_tells_sent_from_unsent() {
 }
 
 #[tokio::test]
-async fn a_caller_that_gives_up_in_time_is_not_sent() {
-    let (stream, mut gather) = BatchStream::new(TestRuntime::new());
+async fn a_request_cancelled_while_queued_is_not_sent() {
+    let (stream, mut batcher) = BatchStream::new(TestRuntime::new());
     let mut first = Box::pin(stream.call(get("a")));
     assert!(first.as_mut().now_or_never().is_none());
     drop(first);
     let mut second = Box::pin(stream.call(get("b")));
     assert!(second.as_mut().now_or_never().is_none());
-    let batch = gather.next().await.unwrap();
+    let batch = batcher.next().await.unwrap();
     assert_eq!((batch.request_ids, batch.requests.len()), (vec![2], 1));
 }
 
 #[tokio::test]
 async fn large_requests_do_not_share_a_message() {
-    let (stream, mut gather) = BatchStream::new(TestRuntime::new());
+    let (stream, mut batcher) = BatchStream::new(TestRuntime::new());
     let put = || {
         let value = Bytes::from(vec![0; BATCH_BYTES_MAX]);
         Command::RawPut(kvrpcpb::RawPutRequest { value, ..Default::default() })
@@ -74,22 +74,22 @@ async fn large_requests_do_not_share_a_message() {
     for call in &mut calls {
         assert!(call.as_mut().now_or_never().is_none());
     }
-    assert_eq!(gather.next().await.unwrap().request_ids, [1]);
-    assert_eq!(gather.next().await.unwrap().request_ids, [2]);
+    assert_eq!(batcher.next().await.unwrap().request_ids, [1]);
+    assert_eq!(batcher.next().await.unwrap().request_ids, [2]);
 }
 
 #[tokio::test]
 async fn too_many_pending_requests_are_refused() {
     // Tokio's budget would make queues look full to a task that never waits.
     tokio::task::unconstrained(async {
-        let (stream, mut gather) = BatchStream::new(TestRuntime::new());
+        let (stream, mut batcher) = BatchStream::new(TestRuntime::new());
         let mut calls = Vec::new();
         while calls.len() < PENDING_MAX {
             let mut call = Box::pin(stream.call(get("a")));
             assert!(call.as_mut().now_or_never().is_none());
             calls.push(call);
             if calls.len() % BATCH_MAX == 0 {
-                gather.next().await.unwrap();
+                batcher.next().await.unwrap();
             }
         }
         assert_eq!(stream.call(get("a")).await, Err(ChannelError::Full(PENDING_MAX)));
@@ -99,32 +99,32 @@ async fn too_many_pending_requests_are_refused() {
 
 #[tokio::test]
 async fn the_stream_ends_with_its_handle() {
-    let (stream, mut gather) = BatchStream::new(TestRuntime::new());
+    let (stream, mut batcher) = BatchStream::new(TestRuntime::new());
     drop(stream);
-    assert!(gather.next().await.is_none());
+    assert!(batcher.next().await.is_none());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_that_nobody_waits_for_leaves_with_the_next_request() {
-    let (stream, mut gather) = BatchStream::new(TestRuntime::new());
+async fn a_background_commit_is_sent_with_the_next_request() {
+    let (stream, mut batcher) = BatchStream::new(TestRuntime::new());
     let commit = |priority: CommandPri| {
         let context = kvrpcpb::Context { priority: priority.into(), ..Default::default() };
         Command::Commit(kvrpcpb::CommitRequest { context: Some(context), ..Default::default() })
     };
     let mut first = Box::pin(stream.call(commit(CommandPri::Low)));
     assert!(first.as_mut().now_or_never().is_none());
-    assert!(gather.next().now_or_never().is_none(), "the commit lingers");
+    assert!(batcher.next().now_or_never().is_none(), "the commit lingers");
     let mut second = Box::pin(stream.call(get("a")));
     assert!(second.as_mut().now_or_never().is_none());
-    assert_eq!(gather.next().await.unwrap().request_ids, [1, 2], "in the order of the calls");
+    assert_eq!(batcher.next().await.unwrap().request_ids, [1, 2], "in the order of the calls");
 
     let mut third = Box::pin(stream.call(commit(CommandPri::Low)));
     assert!(third.as_mut().now_or_never().is_none());
-    assert!(gather.next().now_or_never().is_none());
-    assert_eq!(gather.next().await.unwrap().request_ids, [3], "alone after a moment");
+    assert!(batcher.next().now_or_never().is_none());
+    assert_eq!(batcher.next().await.unwrap().request_ids, [3], "alone after a moment");
 
     let mut fourth = Box::pin(stream.call(commit(CommandPri::Normal)));
     assert!(fourth.as_mut().now_or_never().is_none());
-    assert!(gather.next().now_or_never().is_none(), "others may be about to join it");
-    assert_eq!(gather.next().now_or_never().flatten().unwrap().request_ids, [4]);
+    assert!(batcher.next().now_or_never().is_none(), "others may be about to join it");
+    assert_eq!(batcher.next().now_or_never().flatten().unwrap().request_ids, [4]);
 }

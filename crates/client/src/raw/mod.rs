@@ -1,0 +1,10 @@
+//! The raw API: reads and writes without transactions.
+//!
+//! * `client`: [`RawClient`] and its operations.
+//! * `paged_scan`: scans of any length, optionally with TTLs.
+
+mod client;
+mod paged_scan;
+
+pub use client::{CasOutcome, Checksum, RawClient};
+pub use paged_scan::{RawPagedScan, RawRow};

@@ -1,0 +1,21 @@
+//! Routing and retries: delivers a request to the right replica of its range. Shared by the raw and transactional APIs.
+//!
+//! * `backoff`: exponential backoff.
+//! * `request`: the common interface of range requests, and which are safe to retry.
+//! * `call`: the deadline and retry state of one API call.
+//! * `stores`: the channels to stores, and which stores failed recently.
+//! * `tso`: timestamp batching.
+//! * `status_cache`: the statuses of finished transactions.
+//! * `core`: the state that all handles of one client share.
+//! * `send`: route lookup, grouping by range, and region errors.
+//! * `pages`: paged scans and split batch gets.
+
+pub(crate) mod backoff;
+pub(crate) mod call;
+pub(crate) mod core;
+pub(crate) mod pages;
+pub(crate) mod request;
+pub(crate) mod send;
+pub(crate) mod status_cache;
+mod stores;
+mod tso;
