@@ -33,6 +33,26 @@ pub struct AdminClient {
 }
 
 impl AdminClient {
+    /// Creates a client with the default options on the current tokio runtime. `endpoints` are the gRPC addresses
+    /// (`host:port`) of one or more nodes. Each call opens its own connection, so unlike [`crate::Client::admin`] this
+    /// works before the cluster is initialised.
+    ///
+    /// # Errors
+    /// [`ClientError::Invalid`] outside a tokio runtime.
+    pub fn from_endpoints(
+        endpoints: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Result<Self, ClientError> {
+        Self::from_options(ClientOptions::new(endpoints))
+    }
+
+    /// As [`Self::from_endpoints`], with custom timeouts.
+    ///
+    /// # Errors
+    /// As [`Self::from_endpoints`].
+    pub fn from_options(options: ClientOptions) -> Result<Self, ClientError> {
+        Ok(Self::new(options, crate::runtime::current()?))
+    }
+
     /// Creates a gRPC client with the clock, randomness and tasks of `runtime`. Each call opens its own connection. In
     /// a tokio program, [`Self::from_endpoints`] is simpler.
     pub fn new(options: ClientOptions, runtime: Arc<dyn Runtime>) -> Self {
@@ -60,6 +80,11 @@ impl AdminClient {
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         let options = ClientOptions { timeout, ..(*self.options).clone() };
         Self { options: Arc::new(options), ..self.clone() }
+    }
+
+    /// Returns the time on this client's monotonic clock, for [`Self::with_deadline`].
+    pub fn now(&self) -> Duration {
+        self.runtime.now()
     }
 
     /// Returns a clone whose calls all end by `deadline`, a time on the clock of [`Self::now`].

@@ -28,6 +28,33 @@ pub struct Client {
 }
 
 impl Client {
+    /// Connects to a cluster with the default options. `endpoints` are the gRPC addresses (`host:port`) of one or more
+    /// of its nodes; the client discovers the others. Its background tasks run on the current tokio runtime, which must
+    /// have I/O and timers enabled, as `#[tokio::main]` does.
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), cribwork_client::ClientError> {
+    /// let client = cribwork_client::Client::connect_to(["127.0.0.1:20160"]).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Self::connect`]; [`ClientError::Invalid`] outside a tokio runtime.
+    pub async fn connect_to(
+        endpoints: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Result<Self, ClientError> {
+        Self::connect_with_options(ClientOptions::new(endpoints)).await
+    }
+
+    /// As [`Self::connect_to`], with custom timeouts.
+    ///
+    /// # Errors
+    /// As [`Self::connect_to`].
+    pub async fn connect_with_options(options: ClientOptions) -> Result<Self, ClientError> {
+        Self::connect(options, crate::runtime::current()?).await
+    }
+
     /// Connects over gRPC, with the clock, randomness and tasks of `runtime`. In a tokio program, [`Self::connect_to`]
     /// is simpler.
     ///
@@ -75,6 +102,11 @@ impl Client {
             core.runtime.clone(),
         )
         .with_deadline(core.deadline())
+    }
+
+    /// Returns the time on this client's monotonic clock, for [`Self::set_deadline`].
+    pub fn now(&self) -> Duration {
+        self.core.runtime.now()
     }
 
     /// Sets a deadline, on the clock of [`Self::now`], for every call that this client or a clone starts from now on.
@@ -244,7 +276,7 @@ impl Client {
         let stores =
             self.core.call_pd(&mut call, |pd| async move { pd.get_all_stores().await }).await?;
         let outcomes = stores.into_iter().map(|store| self.destroy_at(store, &span));
-        futures::future::try_join_all(outcomes).await.map(|_| ())
+        futures_util::future::try_join_all(outcomes).await.map(|_| ())
     }
 
     async fn destroy_at(&self, store: StoreAddress, span: &KeyRange) -> Result<(), ClientError> {

@@ -71,8 +71,9 @@
 //!
 //! # Custom runtimes and transports
 //!
-//! [`Client::connect`] takes its clock, randomness and tasks from a [`Runtime`] that you supply. [`Client::connect_with`]
-//! also takes a [`Connector`], which is how `cribwork-embedded` calls a node in the same process.
+//! [`Client::connect`] takes its clock, randomness and tasks from a [`Runtime`] that you supply.
+//! [`Client::connect_with`] also takes a [`Connector`], which is how `cribwork-embedded` calls a node in the same
+//! process.
 //!
 //! # Source layout
 //!
@@ -97,6 +98,7 @@ mod error;
 mod options;
 mod raw;
 mod routing;
+mod runtime;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
@@ -106,6 +108,7 @@ mod txn;
 mod validate;
 
 pub use admin::AdminClient;
+pub use bytes::Bytes;
 pub use channel::{
     AdminChannel, ChannelError, Command, CommandResponse, Connector, Dial, GrpcConnector, Members,
     PdChannel, Probed, RangeLocation, StoreAddress, StoreChannel, UnaryRequest, UnaryResponse,
@@ -113,6 +116,11 @@ pub use channel::{
 pub use client::Client;
 pub use compat::{
     Answer, KeptVersions, Placed, RawWalk, RowsWalk, Traces, TracesWalk, UnaryAnswer,
+};
+pub use cribwork_runtime::TokioRuntime;
+pub use cribwork_types::{
+    BoxFuture, ClusterId, CodedError, KeyRange, RangeDescriptor, RangeEpoch, RangeId,
+    ReplicaDescriptor, ReplicaId, ReplicaRole, Runtime, StoreId, Timestamp, key, limits,
 };
 pub use error::{ClientError, Conflict, Wait};
 pub use options::ClientOptions;
@@ -123,3 +131,9 @@ pub use txn::{
     Isolation, Mode, PagedScan, Progress, ReadFrom, ServiceSafePoint, Snapshot, Transaction,
     TransactionOptions, TxnRecordScan, TxnRecords,
 };
+
+/// The protobuf messages that appear in this crate's API, such as the responses of [`AdminClient`].
+pub mod proto {
+    pub use cribwork_proto::cribwork::{admin, txn};
+    pub use cribwork_proto::kvrpcpb;
+}

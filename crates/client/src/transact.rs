@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_types::{Runtime, Timestamp};
-use futures::future::{Either, select};
+use futures_util::future::{Either, select};
 
 use crate::routing::backoff::Backoff;
 use crate::txn::{Mode, Transaction, TransactionOptions};

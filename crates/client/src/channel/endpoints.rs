@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use cribwork_types::{ClusterId, Runtime, RuntimeExt};
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 
 use crate::channel::{ChannelError, Connector};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
+use futures_util::{StreamExt, TryStreamExt};
 
 use super::RawClient;
 use crate::ClientError;
@@ -72,7 +72,7 @@ impl RawPagedScan {
         let lookups: Vec<_> =
             rows.into_iter().map(|(row, stamp)| with_ttl(&self.raw, row, stamp)).collect();
         let rows: Vec<_> =
-            futures::stream::iter(lookups).buffered(TTL_REQUESTS_MAX).try_collect().await?;
+            futures_util::stream::iter(lookups).buffered(TTL_REQUESTS_MAX).try_collect().await?;
         Ok(Some(rows.into_iter().flatten().collect()))
     }
 }

@@ -254,10 +254,10 @@ mod tests {
 
     #[test]
     fn only_oversized_pages_of_several_rows_are_halved() {
-        let too_much = || ClientError::server(format!("{ANSWER_TOO_LARGE}1 byte"));
+        let too_large = || ClientError::server(format!("{ANSWER_TOO_LARGE}1 byte"));
         let mut pages = Pages::new(KeyRange::all(), false);
-        assert_eq!((pages.halve(9, too_much()), pages.rows(100)), (Ok(()), 4));
-        assert_eq!(pages.halve(1, too_much()), Err(too_much()));
+        assert_eq!((pages.halve(9, too_large()), pages.rows(100)), (Ok(()), 4));
+        assert_eq!(pages.halve(1, too_large()), Err(too_large()));
         assert_eq!(pages.halve(9, ClientError::Finished), Err(ClientError::Finished));
     }
 }

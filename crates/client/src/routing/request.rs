@@ -2,7 +2,7 @@
 
 use cribwork_proto::cribwork::txn;
 use cribwork_proto::{errorpb, kvrpcpb};
-use futures::{FutureExt, TryFutureExt};
+use futures_util::{FutureExt, TryFutureExt};
 
 use crate::channel::{
     ChannelError, Command, CommandResponse, StoreChannel, UnaryRequest, UnaryResponse,

@@ -11,7 +11,7 @@ use cribwork_router::Route;
 use cribwork_types::quirk::{Quirk, hold_up};
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor, RuntimeExt, StoreId};
-use futures::StreamExt;
+use futures_util::StreamExt;
 
 use crate::ClientError;
 use crate::channel::health_probe::await_with_probe;
@@ -178,7 +178,7 @@ impl Core {
                 );
             }
             let (mut reasons, mut failure) = (Vec::new(), None);
-            let mut outcomes = futures::stream::iter(attempts).buffer_unordered(PARALLEL_MAX);
+            let mut outcomes = futures_util::stream::iter(attempts).buffer_unordered(PARALLEL_MAX);
             while let Some((outcome, group)) = outcomes.next().await {
                 match outcome {
                     Ok(Ok(response)) => {

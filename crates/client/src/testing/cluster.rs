@@ -274,10 +274,10 @@ impl Cluster {
         if let Err(error) = self.check(store, context) {
             return Ok(refuse(*error));
         }
-        let answer = execute(&mut self.data.lock());
+        let response = execute(&mut self.data.lock());
         match fault {
             Some(_) => Err(unknown()),
-            None => Ok(answer),
+            None => Ok(response),
         }
     }
 
@@ -294,7 +294,7 @@ struct Link {
 }
 
 macro_rules! serve {
-    ($link:ident, $message:ident, $requests:ident => $answers:ident:
+    ($link:ident, $message:ident, $requests:ident => $responses:ident:
      $($name:ident($response:ident) $execute:ident;)*) => {
         match &$message {
             $($requests::$name(request) => $link
@@ -303,11 +303,11 @@ macro_rules! serve {
                     $link.store,
                     stringify!($name),
                     request.context.as_ref().unwrap(),
-                    |error| $answers::$name(kv::$response {
+                    |error| $responses::$name(kv::$response {
                         region_error: Some(Box::new(error)),
                         ..Default::default()
                     }),
-                    |data| $answers::$name(data.$execute(request)),
+                    |data| $responses::$name(data.$execute(request)),
                 )
                 .await,)*
             other => Err(ChannelError::refused(format!("{other:?}"))),
@@ -356,8 +356,9 @@ impl StoreChannel for Link {
                 self.cluster.assert_inside(context, &request.spans);
                 data.refresh(request)
             };
-            let answer = self.cluster.serve(self.store, "Refresh", context, refuse, refresh).await;
-            return answer.map(UnaryResponse::Refresh);
+            let response =
+                self.cluster.serve(self.store, "Refresh", context, refuse, refresh).await;
+            return response.map(UnaryResponse::Refresh);
         }
         if let UnaryRequest::Traces(request) = &request {
             let context = request.context.as_ref().unwrap();
@@ -365,13 +366,13 @@ impl StoreChannel for Link {
                 region_error: Some(Box::new(error)),
                 ..Default::default()
             };
-            let look = |data: &mut Data| {
+            let scan = |data: &mut Data| {
                 let range = self.cluster.span(context);
                 assert!(range.contains(&request.start), "{request:?} is not for {range}");
                 data.traces(request, &range)
             };
-            let answer = self.cluster.serve(self.store, "Traces", context, refuse, look).await;
-            return answer.map(UnaryResponse::Traces);
+            let response = self.cluster.serve(self.store, "Traces", context, refuse, scan).await;
+            return response.map(UnaryResponse::Traces);
         }
         if let UnaryRequest::SplitRegion(request) = &request {
             let context = request.context.as_ref().unwrap();
@@ -380,9 +381,9 @@ impl StoreChannel for Link {
                 ..Default::default()
             };
             let split = |_: &mut Data| self.cluster.split_at(request);
-            let answer =
+            let response =
                 self.cluster.serve(self.store, "SplitRegion", context, refuse, split).await;
-            return answer.map(UnaryResponse::SplitRegion);
+            return response.map(UnaryResponse::SplitRegion);
         }
         serve! { self, request, UnaryRequest => UnaryResponse:
             RawCompareAndSwap(RawCasResponse) compare_and_swap;

@@ -29,7 +29,7 @@ pub(crate) struct Data {
     /// The wait timeout of the last pessimistic lock request.
     pub(crate) wait_timeout: i64,
     /// Responses with more bytes of rows are rejected.
-    pub(crate) answer_bytes_max: Option<usize>,
+    pub(crate) response_bytes_max: Option<usize>,
     /// This many commits find that a reader has pushed them.
     pub(crate) pushes: u32,
     /// The next request with this name gets an "undetermined" response.
@@ -69,7 +69,7 @@ fn conflict(start: u64, key: &Bytes, winner: &Record) -> kv::WriteConflict {
 }
 
 impl Data {
-    fn doubt(&mut self, name: &'static str) -> Option<kv::KeyError> {
+    fn take_undetermined(&mut self, name: &'static str) -> Option<kv::KeyError> {
         self.undetermined.take_if(|undetermined| *undetermined == name)?;
         let abort = "undetermined: the node is shutting down".to_owned();
         Some(kv::KeyError { abort, ..Default::default() })
@@ -78,7 +78,7 @@ impl Data {
     /// Returns the error if these rows are too large to send.
     fn too_large(&self, pairs: &[kv::KvPair]) -> Option<kv::KeyError> {
         let bytes: usize = pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
-        let max = self.answer_bytes_max.filter(|max| bytes > *max)?;
+        let max = self.response_bytes_max.filter(|max| bytes > *max)?;
         let abort = format!("{REFUSED}{ANSWER_TOO_LARGE}{max} bytes");
         Some(kv::KeyError { abort, ..Default::default() })
     }
@@ -335,7 +335,7 @@ impl Data {
     }
 
     pub(crate) fn prewrite(&mut self, request: &kv::PrewriteRequest) -> kv::PrewriteResponse {
-        if let Some(error) = self.doubt("Prewrite") {
+        if let Some(error) = self.take_undetermined("Prewrite") {
             return kv::PrewriteResponse { errors: vec![error], ..Default::default() };
         }
         if self.forgets {
@@ -408,7 +408,7 @@ impl Data {
         &mut self,
         request: &kv::PessimisticLockRequest,
     ) -> kv::PessimisticLockResponse {
-        if let Some(error) = self.doubt("PessimisticLock") {
+        if let Some(error) = self.take_undetermined("PessimisticLock") {
             return kv::PessimisticLockResponse { errors: vec![error], ..Default::default() };
         }
         self.wait_timeout = request.wait_timeout;
@@ -560,7 +560,7 @@ impl Data {
     }
 
     pub(crate) fn commit(&mut self, request: &kv::CommitRequest) -> kv::CommitResponse {
-        if let error @ Some(_) = self.doubt("Commit") {
+        if let error @ Some(_) = self.take_undetermined("Commit") {
             return kv::CommitResponse { error: error.map(Box::new), ..Default::default() };
         }
         let start = request.start_version;
@@ -615,7 +615,7 @@ impl Data {
         &mut self,
         request: &kv::CheckTxnStatusRequest,
     ) -> kv::CheckTxnStatusResponse {
-        if let error @ Some(_) = self.doubt("CheckTxnStatus") {
+        if let error @ Some(_) = self.take_undetermined("CheckTxnStatus") {
             return kv::CheckTxnStatusResponse { error: error.map(Box::new), ..Default::default() };
         }
         let (key, start) = (&request.primary_key, request.lock_ts);
@@ -659,7 +659,7 @@ impl Data {
         &mut self,
         request: &kv::CheckSecondaryLocksRequest,
     ) -> kv::CheckSecondaryLocksResponse {
-        if let error @ Some(_) = self.doubt("CheckSecondaryLocks") {
+        if let error @ Some(_) = self.take_undetermined("CheckSecondaryLocks") {
             return kv::CheckSecondaryLocksResponse {
                 error: error.map(Box::new),
                 ..Default::default()
@@ -682,7 +682,7 @@ impl Data {
     }
 
     pub(super) fn resolve(&mut self, request: &kv::ResolveLockRequest) -> kv::ResolveLockResponse {
-        if let error @ Some(_) = self.doubt("ResolveLock") {
+        if let error @ Some(_) = self.take_undetermined("ResolveLock") {
             return kv::ResolveLockResponse { error: error.map(Box::new), ..Default::default() };
         }
         for key in &request.keys {

@@ -54,10 +54,10 @@ impl Connector for Nodes {
 }
 
 impl Node {
-    fn answer<T>(&self, answer: T) -> Result<T, ChannelError> {
+    fn respond<T>(&self, response: T) -> Result<T, ChannelError> {
         match self.0.as_str() {
             "mute" => Err(ChannelError::Unknown("the connection broke".into())),
-            _ => Ok(answer),
+            _ => Ok(response),
         }
     }
 }
@@ -65,7 +65,7 @@ impl Node {
 #[async_trait]
 impl AdminChannel for Node {
     async fn init(&self, _: admin::InitRequest) -> Result<admin::InitResponse, ChannelError> {
-        self.answer(())?;
+        self.respond(())?;
         Err(ChannelError::Refused {
             code: "CW-SERVER-INITIALISED".into(),
             message: "already initialised".into(),
@@ -75,11 +75,11 @@ impl AdminChannel for Node {
     }
 
     async fn status(&self) -> Result<admin::StatusResponse, ChannelError> {
-        self.answer(admin::StatusResponse { nodes_up: 3, ..Default::default() })
+        self.respond(admin::StatusResponse { nodes_up: 3, ..Default::default() })
     }
 
     async fn nodes(&self) -> Result<admin::NodesResponse, ChannelError> {
-        self.answer(Default::default())
+        self.respond(Default::default())
     }
 
     async fn ranges(
@@ -95,60 +95,60 @@ impl AdminChannel for Node {
             ..Default::default()
         };
         let ranges = (first..5).take(2).map(range).collect();
-        self.answer(admin::RangesResponse { ranges })
+        self.respond(admin::RangesResponse { ranges })
     }
 
     async fn range(&self, _: RangeId) -> Result<admin::GetRangeResponse, ChannelError> {
-        self.answer(Default::default())
+        self.respond(Default::default())
     }
 
     async fn split(&self, _: admin::SplitRequest) -> Result<admin::SplitResponse, ChannelError> {
-        self.answer(Default::default())
+        self.respond(Default::default())
     }
 
     async fn transfer_leader(&self, _: RangeId, _: StoreId) -> Result<(), ChannelError> {
-        self.answer(())
+        self.respond(())
     }
 
     async fn move_replica(
         &self,
         _: admin::MoveReplicaRequest,
     ) -> Result<admin::Progress, ChannelError> {
-        self.answer(Default::default())
+        self.respond(Default::default())
     }
 
     async fn merge(&self, _: admin::MergeRequest) -> Result<admin::Progress, ChannelError> {
-        self.answer(Default::default())
+        self.respond(Default::default())
     }
 
     async fn scatter(&self, _: admin::ScatterRequest) -> Result<admin::Progress, ChannelError> {
-        self.answer(Default::default())
+        self.respond(Default::default())
     }
 
     async fn verify_range(&self, _: RangeId) -> Result<admin::VerifyRangeResponse, ChannelError> {
-        self.answer(Default::default())
+        self.respond(Default::default())
     }
 
     async fn drain(&self, _: admin::DrainRequest) -> Result<admin::Progress, ChannelError> {
-        self.answer(Default::default())
+        self.respond(Default::default())
     }
 
     async fn decommission(
         &self,
         _: admin::DecommissionRequest,
     ) -> Result<admin::Progress, ChannelError> {
-        self.answer(Default::default())
+        self.respond(Default::default())
     }
 
     async fn explain(
         &self,
         _: admin::ExplainRequest,
     ) -> Result<admin::ExplainResponse, ChannelError> {
-        self.answer(Default::default())
+        self.respond(Default::default())
     }
 
     async fn config(&self, _: admin::ConfigRequest) -> Result<admin::ConfigResponse, ChannelError> {
-        self.answer(Default::default())
+        self.respond(Default::default())
     }
 }
 

@@ -57,8 +57,8 @@ macro_rules! rpcs {
     )*};
 }
 
-fn ok<T>(answer: T) -> Result<Response<T>, Status> {
-    Ok(Response::new(answer))
+fn ok<T>(response: T) -> Result<Response<T>, Status> {
+    Ok(Response::new(response))
 }
 
 fn header() -> Option<pd::ResponseHeader> {
@@ -146,18 +146,18 @@ impl Tikv for Node {
         Self: 'b,
     {
         let node = self.clone();
-        let answers = request.into_inner().map(move |batch| {
+        let responses = request.into_inner().map(move |batch| {
             let batch = batch?;
-            let mut answer = BatchCommandsResponse::default();
+            let mut response = BatchCommandsResponse::default();
             for (id, request) in batch.request_ids.into_iter().zip(batch.requests).rev() {
                 let cmd = node.execute(request.cmd.unwrap());
                 let cmd = Some(cmd.ok_or_else(|| Status::internal("broken"))?);
-                answer.request_ids.push(id);
-                answer.responses.push(BatchResponse { cmd });
+                response.request_ids.push(id);
+                response.responses.push(BatchResponse { cmd });
             }
-            Ok(answer)
+            Ok(response)
         });
-        Box::pin(async { ok(answers.boxed()) })
+        Box::pin(async { ok(responses.boxed()) })
     }
 
     rpcs! {
@@ -216,13 +216,13 @@ impl Pd for Node {
             // Like some servers, send nothing before the first request, not even headers.
             let first = requests.next().await.ok_or_else(|| Status::internal("no request"))?;
             let mut last = 0;
-            let answers = stream::iter([first]).chain(requests).map(move |request| {
+            let responses = stream::iter([first]).chain(requests).map(move |request| {
                 let count = request?.count;
                 last += i64::from(count);
                 let timestamp = Some(pd::Timestamp { physical: 5, logical: last, suffix_bits: 0 });
                 Ok(pd::TsoResponse { header: header(), count, timestamp })
             });
-            ok(answers.boxed() as Self::TsoStream)
+            ok(responses.boxed() as Self::TsoStream)
         })
     }
 
@@ -316,6 +316,31 @@ async fn connect() -> Client {
 }
 
 #[tokio::test]
+async fn one_call_connects_on_the_current_tokio_runtime() {
+    let address = Node::serve().await;
+    let client = Client::connect_to([&address]).await.unwrap();
+    client.raw().put("k", "v").await.unwrap();
+    assert_eq!(client.raw().get("k").await, Ok(Some(bytes("v"))));
+    client.set_deadline(Some(client.now()));
+    let late = client.raw().get("k").await;
+    assert!(matches!(late, Err(ClientError::Timeout { .. })), "{late:?}");
+
+    let admin = AdminClient::from_endpoints([&address]).unwrap();
+    assert_eq!(admin.status().await.unwrap().cluster_id, CLUSTER);
+    let late = admin.with_deadline(Some(admin.now())).status().await;
+    assert!(matches!(late, Err(ClientError::Timeout { .. })), "{late:?}");
+}
+
+#[test]
+fn connecting_outside_a_tokio_runtime_is_an_error() {
+    let client = futures::executor::block_on(Client::connect_to(Vec::<String>::new()));
+    let admin = AdminClient::from_endpoints(Vec::<String>::new());
+    for error in [client.err().unwrap(), admin.err().unwrap()] {
+        assert!(error.to_string().contains("inside a tokio runtime"), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn commands_share_the_batch_stream() {
     let client = connect().await;
     let raw = client.raw();
@@ -333,13 +358,13 @@ async fn extension_rpcs_use_their_own_service() {
     let connector = GrpcConnector::new(TestRuntime::new(), limit, limit);
     let store = connector.connect_store(&Node::serve().await).await.unwrap();
     let request = txn::RefreshRequest { start_ts: 3, to: 5, ..Default::default() };
-    let answer = store.unary(UnaryRequest::Refresh(request)).await;
-    let Ok(UnaryResponse::Refresh(answer)) = answer else { panic!("{answer:?}") };
-    assert_eq!(answer.errors[0].abort, "3 to 5");
+    let response = store.unary(UnaryRequest::Refresh(request)).await;
+    let Ok(UnaryResponse::Refresh(response)) = response else { panic!("{response:?}") };
+    assert_eq!(response.errors[0].abort, "3 to 5");
     let request = txn::TracesRequest { start: bytes("here"), ..Default::default() };
-    let answer = store.unary(UnaryRequest::Traces(request)).await;
-    let Ok(UnaryResponse::Traces(answer)) = answer else { panic!("{answer:?}") };
-    assert_eq!(answer.next, "here");
+    let response = store.unary(UnaryRequest::Traces(request)).await;
+    let Ok(UnaryResponse::Traces(response)) = response else { panic!("{response:?}") };
+    assert_eq!(response.next, "here");
 }
 
 #[tokio::test]

@@ -25,7 +25,7 @@ async fn large_rows_are_read_as_small_ones_are() {
     rows.iter().for_each(|(key, value)| transaction.put(key.clone(), value.clone()).unwrap());
     let snapshot = client.snapshot(transaction.commit().await.unwrap());
     raw.batch_put(rows.clone()).await.unwrap();
-    cluster.data.lock().answer_bytes_max = Some(100_000);
+    cluster.data.lock().response_bytes_max = Some(100_000);
 
     let (all, keys) = (KeyRange::all, || rows.iter().map(|(key, _)| key.clone()));
     assert!(snapshot.scan(all(), 10_000).await.unwrap() == rows);
@@ -46,7 +46,7 @@ async fn a_paged_scan_holds_one_page_and_resumes_after_errors() {
     rows.iter().for_each(|(key, value)| transaction.put(key.clone(), value.clone()).unwrap());
     let snapshot = client.snapshot(transaction.commit().await.unwrap());
     unlocked(&cluster).await;
-    cluster.data.lock().answer_bytes_max = Some(100_000);
+    cluster.data.lock().response_bytes_max = Some(100_000);
 
     let (mut scan, mut seen) =
         (snapshot.scan_pages(KeyRange::new("a0001", "")), rows[..1].to_vec());
@@ -55,9 +55,9 @@ async fn a_paged_scan_holds_one_page_and_resumes_after_errors() {
         seen.extend(page);
         if seen.len() > 500 && cluster.ranges.lock().len() == 3 {
             cluster.split("a0650", 4);
-            cluster.data.lock().answer_bytes_max = Some(1);
+            cluster.data.lock().response_bytes_max = Some(1);
             assert!(matches!(scan.next().await, Err(ClientError::Refused { .. })));
-            cluster.data.lock().answer_bytes_max = Some(100_000);
+            cluster.data.lock().response_bytes_max = Some(100_000);
         }
     }
     assert!(seen == rows);
@@ -80,7 +80,7 @@ async fn a_paged_scan_includes_the_transactions_writes() {
     rows().into_iter().for_each(|(key, value)| transaction.put(key, value).unwrap());
     transaction.commit().await.unwrap();
     unlocked(&cluster).await;
-    cluster.data.lock().answer_bytes_max = Some(100_000);
+    cluster.data.lock().response_bytes_max = Some(100_000);
 
     let transaction = client.begin().await.unwrap();
     let mut scan = transaction.scan_pages(KeyRange::all());
@@ -137,7 +137,7 @@ async fn a_single_oversized_row_is_a_permanent_error() {
     let (cluster, client) = setup().await;
     put(&client, &[("a", "1"), ("b", "2")]).await;
     client.raw().put("a", "1").await.unwrap();
-    cluster.data.lock().answer_bytes_max = Some(1);
+    cluster.data.lock().response_bytes_max = Some(1);
     let snapshot = client.snapshot(client.timestamp().await.unwrap());
     let refusals = [
         snapshot.scan(KeyRange::all(), 10).await,

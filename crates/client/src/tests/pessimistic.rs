@@ -230,13 +230,13 @@ async fn a_serializable_transaction_refreshes_keys_read_before_locking() {
         }
         transaction.get_for_update("a").await.unwrap();
         transaction.put("z", "1").unwrap();
-        let looks = cluster.sent("Refresh");
+        let refreshes = cluster.sent("Refresh");
         let asked = cluster.tso_requests.load(Ordering::Relaxed);
         let outcome = transaction.commit().await;
         match changes {
             false => {
                 assert!(outcome.is_ok(), "{outcome:?}");
-                assert_eq!(cluster.sent("Refresh"), looks);
+                assert_eq!(cluster.sent("Refresh"), refreshes);
                 assert_eq!(cluster.tso_requests.load(Ordering::Relaxed), asked);
             }
             true => assert!(

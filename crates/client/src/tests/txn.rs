@@ -61,13 +61,13 @@ pub(super) async fn abandon(
 
 /// Writes the commit record of one key.
 fn commit_key(cluster: &Cluster, key: &'static str, start_ts: Timestamp, commit_ts: Timestamp) {
-    let answer = cluster.data.lock().commit(&CommitRequest {
+    let response = cluster.data.lock().commit(&CommitRequest {
         start_version: start_ts.get(),
         keys: vec![bytes(key)],
         commit_version: commit_ts.get(),
         context: None,
     });
-    assert_eq!(answer.error, None);
+    assert_eq!(response.error, None);
 }
 
 /// Replaces the lock on `b` with a pessimistic one, and returns the old lock. The new lock names an abandoned primary:

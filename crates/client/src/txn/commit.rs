@@ -22,7 +22,7 @@ use cribwork_proto::cribwork::txn::ReadSpan;
 use cribwork_proto::kvrpcpb::{self, Mutation, Op};
 use cribwork_types::Timestamp;
 use cribwork_types::seeded::{Bug, has};
-use futures::future::{Either, select};
+use futures_util::future::{Either, select};
 
 use super::finish;
 use super::limits::Limits;

@@ -1,8 +1,8 @@
 //! The transactional API: Percolator, as TiKV implements it.
 //!
 //! A transaction buffers its writes. Its commit locks every key (prewrite), then writes the commit record of one key,
-//! the primary, which makes all writes visible. With 1PC or async commit, the prewrites themselves are the commit point.
-//! A reader or writer that encounters a lock checks the status of its primary and resolves it.
+//! the primary, which makes all writes visible. With 1PC or async commit, the prewrites themselves are the commit
+//! point. A reader or writer that encounters a lock checks the status of its primary and resolves it.
 //!
 //! * `transaction`, `options`, `buffer`: the [`Transaction`] handle, its options and its write buffer.
 //! * `snapshot`, `paged_scan`: reads at one timestamp, including follower reads.

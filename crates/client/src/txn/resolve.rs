@@ -13,7 +13,7 @@ use cribwork_proto::deadlock::WaitForEntry;
 use cribwork_proto::kvrpcpb::{self, LockInfo};
 use cribwork_types::Timestamp;
 use cribwork_types::seeded::{Bug, has};
-use futures::StreamExt;
+use futures_util::StreamExt;
 use parking_lot::Mutex;
 
 use crate::error::{ClientError, Conflict, Wait, refused, undetermined};
@@ -39,9 +39,9 @@ pub(super) enum Waiter<'a> {
         /// If set, it waits for no transaction after this time.
         until: Option<Duration>,
     },
-    /// A read refresh at `to` by a transaction that holds locks. It pushes younger transactions (`pushed_txns`), and waits
-    /// for older ones until `gives_way_at` (runtime clock). If it could push older ones too, two transactions could
-    /// push each other forever.
+    /// A read refresh at `to` by a transaction that holds locks. It pushes younger transactions (`pushed_txns`), and
+    /// waits for older ones until `gives_way_at` (runtime clock). If it could push older ones too, two transactions
+    /// could push each other forever.
     Refresher {
         start_ts: Timestamp,
         to: Timestamp,
@@ -160,11 +160,11 @@ impl Core {
             let mut call = Call::new(&*self.runtime, "resolve", Effect::Idempotent, left);
             asked.push(async move { (self.resolve_txn(&mut call, &locks, caller).await, locks) });
         }
-        let mut outcomes = futures::stream::iter(asked).buffer_unordered(RESOLVED_AT_ONCE);
+        let mut outcomes = futures_util::stream::iter(asked).buffer_unordered(RESOLVED_AT_ONCE);
         let mut blocking = None;
-        while let Some((txn_status, locks)) = outcomes.next().await {
+        while let Some((status, locks)) = outcomes.next().await {
             let Some(first) = locks.first() else { continue };
-            match txn_status
+            match status
                 .map_err(|error| self.timeout_as_locked(error.known_not_committed(), first))?
             {
                 TxnStatus::Committed(_) | TxnStatus::RolledBack => {}
@@ -201,8 +201,8 @@ impl Core {
         caller: u64,
     ) -> Result<TxnStatus, ClientError> {
         let Some(first) = locks.first() else { return Ok(TxnStatus::RolledBack) };
-        let txn_status = self.txn_status(call, first, caller).await?;
-        match txn_status {
+        let status = self.txn_status(call, first, caller).await?;
+        match status {
             TxnStatus::Committed(commit_ts) => {
                 self.finish(call, first.lock_version, commit_ts, locks).await?;
             }
@@ -212,7 +212,7 @@ impl Core {
             TxnStatus::RolledBack => self.finish(call, first.lock_version, 0, locks).await?,
             TxnStatus::Alive { .. } => {}
         }
-        Ok(txn_status)
+        Ok(status)
     }
 
     fn locked(&self, lock: &LockInfo) -> ClientError {
@@ -243,8 +243,8 @@ impl Core {
         if has(Bug::RollBackCommitted) {
             return Ok(TxnStatus::RolledBack);
         }
-        if let Some(txn_status) = self.statuses.get(lock.lock_version) {
-            return Ok(txn_status);
+        if let Some(status) = self.statuses.get(lock.lock_version) {
+            return Ok(status);
         }
         let now = self.timestamp(call).await?;
         let started_ms = Timestamp(lock.lock_version).physical_ms();

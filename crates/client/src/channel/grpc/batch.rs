@@ -17,7 +17,7 @@ use cribwork_proto::tikvpb::{
 };
 use cribwork_types::quirk::{Quirk, strikes};
 use cribwork_types::{BoxFuture, Runtime};
-use futures::{FutureExt, Stream};
+use futures_util::{FutureExt, Stream};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
