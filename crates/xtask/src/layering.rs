@@ -45,6 +45,8 @@ pub const LAYERS: &[(&str, Uses)] = &[
     ("cribwork-workload", Uses::Crates(&["cribwork-client", "cribwork-checker"])),
     ("cribwork-embedded", Uses::Crates(&["cribwork-server", "cribwork-client"])),
     ("cribwork-cli", Uses::Crates(&["cribwork-embedded", "cribwork-workload"])),
+    ("cribwork-examples", Uses::Crates(&["cribwork-client"])),
+    ("cribwork-example-embedded", Uses::Crates(&["cribwork-embedded"])),
     ("cribwork-chaos", Uses::Crates(&["cribwork-checker"])),
     ("cribwork-xtask", Uses::Crates(&[])),
     ("cribwork-fuzz", Uses::Crates(&[])),
