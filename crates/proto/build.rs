@@ -23,7 +23,7 @@ fn proto_files(dir: &Path, found: &mut Vec<PathBuf>) -> Result<(), Box<dyn Error
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // Asked for when it runs: clones share a target directory, and this may have been built for another.
+    // Read at run time: clones may share a target directory, and this script may have been built for another clone.
     let root = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
     println!("cargo::rerun-if-changed={}", root.display());
     println!("cargo::rerun-if-changed=build.rs");
@@ -34,7 +34,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(&files, [&root])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
-    // Names, for the codec to find a message among the descriptors.
+    // Type names let the codec find a message's descriptor.
     let mut config = tonic_prost_build::Config::new();
     config.enable_type_names();
     for file in &descriptors.file {

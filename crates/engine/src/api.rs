@@ -1,4 +1,4 @@
-//! The traits behind which RocksDB and its in-memory twin sit.
+//! The storage engine traits, implemented over RocksDB and in memory.
 
 use std::sync::Arc;
 
@@ -7,14 +7,14 @@ use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch, key, limits};
 
 use crate::EngineError;
 
-/// Longest key that can be stored, bytes: the encoding of the longest user key and a timestamp.
+/// Maximum length of a stored key, in bytes: the longest encoded user key plus a timestamp.
 ///
-/// A bound on keys is what makes "to the end of the family" a key: one byte more of `0xFF` sorts
-/// behind everything stored.
+/// The bound lets a key stand for the end of a column family: a run of `0xFF` that is one byte longer sorts after every
+/// stored key.
 pub const KEY_STORED_BYTES_MAX: usize = key::encoded_len(limits::KEY_BYTES_MAX) + 8;
 
-/// Refuses a batch with a key that is too long, which no store would take, before any of it is written.
-/// Whoever replicates batches asks first.
+/// Checks that no key in `batch` is too long to store. Call it before replicating a batch, because every store would
+/// reject it.
 ///
 /// # Errors
 /// [`EngineError::KeyTooLong`].
@@ -35,12 +35,12 @@ pub fn check_keys(batch: &WriteBatch) -> Result<(), EngineError> {
 /// prefix, in write order, of what was written; everything before the last completed [`Engine::sync`]
 /// is in it.
 pub trait Engine: Send + Sync + 'static {
-    /// Writes all of `batch` atomically. Visible to reads on return, durable only after a
-    /// [`Engine::sync`] that starts later.
+    /// Writes `batch` atomically. It is visible to reads on return, and durable after the next [`Engine::sync`] that
+    /// starts later.
     ///
     /// # Errors
-    /// [`EngineError::KeyTooLong`], and nothing was written; any other [`EngineError`], and the
-    /// store takes no more writes.
+    /// [`EngineError::KeyTooLong`] if a key is too long; nothing was written. After any other [`EngineError`] the store
+    /// accepts no more writes.
     fn write(&self, batch: &WriteBatch) -> Result<(), EngineError>;
 
     /// Makes every write that returned before this call durable (`fdatasync` of the log).
@@ -56,21 +56,21 @@ pub trait Engine: Send + Sync + 'static {
     /// [`EngineError`] on I/O failure or corruption.
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
-    /// A view of all families at one instant. Cheap; holds back compaction while it lives.
+    /// A point-in-time view of all column families. Cheap, but keeps compaction from dropping the versions that it
+    /// sees.
     fn snapshot(&self) -> Arc<dyn EngineSnapshot>;
 
-    /// Estimated bytes that the keys of `range` take in `cf`: compressed in table files, plain in
-    /// memtables. Walks what the memtables hold of `range`, so ask now and then, not per request.
+    /// Estimated size of `range` in `cf`: compressed bytes in table files plus uncompressed bytes in memtables. Scans
+    /// that part of the memtables, so do not call it per request.
     fn approximate_size_bytes(&self, cf: Cf, range: &KeyRange) -> u64;
 
-    /// Bytes of the store's own files. Looks at each of them, so ask now and then.
+    /// Total size of the store's files. Stats every file, so do not call it per request.
     fn used_bytes(&self) -> u64;
 
-    /// The file system that the store lies on. One cheap call of the system.
+    /// Capacity and free space of the store's file system. One cheap system call.
     fn disk_space(&self) -> DiskSpace;
 
-    /// Gives back the room that deleted rows of `range` take, if they take any. Blocks until that is done, which may
-    /// take seconds.
+    /// Compacts `range` to reclaim the space of deleted rows. Blocks until done, which may take seconds.
     ///
     /// # Errors
     /// [`EngineError`] once the store has failed.
@@ -94,23 +94,23 @@ pub trait Engine: Send + Sync + 'static {
         Ok(false)
     }
 
-    /// Writes memtables out and makes everything durable. The last call of a clean shutdown.
+    /// Flushes the memtables and makes everything durable. The last call of a clean shutdown.
     ///
     /// # Errors
     /// [`EngineError`] on I/O failure.
     fn flush(&self) -> Result<(), EngineError>;
 }
 
-/// The file system that holds a store. Both are 0 if unknown, as of a store in memory.
+/// The file system that holds a store. Both fields are 0 if unknown, as for an in-memory store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// Its size, bytes.
+    /// Total size, in bytes.
     pub capacity_bytes: u64,
-    /// What this process may still write, bytes.
+    /// Bytes that this process may still write.
     pub available_bytes: u64,
 }
 
-/// A consistent view of every family.
+/// A consistent view of all column families.
 pub trait EngineSnapshot: Send + Sync + 'static {
     /// The value of `key` at the instant of the snapshot.
     ///
@@ -122,9 +122,9 @@ pub trait EngineSnapshot: Send + Sync + 'static {
     fn cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn Cursor + Send + '_>;
 }
 
-/// Walks keys in order within the bounds given when it was made. Each move says whether it landed on
-/// a key; [`Cursor::key`] and [`Cursor::value`] may be called only then. A move that found nothing
-/// leaves the cursor nowhere: `next` and `prev` from there find nothing either, only a seek does.
+/// An iterator over the keys within fixed bounds. Each move returns whether the cursor is on a key; [`Cursor::key`] and
+/// [`Cursor::value`] may be called only then. After a move returns `false`, so do `next` and `prev`, until a seek
+/// repositions the cursor.
 pub trait Cursor {
     /// To the first key in bounds.
     ///

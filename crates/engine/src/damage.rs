@@ -1,15 +1,14 @@
-//! What a data directory remembers of damage, and how a damaged store is set aside for a new one.
+//! The corruption marker of a data directory, and setting a corrupt store aside.
 //!
 //! ```text
-//!  <dir>/DAMAGED             what was found, in text: a process that held the store met damage
-//!  <dir>/damaged/            a store that was set aside: a data directory of its own, to be looked at
-//!  <dir>/damaged/UNDER-WAY   it is being set aside
+//!  <dir>/DAMAGED             marker: the text of the corruption error
+//!  <dir>/damaged/            the store that was set aside: a complete data directory, for inspection
+//!  <dir>/damaged/UNDER-WAY   exists while the move is in progress
 //! ```
 //!
-//! A damaged store is never repaired in place: its neighbours may be damaged too, and a replica that lost
-//! part of its log or its vote must not go on under its id. It is set aside as a whole, and the node joins
-//! anew, under a new store id, with nothing. Nothing is deleted: if the others turn out to be worse off,
-//! what was set aside is still there.
+//! A corrupt store is never repaired in place: other blocks may be corrupt too, and a replica that lost part of its log
+//! or its vote must not continue under its id. The whole store is set aside, and the node rejoins empty under a new
+//! store id. Nothing is deleted, so the data is still available if the other replicas turn out to be worse.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
@@ -21,11 +20,11 @@ use crate::format::{self, DATABASE, FORMAT, FORMAT_NEW, exists, sync_dir};
 const DAMAGED: &str = "DAMAGED";
 const SET_ASIDE: &str = "damaged";
 const UNDER_WAY: &str = "UNDER-WAY";
-/// Most bytes of a note that are read.
+/// Maximum number of bytes read from the marker.
 const NOTE_BYTES_MAX: usize = 4096;
 
-/// Notes in `dir` that its store is damaged, so that later starts know, however the process ends. The note
-/// stays until the store is set aside, or somebody who has mended the disk removes it.
+/// Marks the store in `dir` as corrupt, durably, so that later starts see it. The marker stays until the store is set
+/// aside, or an operator who has repaired the disk removes it.
 ///
 /// # Errors
 /// [`EngineError::Io`], [`EngineError::DiskFull`] from the operating system.
@@ -37,10 +36,10 @@ pub fn note_damage(dir: &Path, found: &EngineError) -> Result<(), EngineError> {
         file.sync_all()?;
         sync_dir(dir)
     };
-    write().map_err(|error| EngineError::from_io("note damage", &path, &error))
+    write().map_err(|error| EngineError::from_io("write corruption marker", &path, &error))
 }
 
-/// What [`note_damage`] said of the store in `dir`, if it did.
+/// The error text that [`note_damage`] recorded for the store in `dir`, if any.
 ///
 /// # Errors
 /// [`EngineError::Io`] from the operating system.
@@ -52,12 +51,12 @@ pub fn noted_damage(dir: &Path) -> Result<Option<String>, EngineError> {
             Ok(Some(String::from_utf8_lossy(note).trim_end().to_owned()))
         }
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(EngineError::from_io("read note of damage", &path, &error)),
+        Err(error) => Err(EngineError::from_io("read corruption marker", &path, &error)),
     }
 }
 
-/// True if there is a database in `dir`, whole or damaged. A file system that is not mounted has none: that is
-/// a mistake, no damage.
+/// True if `dir` contains a database, intact or corrupt. An unmounted file system has none, which is a configuration
+/// error and not corruption.
 ///
 /// # Errors
 /// [`EngineError::Io`] from the operating system.
@@ -65,12 +64,11 @@ pub fn has_database(dir: &Path) -> Result<bool, EngineError> {
     exists(&dir.join(DATABASE).join("CURRENT"))
 }
 
-/// Moves the store of `dir` into a directory within; where it is then. The next to open `dir` makes a new
-/// store.
+/// Moves the store in `dir` to a subdirectory and returns that path. The next open of `dir` creates a new store.
 ///
 /// # Errors
-/// [`EngineError::Locked`] if a process holds the store, [`EngineError::SetAsideBefore`] if another one
-/// was set aside and is there still, [`EngineError::Io`] from the operating system.
+/// [`EngineError::Locked`] if a process has the store open, [`EngineError::SetAsideBefore`] if an earlier store is
+/// still in the subdirectory, [`EngineError::Io`] from the operating system.
 pub fn set_aside(dir: &Path) -> Result<PathBuf, EngineError> {
     let _lock = format::lock(dir)?;
     let aside = dir.join(SET_ASIDE);
@@ -90,7 +88,7 @@ pub fn set_aside(dir: &Path) -> Result<PathBuf, EngineError> {
     Ok(aside)
 }
 
-/// Goes on with a [`set_aside`] that a crash interrupted, if there is one.
+/// Completes a [`set_aside`] that a crash interrupted, if there is one.
 ///
 /// # Errors
 /// As [`set_aside`].
@@ -111,9 +109,8 @@ fn move_all(dir: &Path, aside: &Path) -> Result<(), EngineError> {
     };
     let moved = exists(&aside.join(DATABASE))?;
     let work = || {
-        // The database goes first: while FORMAT is there, a directory without one is refused, and nobody
-        // takes it for a store that is being created, which would be removed. What is there after it has
-        // gone is the next one.
+        // Move the database first. While FORMAT exists, a directory without a database is rejected, so it cannot be
+        // mistaken for a half-created store and removed. A database found here after the move belongs to the new store.
         if !moved {
             rename(&database, &aside.join(DATABASE))?;
             sync_dir(aside)?;
@@ -172,7 +169,7 @@ mod tests {
         assert_eq!(value(dir.path()), None);
         assert_eq!(value(&aside), Some(Bytes::from_static(b"old")));
         StoppedStore::open(&aside).unwrap();
-        // One is kept, whatever comes; there is no room for two.
+        // Only one store can be set aside, and it is never overwritten.
         store_with(dir.path(), "new");
         let error = set_aside(dir.path()).unwrap_err();
         assert!(matches!(error, EngineError::SetAsideBefore { .. }), "{error}");
@@ -202,7 +199,7 @@ mod tests {
                 fs::rename(dir.join(FORMAT), dir.join(FORMAT_NEW)).unwrap();
             }
             if steps >= 3 {
-                // Started without a look at what is under way.
+                // The node started without completing the move.
                 store_with(dir, "new");
             }
             finish_set_aside(dir).unwrap();

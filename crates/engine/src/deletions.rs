@@ -1,6 +1,6 @@
-//! Where values were deleted, so that a store knows where to look for space to reclaim.
+//! Tracks the spans with deletions, so that the store knows where compaction may reclaim space.
 //!
-//! Nothing is persisted: after a restart the tombstones in table files say the same. The record may cover
+//! Nothing is persisted: after a restart the spans are rebuilt from the tombstones in table files. The spans may cover
 //! more than was deleted, never less.
 
 use bytes::Bytes;
@@ -8,17 +8,17 @@ use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch};
 use parking_lot::Mutex;
 use rocksdb::LiveFile;
 
-/// Spans kept for one family. Beyond that, the closest neighbours are joined.
+/// Maximum spans per column family. Beyond that, the closest neighbours are merged.
 const SPANS_MAX: usize = 1024;
 /// Bytes kept of a bound. Longer bounds are rounded outwards.
 const BOUND_BYTES_MAX: usize = 64;
-/// Families whose values can be large. The others hold short rows, and only range deletions are noted for them.
+/// Column families whose values can be large. For the others, only range deletions are tracked.
 const LARGE_VALUES: [Cf; 4] = [Cf::Default, Cf::Raw, Cf::RawLock, Cf::RawWrite];
 
 /// The spans of user data with deletions since they were last taken.
 #[derive(Default)]
 pub(crate) struct Deletions {
-    /// Indexed by family.
+    /// Indexed by column family.
     spans: Mutex<[Vec<KeyRange>; Cf::ALL.len()]>,
 }
 
@@ -42,7 +42,7 @@ impl Deletions {
         deletions
     }
 
-    /// Notes what a written batch deleted.
+    /// Records the deletions of a written batch.
     pub(crate) fn note(&self, batch: &WriteBatch) {
         for mutation in &batch.mutations {
             match mutation {
@@ -61,7 +61,7 @@ impl Deletions {
         }
     }
 
-    /// Returns the spans of `cf`, and forgets them.
+    /// Returns and clears the spans of `cf`.
     pub(crate) fn take(&self, cf: Cf) -> Vec<KeyRange> {
         std::mem::take(&mut self.spans.lock()[cf as usize])
     }
@@ -118,7 +118,7 @@ fn join(left: &KeyRange, right: &KeyRange) -> KeyRange {
     KeyRange { start: left.start.clone(), end }
 }
 
-/// A short exclusive bound above `key`; empty for the end of the family.
+/// A short exclusive bound above `key`; empty for the end of the column family.
 fn bound_above(key: &[u8]) -> Bytes {
     if key.len() < BOUND_BYTES_MAX {
         return [key, &[0]].concat().into();

@@ -1,13 +1,13 @@
-//! What can go wrong in a store, with what to do about it.
+//! Storage errors, with their codes and hints.
 
 use std::path::{Path, PathBuf};
 
 use cribwork_types::{ClusterId, CodecError, CodedError, StoreId};
 
-/// An error of the store. Cheap to clone, because one failed batch answers many callers.
+/// A storage error. Cloneable, because one failed batch is reported to many callers.
 ///
-/// None is retryable: an engine either works or must not be trusted (a failed `fsync` may have
-/// dropped the very pages that a second one would report as written).
+/// None is retryable: an engine that has failed cannot be trusted. For example, a failed `fsync` may have dropped the
+/// pages that a second one would report as written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EngineError {
     /// Bytes on disk fail their checksum, are missing, or cannot be what was written.
@@ -15,38 +15,38 @@ pub enum EngineError {
     Corruption {
         /// What was being read.
         what: &'static str,
-        /// What RocksDB or the codec says.
+        /// The message from RocksDB or the codec.
         detail: String,
     },
-    /// The operating system refused a read or a write.
+    /// The operating system failed a read or a write.
     #[error("{what}: {detail}")]
     Io {
-        /// What was being done.
+        /// The operation.
         what: &'static str,
-        /// What the system says.
+        /// The system's message.
         detail: String,
     },
     /// No space left on the disk.
     #[error("{what}: disk full: {detail}")]
     DiskFull {
-        /// What was being done.
+        /// The operation.
         what: &'static str,
-        /// What the system says.
+        /// The system's message.
         detail: String,
     },
-    /// Another process, or another engine of this one, holds the directory.
+    /// Another process, or another engine in this process, has locked the directory.
     #[error("data directory {} is in use by another process", dir.display())]
     Locked {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The directory has files in it but no `FORMAT`: it is not a store of ours.
+    /// The directory is not empty but has no `FORMAT` file.
     #[error("{} is not empty and not a Cribwork data directory", dir.display())]
     ForeignDirectory {
         /// The data directory.
         dir: PathBuf,
     },
-    /// There is no store to look at.
+    /// The directory contains no store.
     #[error("{} holds no store", dir.display())]
     NoStore {
         /// The directory.
@@ -57,20 +57,20 @@ pub enum EngineError {
     UnknownFormat {
         /// The data directory.
         dir: PathBuf,
-        /// What `FORMAT` names, cut to a sane length.
+        /// The contents of `FORMAT`, truncated.
         found: String,
-        /// What this build reads and writes.
+        /// The format that this build reads and writes.
         known: u32,
     },
-    /// The store belongs to another cluster or is another store of it.
+    /// The store has a different cluster id or store id than expected.
     #[error(
         "the data directory belongs to store {found_store} of cluster {found_cluster}, \
          not to store {store} of cluster {cluster}"
     )]
     WrongIdentity {
-        /// The cluster asked for.
+        /// The expected cluster.
         cluster: ClusterId,
-        /// The store asked for.
+        /// The expected store.
         store: StoreId,
         /// The cluster on disk.
         found_cluster: ClusterId,
@@ -85,16 +85,16 @@ pub enum EngineError {
         /// The limit.
         limit: usize,
     },
-    /// A damaged store was set aside and is there still: there is room for one.
+    /// A corrupt store was already set aside in this data directory. Only one is kept.
     #[error("{} holds a damaged store that was set aside earlier", dir.display())]
     SetAsideBefore {
-        /// Where it is.
+        /// The directory of that store.
         dir: PathBuf,
     },
-    /// An earlier write or sync failed, so the store takes no more of them.
+    /// An earlier write or sync failed, so the store accepts no more.
     #[error("the store stopped after a failure: {first}")]
     Stopped {
-        /// The first failure, in words.
+        /// The message of the first failure.
         first: String,
     },
     /// The log writer was closed, so nothing was written.
@@ -103,7 +103,7 @@ pub enum EngineError {
 }
 
 impl EngineError {
-    /// Sorts an error of RocksDB, which has only text, by its kind.
+    /// Classifies a RocksDB error by its kind and text.
     pub(crate) fn from_rocks(what: &'static str, error: rocksdb::Error) -> Self {
         let (kind, detail) = (error.kind(), error.into_string());
         match kind {
@@ -115,7 +115,7 @@ impl EngineError {
         }
     }
 
-    /// Sorts an error of the operating system about `path`.
+    /// Classifies an operating system error on `path`.
     pub(crate) fn from_io(what: &'static str, path: &Path, error: &std::io::Error) -> Self {
         let detail = format!("{}: {error}", path.display());
         match error.kind() {
@@ -124,12 +124,12 @@ impl EngineError {
         }
     }
 
-    /// Bytes of the store that do not decode.
+    /// Reports undecodable stored bytes as corruption.
     pub(crate) fn from_codec(what: &'static str, error: &CodecError) -> Self {
         EngineError::Corruption { what, detail: error.to_string() }
     }
 
-    /// What writers get to see once `self` has happened.
+    /// The error that later writers get after `self`.
     pub(crate) fn stopped(&self) -> Self {
         match self {
             EngineError::Stopped { .. } => self.clone(),
@@ -138,14 +138,14 @@ impl EngineError {
     }
 }
 
-/// Tells a wrong path or permission from a failing disk. RocksDB reports the system's error only as text.
+/// Distinguishes a wrong path or permission from a failing disk. RocksDB reports the system's error only as text.
 fn io_hint(detail: &str) -> &'static str {
     let says = |causes: &[&str]| causes.iter().any(|cause| detail.contains(cause));
     if says(&["Permission denied", "Operation not permitted"]) {
         "give the user that runs the node write access to the data directory, or choose another \
          with --data-dir"
     } else if says(&["Read-only file system"]) {
-        "choose a --data-dir on a writable file system; if this one was writable before, look at \
+        "choose a --data-dir on a writable file system; if this one was writable before, check \
          the kernel log"
     } else if says(&["Not a directory", "File exists"]) {
         "a file is where a directory must be: check the path in --data-dir"
@@ -154,7 +154,7 @@ fn io_hint(detail: &str) -> &'static str {
     } else if says(&["Too many open files"]) {
         "raise the limit on open files (ulimit -n, LimitNOFILE), then restart the node"
     } else {
-        "look at the kernel log and the disk's health, then restart the node"
+        "check the kernel log and the disk's health, then restart the node"
     }
 }
 
@@ -183,8 +183,8 @@ impl CodedError for EngineError {
     fn hint(&self) -> &'static str {
         match self {
             EngineError::Corruption { .. } => {
-                "the disk lost or changed bytes: do not repair in place; look at the disk, then start \
-                 the node with --rebuild-damaged: it sets this store aside and joins as a new one"
+                "the data on disk is corrupt: do not repair it in place; check the disk, then start \
+                 the node with --rebuild-damaged, which sets this store aside and joins as a new one"
             }
             EngineError::Io { detail, .. } => io_hint(detail),
             EngineError::DiskFull { .. } => {
@@ -206,14 +206,14 @@ impl CodedError for EngineError {
                 "point the node at its own data directory; a store never changes its cluster or id"
             }
             EngineError::SetAsideBefore { .. } => {
-                "this node's disk damaged two stores: replace it; or look at the store that was set \
-                 aside, remove it, and start again"
+                "two stores were corrupted on this disk: replace it, or inspect and remove the store \
+                 that was set aside, then start the node again"
             }
             EngineError::KeyTooLong { .. } => "use shorter keys",
             EngineError::Stopped { .. } => {
-                "the first failure is in the log: remove its cause, then restart the node"
+                "find the first failure in the log, fix its cause, then restart the node"
             }
-            EngineError::Closed => "the node is shutting down: ask another one",
+            EngineError::Closed => "the node is shutting down: use another node",
         }
     }
 }

@@ -1,14 +1,14 @@
-//! The data directory around the database: who holds it, and which format it has.
+//! The layout, lock and format version of a data directory.
 //!
 //! ```text
 //!  <dir>/LOCK        held (flock) while a process has the store open
-//!  <dir>/FORMAT      the format version, in text; its existence says that creation completed
-//!  <dir>/FORMAT.new  the same while the store is being created
+//!  <dir>/FORMAT      the format version, as text; exists once creation has completed
+//!  <dir>/FORMAT.new  the same, while the store is being created
 //!  <dir>/db/         RocksDB
 //! ```
 //!
-//! Invariant: a directory with `FORMAT` has a complete database. A crash while a store is being
-//! created leaves `FORMAT.new`; nobody has been promised anything yet, so the next start begins anew.
+//! Invariant: a directory with `FORMAT` has a complete database. A crash during creation leaves `FORMAT.new`. No write
+//! has been acknowledged at that point, so the next start creates the store again.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{ErrorKind, Write};
@@ -24,10 +24,10 @@ const LOCK: &str = "LOCK";
 pub(crate) const FORMAT: &str = "FORMAT";
 pub(crate) const FORMAT_NEW: &str = "FORMAT.new";
 pub(crate) const DATABASE: &str = "db";
-/// What `mkfs.ext4` puts into the root of every file system.
+/// Created by `mkfs.ext4` in the root of every file system.
 const LOST_AND_FOUND: &str = "lost+found";
 const PREFIX: &str = "cribwork store, format ";
-/// Most characters of a foreign `FORMAT` that an error repeats.
+/// Maximum characters of an unknown `FORMAT` that an error quotes.
 const FOUND_CHARS_MAX: usize = 64;
 
 /// A locked data directory of the right format. Dropping it releases the lock.
@@ -35,17 +35,17 @@ const FOUND_CHARS_MAX: usize = 64;
 pub(crate) struct DataDir {
     dir: PathBuf,
     is_new: bool,
-    /// None only of a copy without the file, opened to be looked at: nobody can hold what is not there.
+    /// `None` only for a read-only open of a copy without a lock file, which no process can have locked.
     _lock: Option<File>,
 }
 
 impl DataDir {
-    /// Takes `dir`, making it if there is none.
+    /// Locks `dir`, creating it if needed.
     pub(crate) fn open(dir: &Path) -> Result<Self, EngineError> {
         create_private(dir).map_err(|e| EngineError::from_io("create directory", dir, &e))?;
         check_not_foreign(dir)?;
         let lock = lock(dir)?;
-        // Only now is nobody else changing the directory.
+        // Check again: another process may have changed the directory before the lock was taken.
         check_not_foreign(dir)?;
         let is_new = !exists(&dir.join(FORMAT))?;
         let data = DataDir { is_new, dir: dir.to_owned(), _lock: Some(lock) };
@@ -57,7 +57,7 @@ impl DataDir {
         Ok(data)
     }
 
-    /// Takes `dir` to look at it, beside others that do the same. Writes nothing.
+    /// Opens `dir` read-only, under a shared lock.
     pub(crate) fn open_existing(dir: &Path) -> Result<Self, EngineError> {
         if fs::read_dir(dir).is_err_and(|error| error.kind() == ErrorKind::NotFound) {
             return Err(EngineError::NoStore { dir: dir.to_owned() });
@@ -77,7 +77,7 @@ impl DataDir {
         &self.dir
     }
 
-    /// Where the database lives.
+    /// The RocksDB directory.
     pub(crate) fn database(&self) -> PathBuf {
         self.dir.join(DATABASE)
     }
@@ -91,7 +91,7 @@ impl DataDir {
         let database = self.database();
         match fs::remove_dir_all(&database) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
-                return Err(EngineError::from_io("remove half-made store", &database, &error));
+                return Err(EngineError::from_io("remove incomplete store", &database, &error));
             }
             _ => {}
         }
@@ -134,8 +134,7 @@ impl DataDir {
                 known: FORMAT_VERSION,
             });
         }
-        // RocksDB would make an empty database in place of a lost one, and the store would forget
-        // its votes.
+        // RocksDB would replace a lost database with an empty one, and the store would forget its votes.
         let current = self.database().join("CURRENT");
         if !exists(&current)? {
             let detail = format!("{} is missing", current.display());
@@ -145,7 +144,7 @@ impl DataDir {
     }
 }
 
-/// A directory is ours if it has a `FORMAT` (old or being written), or nothing in it.
+/// Accepts a directory that is empty or has `FORMAT` or `FORMAT.new`.
 fn check_not_foreign(dir: &Path) -> Result<(), EngineError> {
     let fail = |error| EngineError::from_io("list directory", dir, &error);
     let mut foreign = false;
@@ -162,13 +161,13 @@ fn check_not_foreign(dir: &Path) -> Result<(), EngineError> {
     }
 }
 
-/// Whether there is such a file. A disk that cannot say is no disk without it: what is taken for a store that
-/// is being created is removed.
+/// Whether `path` exists. An I/O error must not count as absence, because a store without `FORMAT` is treated as
+/// half-created and removed.
 pub(crate) fn exists(path: &Path) -> Result<bool, EngineError> {
-    path.try_exists().map_err(|error| EngineError::from_io("look for a file", path, &error))
+    path.try_exists().map_err(|error| EngineError::from_io("check for file", path, &error))
 }
 
-/// Takes the directory; dropping the file releases it.
+/// Locks the directory exclusively; dropping the file releases the lock.
 pub(crate) fn lock(dir: &Path) -> Result<File, EngineError> {
     let path = dir.join(LOCK);
     let file = File::options().create(true).truncate(false).write(true).open(&path);
@@ -177,7 +176,7 @@ pub(crate) fn lock(dir: &Path) -> Result<File, EngineError> {
     locked(dir, taken).map(|()| file)
 }
 
-/// The lock of somebody who only looks: it keeps nodes away, and nodes keep it away.
+/// Takes a shared lock for read-only access. It conflicts with a running node's lock.
 fn lock_shared(dir: &Path) -> Result<Option<File>, EngineError> {
     let path = dir.join(LOCK);
     let file = match File::open(&path) {
@@ -196,13 +195,13 @@ fn locked(dir: &Path, taken: Result<(), TryLockError>) -> Result<(), EngineError
     })
 }
 
-/// Creates `dir` for its owner alone, unless it exists. Its parents get the usual mode.
+/// Creates `dir` with mode 0700, unless it exists. Its parents get the default mode.
 fn create_private(dir: &Path) -> std::io::Result<()> {
     dir.parent().map_or(Ok(()), fs::create_dir_all)?;
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
-/// Makes what was renamed or made in `dir` durable.
+/// Makes renames and new files in `dir` durable.
 pub(crate) fn sync_dir(dir: &Path) -> std::io::Result<()> {
     File::open(dir)?.sync_all()
 }

@@ -1,4 +1,4 @@
-//! Hostile bytes for what a store keeps of itself.
+//! Fuzz target for the store identity.
 
 use bytes::Bytes;
 use cribwork_fuzz::{Shape, target};
@@ -19,7 +19,7 @@ fn store_identities() {
     });
 }
 
-/// The checksum of everything before it.
+/// Rewrites the trailing checksum.
 fn sum(bytes: &mut [u8]) {
     if let Some(at) = bytes.len().checked_sub(4) {
         let sum = crc32c::crc32c(&bytes[..at]);

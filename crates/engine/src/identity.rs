@@ -1,4 +1,4 @@
-//! Which store of which cluster a data directory is.
+//! The store identity: the cluster id and store id of a data directory.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_types::codec::Reader;
@@ -6,22 +6,22 @@ use cribwork_types::{Cf, ClusterId, StoreId, WriteBatch};
 
 use crate::{Engine, EngineError};
 
-/// Where the identity lives in [`Cf::State`]. Keys of ranges begin with a big-endian range id, which
-/// never reaches `0xFF` in its first byte, so this key sorts behind all of them.
+/// The identity's key in [`Cf::State`]. Per-range keys start with a big-endian range id whose first byte never reaches
+/// `0xFF`, so this key sorts after all of them.
 pub const IDENTITY_KEY: &[u8] = b"\xFFidentity";
 
 const WHAT: &str = "store identity";
 const VERSION: u8 = 1;
 
-/// Who a store is. Written once when the store joins its cluster; only the boot count changes.
+/// Identifies a store. Written when the store joins its cluster; only the boot count changes afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreIdentity {
     /// The cluster it belongs to.
     pub cluster: ClusterId,
-    /// Its id there.
+    /// Its id in that cluster.
     pub store: StoreId,
-    /// How often a process has been started on it. Peers tell a restarted store by it, and a wiped
-    /// disk that poses as its former self.
+    /// How many times a process has started on the store. Peers use it to detect a restart, and a wiped disk that
+    /// reuses the store id.
     pub boot_count: u64,
 }
 
@@ -87,7 +87,7 @@ pub fn identity(engine: &dyn Engine) -> Result<Option<StoreIdentity>, EngineErro
     engine.get(Cf::State, IDENTITY_KEY)?.map(StoreIdentity::decode).transpose()
 }
 
-/// Makes `identity` the store's, durably.
+/// Writes and syncs the store's identity.
 ///
 /// # Errors
 /// [`EngineError`] if it cannot be written.

@@ -1,8 +1,8 @@
-//! The store of one node: an ordered key-value engine with column families, one write-ahead log and
-//! snapshots, and the group-commit log writer on top of it.
+//! A node's storage: an ordered key-value engine with column families, one write-ahead log and snapshots, and the
+//! group-commit log writer on top of it.
 //!
-//! This is the only crate that names RocksDB; everything else sees [`Engine`]. [`MemoryEngine`] is
-//! its twin for tests and simulators: the same answers, plus a crash that loses what was not synced.
+//! Only this crate uses RocksDB directly; the others use [`Engine`]. [`MemoryEngine`] is an equivalent in-memory
+//! implementation for tests and the simulator, and can simulate a crash that loses unsynced writes.
 //!
 //! ```text
 //!  appends of all groups --> LogWriter --one write, one sync--+
@@ -10,8 +10,14 @@
 //!  reads <------------------------snapshots, cursors----------+
 //! ```
 //!
-//! Invariant: every byte goes through the one log of the engine in write order, so that after any
-//! crash the store holds a prefix of what was written, and all that was synced is in it.
+//! Invariant: all writes go through the engine's single write-ahead log in order, so after a crash the store holds a
+//! prefix of the writes that includes everything synced.
+//!
+//! Modules, lowest first:
+//! - `error`, `options`, `metrics`, `api`, `identity`, `mutants`: the traits and shared types;
+//! - `data_dir/`: the directory's lock, format version and corruption marker;
+//! - `memory/` and `rocks/`: the two engines;
+//! - `watched`, `log_writer` and [`testing`]: layers over any engine.
 
 #![deny(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests unwrap and run on real time"))]
@@ -29,6 +35,7 @@ mod log_writer;
 mod memory;
 mod memory_state;
 mod metrics;
+mod mutants;
 mod options;
 mod recent_locks;
 mod reclaim;
@@ -36,10 +43,8 @@ mod rocks;
 mod rocks_cursor;
 mod rocks_options;
 mod stopped;
+pub mod testing;
 mod watched;
-
-#[cfg(test)]
-mod test_runtime;
 
 pub use api::{Cursor, DiskSpace, Engine, EngineSnapshot, KEY_STORED_BYTES_MAX, check_keys};
 pub use damage::{finish_set_aside, has_database, note_damage, noted_damage, set_aside};

@@ -1,11 +1,10 @@
-//! A look at a store's log files before RocksDB reads them.
+//! Checks the record types in RocksDB's log files before RocksDB reads them.
 //!
-//! RocksDB writes records of two sets of kinds: plain ones, and others into log files that it *recycles*,
-//! that is, writes over. Its reader (11.8) goes by the kind before it looks at the checksum. If one flipped bit
-//! makes a plain record one of a recycled file, then in the middle of the log the reader loops for ever, and
-//! at the beginning it takes the record for an old one, and with it the whole log for empty: everything in
-//! it, synced or not, would be lost without a word. Nothing is ever recycled here
-//! (`rocks_options`), so such a kind is damage. All else is covered by the checksums.
+//! RocksDB has two sets of record types: normal ones, and those for *recycled* (overwritten) log files. Its reader
+//! (11.8) acts on the type before it verifies the checksum. If a bit flip turns a normal type into a recycled one in
+//! the middle of a log, the reader loops forever. At the start of a log, it takes the record for a leftover and the
+//! whole log for empty, silently losing even synced writes. Recycling is disabled (see `options`), so a recycled type
+//! is always corruption. The checksums cover everything else.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -16,14 +15,14 @@ use crate::EngineError;
 #[cfg(test)]
 mod fuzz;
 
-/// Records do not cross bounds of blocks of this size.
+/// Records do not cross block boundaries.
 const BLOCK_BYTES: usize = 32 << 10;
 /// `checksum u32, length u16, kind u8`, little-endian.
 const HEADER_BYTES: usize = 7;
-/// Kinds that only recycled files have: whole, first, middle and last; sizes of timestamps; predecessor.
+/// Record types of recycled files: full, first, middle, last, timestamp size and predecessor WAL info.
 const RECYCLED: [u8; 6] = [5, 6, 7, 8, 11, 131];
 
-/// Checks every write-ahead log and every manifest, which has the same form, in `database`.
+/// Checks every write-ahead log and manifest in `database`. Both use the same record format.
 pub(crate) fn check_logs(database: &Path) -> Result<(), EngineError> {
     let fail = |path: &Path, error| EngineError::from_io("read log", path, &error);
     let files = std::fs::read_dir(database).map_err(|error| fail(database, error))?;
@@ -36,14 +35,14 @@ pub(crate) fn check_logs(database: &Path) -> Result<(), EngineError> {
         let found = File::open(&path).and_then(recycled_record);
         if let Some((at, kind)) = found.map_err(|error| fail(&path, error))? {
             let path = path.display();
-            let detail = format!("{path}: the record at {at} says that it is of kind {kind}");
+            let detail = format!("{path}: the record at offset {at} has invalid type {kind}");
             return Err(EngineError::Corruption { what: "log", detail });
         }
     }
     Ok(())
 }
 
-/// Offset and kind of the first record that cannot be.
+/// Offset and type of the first record with a recycled type.
 fn recycled_record(mut file: impl Read) -> io::Result<Option<(usize, u8)>> {
     let mut block = Vec::with_capacity(BLOCK_BYTES);
     let mut before = 0;
@@ -55,7 +54,7 @@ fn recycled_record(mut file: impl Read) -> io::Result<Option<(usize, u8)>> {
             if RECYCLED.contains(kind) {
                 return Ok(Some((before + block.len() - rest.len(), *kind)));
             }
-            // Behind the end of a block, or of a file that was torn, the checksums say what is wrong.
+            // A length past the end of the block, or of a torn file, is left to RocksDB's checksums.
             let length = usize::from(u16::from_le_bytes([*low, *high]));
             rest = body.get(length..).unwrap_or_default();
         }
@@ -78,17 +77,17 @@ mod tests {
     #[test]
     fn records_are_found_by_their_lengths_and_within_their_blocks() {
         let found = |bytes: &[u8]| recycled_record(bytes).unwrap();
-        // Bodies are full of fives, which would be a kind.
+        // The bodies consist of fives, which is also a recycled type.
         let plain = [record(130, 20), record(1, 600), record(3, 0)].concat();
         assert_eq!(found(&plain), None);
         assert_eq!(found(&[]), None);
         for kind in RECYCLED {
             let damaged = [&plain[..], &record(kind, 9)].concat();
             assert_eq!(found(&damaged), Some((plain.len(), kind)));
-            // A torn end is not looked at.
+            // A torn tail is ignored.
             assert_eq!(found(&[&plain[..], &record(1, 900)[..800]].concat()), None);
         }
-        // A block whose last bytes are too few for a header, and one more record behind them.
+        // A block that ends with too few bytes for a header, followed by another record.
         let filler = record(1, (BLOCK_BYTES - HEADER_BYTES - 3) as u16);
         let two = [&filler[..], &[0; 3], &record(6, 1)].concat();
         assert_eq!(found(&two), Some((BLOCK_BYTES, 6)));

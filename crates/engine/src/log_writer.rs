@@ -2,23 +2,23 @@
 //!
 //! ```text
 //!  group 1 --append--+                                                   +--> done(1)
-//!  group 2 --append--+--> bounded queue --> worker: drain, --> one task --+--> done(2)   in the order
-//!  group 3 --append--+                      write, sync        calls back +--> done(3)   of the queue
+//!  group 2 --append--+--> bounded queue --> worker: drain, --> one task --+--> done(2)   in queue
+//!  group 3 --append--+                      write, sync        calls back +--> done(3)   order
 //! ```
 //!
-//! What gathers while one fsync runs is the next batch. A worker that is idle is woken only after the node's tasks have had a
-//! turn: groups append in crowds, and the first of one would have an fsync to itself.
+//! The appends that queue up during one fsync form the next batch. An idle worker is woken only after the node's other
+//! runnable tasks have run: groups append in bursts, and the first append would otherwise get an fsync of its own.
 //!
-//! Callbacks wake tasks of the node. Each wake from another thread is a system call, and the first of a batch would
-//! take the processor from the worker before it has told the others, who then miss the frame in which
-//! the first one's news leaves. So a task on the node's runtime runs the callbacks, and is woken once a batch.
+//! Callbacks run in a task on the node's runtime, which the worker wakes once per batch. Running them on the worker
+//! would cost a system call per wake-up. The first woken task would also preempt the worker, so the remaining groups
+//! would miss the network frame that carries the first group's messages.
 //!
 //! Invariants:
-//! - callbacks run in the order in which appends entered the queue, each exactly once;
-//! - a callback hears `Ok` only after its bytes, and those of all before it, were written, and
-//!   synced if its append asked for it;
-//! - after the first failure nothing more is written: neither the failed batch nor a later one is
-//!   ever tried again, because after a failed fsync the kernel may report the lost pages as clean.
+//! - Callbacks run in queue order, each exactly once.
+//! - A callback gets `Ok` only after its append and all earlier ones are written, and synced if the append requested
+//!   it.
+//! - After the first failure nothing more is written or retried, because after a failed fsync the kernel may report the
+//!   lost pages as clean.
 
 mod sync_times;
 
@@ -28,47 +28,45 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cribwork_types::quirk::{Quirk, strikes};
-use cribwork_types::seeded::{Bug, has};
-use cribwork_types::{Runtime, WriteBatch};
+use cribwork_types::{Runtime, WriteBatch, mutant};
 use crossbeam::queue::ArrayQueue;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use crate::{Engine, EngineError, LogWriterMetrics};
+use crate::{Engine, EngineError, LogWriterMetrics, mutants};
 use sync_times::SyncTimes;
 
 /// Name of the worker in thread lists.
 const WORKER_NAME: &str = "log-writer";
 
-/// How long a disk that the simulator makes slow takes.
+/// The delay injected by [`Quirk::SlowLog`].
 const SLOW_LOG: Duration = Duration::from_millis(60);
 
-/// Batches whose callbacks may wait for their turn before the worker does.
+/// Maximum completed batches waiting for their callbacks. Beyond that, the worker blocks.
 const BATCHES_DONE_MAX: usize = 64;
 
-/// What hears how an append went.
+/// Receives the result of an append.
 pub type LogCallback = Box<dyn FnOnce(Result<(), EngineError>) + Send>;
 
 /// One append.
 pub struct LogWrite {
     /// What to write. May be empty.
     pub batch: WriteBatch,
-    /// Whether `done` is to wait for an fsync.
+    /// Whether `done` waits for an fsync.
     pub sync: bool,
-    /// Called exactly once, by a task of the node's runtime or, if the append is refused, on the caller's
-    /// thread; never if the future of [`LogWriter::append`] is dropped before it completes, or if the runtime
-    /// ends first. Must not block.
+    /// Called exactly once: by a task on the node's runtime, or on the caller's thread if the append is rejected. Not
+    /// called if the future of [`LogWriter::append`] is dropped early or the runtime ends first. Must not block.
     pub done: LogCallback,
 }
 
-/// Bounds of a [`LogWriter`].
+/// Limits of a [`LogWriter`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogWriterOptions {
-    /// Appends that may wait; over it [`LogWriter::append`] waits.
+    /// Maximum queued appends. Beyond that, [`LogWriter::append`] waits.
     pub queue_max: usize,
-    /// Bytes of keys and values that may wait; over it [`LogWriter::append`] waits. One append may
-    /// pass it, so that none is too large.
+    /// Maximum queued bytes of keys and values. Beyond that, [`LogWriter::append`] waits. An empty queue accepts an
+    /// append of any size.
     pub queue_bytes_max: usize,
-    /// Bytes of keys and values after which a batch is closed. One append may pass it.
+    /// A batch is closed once it reaches this many bytes of keys and values.
     pub batch_bytes_max: usize,
 }
 
@@ -78,8 +76,8 @@ impl Default for LogWriterOptions {
     }
 }
 
-/// The handle to a node's log writer. Clones share one queue and one worker, which ends after
-/// [`LogWriter::close`] or when the last handle is gone, in both cases once the queue is empty.
+/// A handle to a node's log writer. Clones share one queue and one worker. The worker drains the queue and exits after
+/// [`LogWriter::close`], or when the last handle is dropped.
 #[derive(Clone)]
 pub struct LogWriter {
     handle: Arc<Handle>,
@@ -100,26 +98,26 @@ struct Shared {
     queue: ArrayQueue<LogWrite>,
     queue_bytes: AtomicUsize,
     options: LogWriterOptions,
-    /// Appends are refused.
+    /// New appends are rejected.
     closing: AtomicBool,
-    /// The worker will not look at the queue again.
+    /// The worker will not read the queue again.
     ended: AtomicBool,
     failure: OnceLock<EngineError>,
     syncs: SyncTimes,
-    /// Tells [`wake_worker`] of an append.
+    /// Notifies [`wake_worker`] of an append.
     appended: Notify,
-    /// Tells the worker of work.
+    /// Wakes the worker.
     work: Notify,
-    /// Tells appenders that the queue was drained or closed, and closers that the worker ended.
+    /// Notifies appenders when the queue is drained or closed, and [`LogWriter::close`] when the worker has exited.
     progress: Notify,
 }
 
 impl LogWriter {
-    /// Starts the worker, and the tasks that wake it and call back.
+    /// Starts the worker, the task that wakes it, and the callback task.
     ///
-    /// `on_fatal` is called once, and before any callback hears of it, with the first
-    /// failure of the engine (or with [`EngineError::Stopped`] if a callback panicked). It should end
-    /// the process: what the store holds is no longer known.
+    /// `on_fatal` is called once with the engine's first failure, before any callback sees it, or with
+    /// [`EngineError::Stopped`] if a callback panics. It should end the process, because the store's contents are no
+    /// longer known.
     pub fn start(
         engine: Arc<dyn Engine>,
         runtime: Arc<dyn Runtime>,
@@ -150,11 +148,11 @@ impl LogWriter {
         LogWriter { handle: Arc::new(Handle { shared }) }
     }
 
-    /// Puts `write` into the queue, waiting while it is full. `write.done` hears how it went.
+    /// Queues `write`, waiting while the queue is full. `write.done` receives the result.
     ///
     /// # Errors
-    /// [`EngineError::Stopped`] after a failure, [`EngineError::Closed`] after [`Self::close`].
-    /// `write.done` has been called with the same error.
+    /// [`EngineError::Stopped`] after a failure, [`EngineError::Closed`] after [`Self::close`]. `write.done` has been
+    /// called with the same error.
     pub async fn append(&self, write: LogWrite) -> Result<(), EngineError> {
         self.handle.shared.append(write).await
     }
@@ -173,22 +171,23 @@ impl LogWriter {
     /// As [`Self::barrier`].
     pub async fn write_durable(&self, batch: WriteBatch) -> Result<(), EngineError> {
         let (sender, receiver) = oneshot::channel();
-        // Nobody listens any more if the caller gave up, which is the caller's right.
+        // The receiver is gone if the caller was cancelled, which is fine.
         let done = Box::new(move |result| drop(sender.send(result)));
         self.append(LogWrite { batch, sync: true, done }).await?;
         receiver.await.unwrap_or(Err(EngineError::Closed))
     }
 
-    /// Whether appends are taken.
+    /// Checks that the writer accepts appends.
     ///
     /// # Errors
-    /// As [`Self::append`]. After a failure the engine may show what is not durable.
+    /// As [`Self::append`]. After a failure, reads may return writes that are not durable.
     pub fn check_open(&self) -> Result<(), EngineError> {
         self.handle.shared.check_open()
     }
 
-    /// How long a sync takes lately: in half of the last ten seconds there was one that took as long or longer, be it
-    /// under way still. `None` if too few of them had any. `now` is by the clock of the writer's runtime.
+    /// The recent fsync latency: the duration that the slowest fsync of a second reached in five of the last ten
+    /// seconds, including an fsync in progress. `None` if fewer seconds had an fsync. `now` is from the writer's
+    /// runtime.
     pub fn sync_time(&self, now: Duration) -> Option<Duration> {
         self.handle.shared.syncs.lately(now)
     }
@@ -198,7 +197,7 @@ impl LogWriter {
         self.handle.shared.syncs.just_now(now)
     }
 
-    /// Refuses further appends and completes when all earlier ones are written and called back.
+    /// Rejects further appends, and completes when all earlier ones are written and their callbacks have run.
     pub async fn close(&self) {
         let shared = &self.handle.shared;
         shared.begin_close();
@@ -207,11 +206,11 @@ impl LogWriter {
 }
 
 impl Shared {
-    /// Completes with what `check` returns, asking again after each progress of the worker.
+    /// Waits until `check` returns a value, calling it again whenever the worker makes progress.
     async fn wait<T>(&self, mut check: impl FnMut() -> Option<T>) -> T {
         loop {
             let mut progress = pin!(self.progress.notified());
-            // Enlisted before the check: progress in between is not missed.
+            // Register before the check, so that no notification is missed.
             progress.as_mut().enable();
             if let Some(value) = check() {
                 return value;
@@ -245,7 +244,7 @@ impl Shared {
         }
     }
 
-    /// Moves `write` into the queue, or leaves it if there is no room (`None`) or no worker.
+    /// Moves `write` into the queue. Leaves it in place if the queue is full (`None`) or closed (an error).
     fn try_append(&self, write: &mut Option<LogWrite>) -> Option<Result<(), EngineError>> {
         if let Err(error) = self.check_open() {
             return Some(Err(error));
@@ -262,8 +261,8 @@ impl Shared {
             return None;
         }
         self.appended.notify_one();
-        // Pairs with the fence in `Ending`: either its last look at the queue finds this append, or
-        // we see that it has ended.
+        // Pairs with the fence in `Lifecycle::drop`: either its final drain finds this append, or this thread sees
+        // `ended`.
         fence(Ordering::SeqCst);
         if self.ended.load(Ordering::SeqCst) {
             self.refuse_queued();
@@ -292,14 +291,14 @@ impl Shared {
     }
 }
 
-/// Marks the end, when both halves are gone.
+/// Marks the writer as ended when both the worker and the callback task have exited.
 struct Ending {
     shared: Arc<Shared>,
     on_fatal: Arc<dyn Fn(EngineError) + Send + Sync>,
 }
 
 impl Ending {
-    /// Nothing more is written. Before anybody else hears of it.
+    /// Stops all further writes and reports the failure. Call it before any callback sees the error.
     fn fail(&self, error: &EngineError) {
         self.shared.failure.get_or_init(|| error.clone());
         (self.on_fatal)(error.clone());
@@ -316,8 +315,8 @@ impl Drop for Ending {
     }
 }
 
-/// Held by the worker and by the task that calls back: neither is of use without the other. One may end because
-/// the writer was closed, its runtime is gone, or a callback panicked.
+/// Held by the worker and by the callback task, and closes the writer when either exits: after a close, when its
+/// runtime is dropped, or when a callback panics.
 struct Half(Arc<Ending>);
 
 impl Drop for Half {
@@ -326,7 +325,7 @@ impl Drop for Half {
     }
 }
 
-/// While one of them is at work: what panics then leaves the store in an unknown state.
+/// Fails the writer on a panic during a write or a callback, because the store's state is then unknown.
 struct AtWork<'e>(&'e Ending);
 
 impl Drop for AtWork<'_> {
@@ -337,7 +336,7 @@ impl Drop for AtWork<'_> {
     }
 }
 
-/// A batch that is written, or has failed, and who must hear of it.
+/// The result of a batch, and the callbacks that wait for it.
 struct Batch {
     outcome: Result<(), EngineError>,
     callbacks: Vec<LogCallback>,
@@ -351,16 +350,16 @@ impl Batch {
     }
 }
 
-/// Calls back for one batch after the other, until the worker has ended. The queue goes before the half, so
-/// that the worker puts nothing more into it once it has heard of the end.
+/// Runs the callbacks of each batch until the worker exits. `batches` is dropped before `guard`, so the worker cannot
+/// send another batch after it has seen the close.
 async fn call_back(half: Half, mut batches: mpsc::Receiver<Batch>) {
     while let Some(batch) = batches.recv().await {
         batch.call_back(&half.0);
     }
 }
 
-/// Passes appends on to the worker, once all tasks that are about to append have done so. After the close the worker
-/// needs no waking: it ends when the queue is empty.
+/// Wakes the worker after an append, yielding first so that other runnable tasks can append too. After a close the
+/// worker needs no wake-up: it exits when the queue is empty.
 async fn wake_worker(shared: Arc<Shared>) {
     while !shared.closing.load(Ordering::SeqCst) {
         shared.appended.notified().await;
@@ -370,7 +369,7 @@ async fn wake_worker(shared: Arc<Shared>) {
 }
 
 struct Worker {
-    // Before its half, so that the writer has let go of the engine once it has ended.
+    // Declared before `guard`, so that the engine is released by the time the writer counts as ended.
     engine: Arc<dyn Engine>,
     runtime: Arc<dyn Runtime>,
     metrics: LogWriterMetrics,
@@ -390,7 +389,7 @@ impl Worker {
                 shared.work.notified().await;
                 continue;
             }
-            // Before anything is taken out: what the queue holds is answered even if this never wakes.
+            // Sleep before popping, so that queued appends still get their callbacks if the worker is dropped here.
             if strikes(Quirk::SlowLog) {
                 self.runtime.sleep(SLOW_LOG).await;
             }
@@ -403,7 +402,7 @@ impl Worker {
         }
     }
 
-    /// Writes `first` and what waits behind it, and syncs.
+    /// Writes `first` and the appends queued after it as one batch, and syncs if any of them requested it.
     fn commit(&self, first: LogWrite) -> Batch {
         let _at_work = AtWork(&self.half.0);
         let shared = &self.half.0.shared;
@@ -411,11 +410,11 @@ impl Worker {
         self.metrics.queue_depth.set(others as i64 + 1);
         let LogWrite { mut batch, mut sync, done } = first;
         let mut bytes = batch.size_bytes();
-        // Lists that grow step by step are moved each time.
+        // Reserve up front to avoid repeated reallocation.
         batch.mutations.reserve(others);
         let mut callbacks = Vec::with_capacity(others + 1);
         callbacks.push(done);
-        // The count is bounded too: appends without bytes could come as fast as they are taken.
+        // Limit the count too: empty appends could arrive as fast as they are popped.
         while bytes < shared.options.batch_bytes_max
             && callbacks.len() <= shared.queue.capacity()
             && !strikes(Quirk::SmallLogBatch)
@@ -434,7 +433,7 @@ impl Worker {
                 self.metrics.bytes.inc_by(bytes as u64);
             }
             Err(error) => {
-                tracing::error!(%error, "the log cannot be written");
+                tracing::error!(%error, "cannot write the Raft log");
                 self.half.0.fail(error);
             }
         }
@@ -442,15 +441,12 @@ impl Worker {
     }
 
     fn write(&self, batch: &WriteBatch, sync: bool) -> Result<(), EngineError> {
-        // With the bug, what was called back is synced with the next batch.
-        if has(Bug::AckBeforeFsync) {
-            self.engine.sync()?;
-        }
+        mutants::sync_previous_batch(&*self.engine)?;
         if !batch.is_empty() {
             self.engine.write(batch)?;
             self.metrics.batches.inc();
         }
-        if sync && !has(Bug::AckBeforeFsync) {
+        if sync && !mutant!(AckBeforeFsync) {
             let (start, syncs) = (self.runtime.now(), &self.half.0.shared.syncs);
             syncs.begin(start);
             self.engine.sync()?;

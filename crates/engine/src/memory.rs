@@ -1,4 +1,7 @@
-//! [`Engine`] in memory, with a model of crashes.
+//! An in-memory [`Engine`] that can simulate crashes.
+//!
+//! - `mod.rs`: the engine, its snapshots and cursors.
+//! - `state`: the multi-version data and its durable copy.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -11,7 +14,7 @@ use crate::api::check_keys;
 use crate::memory_state::{State, bounds};
 use crate::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot};
 
-/// Answers like [`crate::RocksEngine`], keeps everything in memory, and can crash.
+/// An in-memory engine that behaves like [`crate::RocksEngine`] and can simulate a crash.
 #[derive(Default)]
 pub struct MemoryEngine {
     state: Arc<RwLock<State>>,
@@ -23,14 +26,12 @@ impl MemoryEngine {
         Arc::default()
     }
 
-    /// The store as the next process finds it after a crash now: exactly what was synced.
-    /// `self` stays as it is.
+    /// Returns the store as it would be recovered after a crash: exactly the synced writes. `self` is unchanged.
     pub fn crash(&self) -> Arc<MemoryEngine> {
         self.crash_keeping(0)
     }
 
-    /// As [`Self::crash`], but the disk had already taken the first `unsynced` batches written
-    /// since the last sync. All are taken if there are fewer.
+    /// Like [`Self::crash`], but also keeps up to `unsynced` of the batches written since the last sync, oldest first.
     pub fn crash_keeping(&self, unsynced: usize) -> Arc<MemoryEngine> {
         let state = State::after_crash(&self.state.read(), unsynced);
         Arc::new(MemoryEngine { state: Arc::new(RwLock::new(state)) })
@@ -120,7 +121,7 @@ impl MemoryCursor<'_> {
     }
 
     fn row(&self) -> &(Bytes, Bytes) {
-        self.row.as_ref().expect("asked only after a move that landed on a key")
+        self.row.as_ref().expect("the cursor is on a key")
     }
 }
 

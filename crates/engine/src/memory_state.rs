@@ -6,11 +6,10 @@ use std::ops::Bound;
 use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch};
 
-/// Batches that may wait for a sync; beyond, the oldest become durable by themselves, as a kernel
-/// writes old dirty pages back.
+/// Maximum unsynced batches. Beyond that the oldest become durable, like dirty pages that the kernel writes back.
 const UNSYNCED_BATCHES_MAX: usize = 64 * 1024;
 
-/// One value of every family.
+/// One `T` per column family.
 type Families<T> = [T; Cf::ALL.len()];
 
 /// A value, or its absence, from `sequence` on.
@@ -38,8 +37,7 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// A state whose data is what `other` would hold after a crash that spares the first `unsynced`
-    /// batches that were not synced.
+    /// The state that `other` would recover after a crash that keeps its first `unsynced` unsynced batches.
     pub(crate) fn after_crash(other: &State, unsynced: usize) -> State {
         let mut durable = other.durable.clone();
         for batch in other.unsynced.iter().take(unsynced) {
@@ -77,7 +75,7 @@ impl State {
         let sequence = self.sequence;
         let versions = self.families[cf as usize].entry(key.clone()).or_default();
         match versions.last_mut() {
-            // Nobody can see between two mutations of one batch.
+            // Intermediate states within a batch are never visible.
             Some(last) if last.sequence == sequence => last.value = value,
             _ => versions.push(Version { sequence, value }),
         }
@@ -113,7 +111,7 @@ impl State {
         }
     }
 
-    /// Drops what no snapshot sees.
+    /// Drops the versions that no snapshot can see.
     fn collect(&mut self) {
         let horizon = self.snapshots.keys().next().copied().unwrap_or(self.sequence);
         while self.garbage.front().is_some_and(|(sequence, ..)| *sequence <= horizon) {

@@ -1,15 +1,15 @@
-//! What the log writer counts. Together with operations served these are the cost model of a node:
-//! appends per fsync and fsyncs per transaction.
+//! Log writer metrics. With the request counts they give a node's cost model: appends per fsync and fsyncs per
+//! transaction.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-/// Shared handles to the log writer's metrics; clones count into the same numbers.
+/// The log writer's metrics. Clones share the same values.
 #[derive(Clone, Debug)]
 pub struct LogWriterMetrics {
-    /// Appends taken, barriers included (`cribwork_log_appends_total`).
+    /// Appends completed, including barriers (`cribwork_log_appends_total`).
     pub appends: Counter,
     /// Engine writes, each of one or more appends (`cribwork_log_batches_total`).
     pub batches: Counter,
@@ -19,29 +19,29 @@ pub struct LogWriterMetrics {
     pub bytes: Counter,
     /// Seconds that each sync took (`cribwork_log_fsync_seconds`).
     pub fsync_seconds: Histogram,
-    /// Appends that waited when the writer last looked (`cribwork_log_queue_depth`).
+    /// Queue length at the start of the last batch (`cribwork_log_queue_depth`).
     pub queue_depth: Gauge,
 }
 
 impl LogWriterMetrics {
-    /// Makes the metrics and adds them to `registry`.
+    /// Creates the metrics and adds them to `registry`.
     pub fn register(registry: &mut Registry) -> Self {
         let metrics = LogWriterMetrics {
             appends: Counter::default(),
             batches: Counter::default(),
             fsyncs: Counter::default(),
             bytes: Counter::default(),
-            // 50 us (a disk with a write cache that survives power cuts) to 1.6 s (a dying one).
+            // From 50 us (a disk with a non-volatile write cache) to 1.6 s (a failing disk).
             fsync_seconds: Histogram::new(exponential_buckets(50e-6, 2.0, 16)),
             queue_depth: Gauge::default(),
         };
         let all = metrics.clone();
-        registry.register("cribwork_log_appends", "Appends of all Raft groups", all.appends);
-        registry.register("cribwork_log_batches", "Engine writes of the log writer", all.batches);
-        registry.register("cribwork_log_fsyncs", "Syncs of the write-ahead log", all.fsyncs);
+        registry.register("cribwork_log_appends", "Log appends by all Raft groups", all.appends);
+        registry.register("cribwork_log_batches", "Batches written by the log writer", all.batches);
+        registry.register("cribwork_log_fsyncs", "Fsyncs of the write-ahead log", all.fsyncs);
         registry.register("cribwork_log_bytes", "Bytes of keys and values appended", all.bytes);
-        registry.register("cribwork_log_fsync_seconds", "Time of one sync", all.fsync_seconds);
-        registry.register("cribwork_log_queue_depth", "Appends waiting", all.queue_depth);
+        registry.register("cribwork_log_fsync_seconds", "Duration of an fsync", all.fsync_seconds);
+        registry.register("cribwork_log_queue_depth", "Queued log appends", all.queue_depth);
         metrics
     }
 }

@@ -1,25 +1,25 @@
-//! The sizes that somebody who runs a node may want to change.
+//! The engine's tunable sizes.
 
 /// How much memory and disk the engine may take. The defaults suit a node with 2 cores and 4 GiB.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EngineOptions {
-    /// Block cache shared by all families, bytes. Index and filter blocks live in it.
+    /// Size of the block cache shared by all column families, in bytes. Includes index and filter blocks.
     pub block_cache_bytes: usize,
-    /// Memtable of the `raft` family, bytes. Larger than the others: most log entries are purged
-    /// before they would be flushed, and what is never flushed costs no compaction.
+    /// Memtable size of the `raft` column family, in bytes. Larger than the others, so that most log entries are purged
+    /// before a flush and never need compaction.
     pub raft_memtable_bytes: usize,
-    /// Memtable of every other family, bytes; twice that where raw and long values lie. Small: the search in
-    /// a memtable's skip list is the largest CPU cost of a write, and grows with the memtable.
+    /// Memtable size of the other column families, in bytes; doubled for raw and long transactional values. Kept small,
+    /// because the skip list search is the largest CPU cost of a write and grows with the memtable.
     pub data_memtable_bytes: usize,
-    /// Bytes of all memtables together; over it RocksDB flushes the largest.
+    /// Limit on all memtables together, in bytes. Above it, RocksDB flushes the largest.
     pub memtables_bytes_max: usize,
-    /// Bytes of write-ahead log; over it RocksDB flushes the families that hold on to the oldest.
+    /// Limit on the write-ahead log, in bytes. Above it, RocksDB flushes the column families that pin the oldest file.
     pub wal_bytes_max: u64,
     /// Threads that flush and compact.
     pub background_jobs: i32,
-    /// Bytes that they may write a second. RocksDB finds out how much of that they need, and spreads it over
-    /// time: what they wrote in one burst would hold up the fsyncs of the log. After a quiet minute it begins with a
-    /// twentieth, and takes as long to find more: that must be enough for a load that begins then, or writes stall.
+    /// Upper limit of the auto-tuned rate limiter for flushes and compactions, in bytes per second. Unthrottled bursts
+    /// would delay the log's fsyncs. After an idle minute the limiter starts at a twentieth of this and needs another
+    /// minute to ramp up, so a twentieth must be enough for a sudden load or writes stall.
     pub background_bytes_per_s_max: u64,
     /// Table files kept open.
     pub open_files_max: i32,

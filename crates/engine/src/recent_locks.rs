@@ -1,15 +1,15 @@
-//! The rows of family `lock` that were written last, in memory.
+//! A cache of the most recently written rows of the `lock` column family.
 //!
-//! Each command of a transaction asks for the lock on its key, and mostly one was put there or removed a moment ago.
-//! RocksDB finds that in a memtable after a dozen waits for memory; here it is one look.
+//! Every transactional command reads the lock on its key, and that row was usually written a moment ago. A memtable
+//! lookup costs about a dozen CPU cache misses; this cache costs one hash lookup.
 //!
 //! ```text
-//!  write:  forget the rows --> RocksDB writes --> count the write --> remember the rows, each with the count
-//!  read:   the count --> RocksDB's snapshot --> a row with a count no higher than that is what the snapshot holds,
-//!                                               of all others only RocksDB knows
+//!  write:  invalidate the rows --> write to RocksDB --> increment the count --> cache the rows with the count
+//!  read:   load the count --> take a RocksDB snapshot --> a cached row with a count no higher than that
+//!                                                         is what the snapshot holds; otherwise ask RocksDB
 //! ```
 //!
-//! Invariant: no row is remembered of writes that overlapped. Only RocksDB knows which of them came last.
+//! Invariant: rows of concurrent writes are not cached, because only RocksDB knows their order.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -17,55 +17,55 @@ use bytes::Bytes;
 use cribwork_types::{Cf, Mutation, WriteBatch};
 use parking_lot::Mutex;
 
-/// Rows that are remembered at most. Most take 200 bytes.
+/// Maximum cached rows. A typical row takes 200 bytes.
 const ROWS_MAX: usize = 16 * 1024;
-/// Longest row that is remembered, bytes of key and value.
+/// Maximum size of a cached row: bytes of key and value.
 const ROW_BYTES_MAX: usize = 512;
 
 /// A key and its lock, if it has one.
 type Row<'b> = (&'b [u8], Option<&'b [u8]>);
 
-/// What is remembered.
+/// The cache.
 pub(crate) struct RecentLocks {
-    /// Each key has one place, which it shares with others: the last one written is there.
+    /// Direct-mapped: each key hashes to one slot, which holds the last row written to it.
     places: Box<[Mutex<Place>]>,
-    /// Writes that are over.
+    /// Number of completed writes.
     writes: AtomicU64,
 }
 
 #[derive(Default)]
 struct Place {
-    /// Writes under way that touch it.
+    /// In-flight writes that touch this slot.
     writers: usize,
-    /// Two of them were under way at once.
+    /// Two of those writes overlapped.
     contested: bool,
-    /// The count of writes with the one that the row is of; none if there is no row.
+    /// The write count at which the row was written; `None` if the slot is empty.
     written: Option<u64>,
     key: Vec<u8>,
     lock: Option<Bytes>,
 }
 
 impl RecentLocks {
-    /// Remembers nothing yet.
+    /// An empty cache.
     pub(crate) fn new() -> Self {
         let places = (0..ROWS_MAX).map(|_| Mutex::default()).collect();
         Self { places, writes: AtomicU64::new(0) }
     }
 
-    /// How many writes are over: whatever RocksDB is asked for after this call has them in it.
+    /// Number of completed writes. A RocksDB snapshot taken after this call includes all of them.
     pub(crate) fn writes(&self) -> u64 {
         self.writes.load(Ordering::Acquire)
     }
 
-    /// The lock on `key` (as stored), or `Some(None)` if it has none, in a snapshot that was taken after
-    /// [`Self::writes`] gave `writes`. `None` if only RocksDB knows.
+    /// The lock on the stored `key` in a snapshot taken after [`Self::writes`] returned `writes`. `Some(None)` means
+    /// that there is no lock, `None` a cache miss.
     pub(crate) fn get(&self, key: &[u8], writes: u64) -> Option<Option<Bytes>> {
         let place = self.place(key).lock();
         let known = place.written.is_some_and(|written| written <= writes) && place.key == key;
         known.then(|| place.lock.clone())
     }
 
-    /// Calls `write`, which writes `batch` to RocksDB, and remembers the locks in it if that succeeds.
+    /// Calls `write`, which writes `batch` to RocksDB, and caches the batch's locks if it succeeds.
     pub(crate) fn follow<E>(
         &self,
         batch: &WriteBatch,
@@ -82,14 +82,14 @@ impl RecentLocks {
         &self.places[crc32c::crc32c(key) as usize % ROWS_MAX]
     }
 
-    /// Calls `visit` with each place that `batch` touches, and the row if it is one to remember.
+    /// Calls `visit` with each slot that `batch` touches, and with the row if it is cacheable.
     fn visit(&self, batch: &WriteBatch, mut visit: impl FnMut(&mut Place, Option<Row<'_>>)) {
         for mutation in &batch.mutations {
             let (key, lock) = match mutation {
                 Mutation::Put { cf: Cf::Lock, key, value } => (key, Some(&value[..])),
                 Mutation::Delete { cf: Cf::Lock, key } => (key, None),
                 Mutation::DeleteRange { cf: Cf::Lock, .. } => {
-                    // Rare: a range or a large part of it goes.
+                    // Rare: all or much of a range is deleted.
                     self.places.iter().for_each(|place| visit(&mut place.lock(), None));
                     continue;
                 }
@@ -113,7 +113,7 @@ impl Place {
             self.written = Some(count);
             self.key.clear();
             self.key.extend_from_slice(key);
-            // A copy: what is written is part of something larger, which would stay in memory with it.
+            // Copy the value: a slice would pin the larger buffer that it came from.
             self.lock = lock.map(Bytes::copy_from_slice);
         }
         self.writers -= 1;
@@ -141,7 +141,7 @@ mod tests {
         locks.follow(batch, || Ok::<_, ()>(())).unwrap();
     }
 
-    /// What is known of the newest state.
+    /// Looks `key` up in the newest state.
     fn newest(locks: &RecentLocks, key: &str) -> Option<Option<Bytes>> {
         locks.get(key.as_bytes(), locks.writes())
     }
@@ -157,7 +157,7 @@ mod tests {
         assert_eq!(newest(&locks, "k"), Some(None));
         assert_eq!(locks.get(b"k", first), None, "it was there then");
         written(&locks, &batch(|batch| batch.put(Cf::Raw, "k", "raw")));
-        assert_eq!(newest(&locks, "k"), Some(None), "other families are others");
+        assert_eq!(newest(&locks, "k"), Some(None), "other column families are ignored");
     }
 
     #[test]

@@ -1,12 +1,11 @@
-//! The room of files that RocksDB has deleted goes back to the file system piece by piece.
+//! Frees the blocks of files that RocksDB has deleted, gradually.
 //!
-//! A disk that is told of freed blocks (`discard`) does nothing else meanwhile: each file of 32 MiB held up the log's fsync
-//! for some 25 ms. Blocks stay with a file for as long as somebody has it open. So the newest files are held open here,
-//! and shortened step by step once they have no name any more. RocksDB's `SstFileManager` does the like, but its C
-//! interface allows no pieces below 64 MiB.
+//! A disk mounted with `discard` stalls while it trims: deleting a 32 MiB file delays the log's fsync by about 25 ms. A
+//! file keeps its blocks while it is open, so this module holds the newest files open and truncates them in steps once
+//! they are unlinked. RocksDB's `SstFileManager` does the same, but its C API allows no step below 64 MiB.
 //!
-//! Invariant: a file is shortened only when it has no name anywhere, and no power cut can bring one back. Whatever fails,
-//! it is merely closed, and goes at once.
+//! Invariant: a file is truncated only when it has no links and the unlink is durable. On any error the file is just
+//! closed, which frees it at once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
@@ -16,33 +15,33 @@ use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
-/// Bytes that are freed at once, and the pause behind them: 200 MiB/s at most.
+/// Bytes freed per step, and the pause after each step: at most 200 MiB/s.
 const PIECE_BYTES: u64 = 2 << 20;
 const PIECE_PAUSE: Duration = Duration::from_millis(10);
-/// Time between two looks at the directory, while there is nothing to free.
+/// Interval between directory scans while there is nothing to free.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
-/// Pieces between two looks otherwise.
+/// Truncation steps between directory scans otherwise.
 const PIECES_A_LOOK: usize = 50;
-/// Files that are held open. The newest are the next to go.
+/// Maximum files held open. The newest are held, because they are deleted soonest.
 const HELD_MAX: usize = 256;
-/// Bytes that may wait to be freed; what is more goes at once.
+/// Maximum bytes waiting to be freed. Any excess is freed at once.
 const WAITING_BYTES_MAX: u64 = 1 << 30;
-/// With less room than this on the file system, nothing is held.
+/// Below this much free space, no files are held.
 const AVAILABLE_BYTES_MIN: u64 = 4 << 30;
 
-/// Keeps the work going until it is dropped.
+/// Runs the reclaim thread until dropped.
 pub(crate) struct Reclaimer {
     _alive: SyncSender<()>,
 }
 
 impl Reclaimer {
-    /// Looks after the database in `dir`, on a thread beside RocksDB's own.
+    /// Starts a thread that reclaims the files of the database in `dir`.
     pub(crate) fn start(dir: PathBuf) -> Self {
         let (alive, ended) = mpsc::sync_channel(0);
         let goes_on = move |pause| ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);
         let thread = std::thread::Builder::new().name("reclaim".to_owned());
         if let Err(error) = thread.spawn(move || Files::new(dir).run(goes_on)) {
-            tracing::warn!(%error, "deleted files are freed at once");
+            tracing::warn!(%error, "cannot start the reclaim thread: deleted files are freed at once");
         }
         Self { _alive: alive }
     }
@@ -50,9 +49,9 @@ impl Reclaimer {
 
 struct Files {
     dir: PathBuf,
-    /// By their number, which RocksDB gives to no other table or log.
+    /// By file number, which is unique among RocksDB's tables and logs.
     held: BTreeMap<u64, File>,
-    /// Those without a name, and how many bytes are left of each.
+    /// Unlinked files, with their remaining sizes.
     waiting: VecDeque<(File, u64)>,
 }
 
@@ -61,7 +60,7 @@ impl Files {
         Self { dir, held: BTreeMap::new(), waiting: VecDeque::new() }
     }
 
-    /// `goes_on` pauses, and says whether the store is still open.
+    /// `wait` sleeps, and returns whether the store is still open.
     fn run(mut self, goes_on: impl Fn(Duration) -> bool) {
         while goes_on(if self.waiting.is_empty() { LOOK_PAUSE } else { Duration::ZERO }) {
             if !self.has_room() || self.look().is_err() {
@@ -95,7 +94,7 @@ impl Files {
         Ok(files)
     }
 
-    /// Finds out which files have gone, and which are new.
+    /// Queues the held files that were unlinked, and opens new ones.
     fn look(&mut self) -> io::Result<()> {
         let named = self.list()?;
         let mut nameless = Vec::new();
@@ -113,7 +112,7 @@ impl Files {
             self.waiting.pop_back();
         }
         for (number, path) in named.into_iter().rev().take(HELD_MAX) {
-            // Not on a file system that counts no names.
+            // Skip file systems that do not report link counts.
             if !self.held.contains_key(&number)
                 && let Ok(file) = File::options().write(true).open(path)
                 && file.metadata()?.nlink() > 0
@@ -127,7 +126,7 @@ impl Files {
         Ok(())
     }
 
-    /// False if there was nothing to free.
+    /// Truncates the oldest waiting file by one step. False if there is none.
     fn free_piece(&mut self) -> bool {
         let Some((file, bytes)) = self.waiting.front_mut() else { return false };
         *bytes = bytes.saturating_sub(PIECE_BYTES);

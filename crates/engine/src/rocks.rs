@@ -1,4 +1,14 @@
-//! [`Engine`] over RocksDB.
+//! The RocksDB [`Engine`].
+//!
+//! - `options`: RocksDB's configuration.
+//! - `log_check`: a check of the log files before they are opened.
+//! - `deletions`: the spans in which compaction may reclaim space.
+//! - `reclaim`: gradual freeing of deleted files.
+//! - `recent_locks`: a cache of the `lock` column family.
+//! - `database`: the open database.
+//! - `cursor`: snapshots and cursors.
+//! - `stopped`: read-only access to the store of a stopped node.
+//! - `mod.rs`: the engine.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,19 +32,18 @@ use crate::{
     rocks_options,
 };
 
-/// Bytes that RocksDB adds to each record of a batch: tag, family, two lengths.
+/// Bytes that RocksDB adds to each record of a batch: tag, column family and two lengths.
 const RECORD_OVERHEAD_BYTES: usize = 12;
-/// Sorts behind every key that can be stored: stands for "to the end of the family" where RocksDB
-/// wants a key.
+/// Sorts after every storable key. Stands for the end of a column family where RocksDB requires a key.
 const BEHIND_ALL_KEYS: &[u8] = &[0xFF; KEY_STORED_BYTES_MAX + 1];
 /// Less garbage than this is not worth a compaction, which rewrites whole files.
 const GARBAGE_BYTES_MIN: u64 = 1 << 20;
-/// Nor is less than one part in this many of what a span takes.
+/// Garbage below 1/N of a span's size is not worth a compaction either.
 const GARBAGE_PART: u64 = 4;
 
-/// The open database and its directory. Shared with snapshots, so the last of them closes it.
+/// The open database and its directory. Shared by the engine and its snapshots; the last owner closes it.
 pub(crate) struct Database {
-    // Before the directory, so that it is closed before the lock is released.
+    // Declared before `dir`, so that the database closes before the lock is released.
     pub(crate) db: DB,
     pub(crate) dir: DataDir,
     pub(crate) recent_locks: RecentLocks,
@@ -46,19 +55,19 @@ impl Database {
     }
 
     pub(crate) fn family(&self, cf: Cf) -> &ColumnFamily {
-        self.db.cf_handle(cf.name()).expect("every family was named when the database was opened")
+        self.db.cf_handle(cf.name()).expect("every column family was opened with the database")
     }
 
-    /// Where its files are.
+    /// The RocksDB directory.
     pub(crate) fn directory(&self) -> PathBuf {
         self.dir.database()
     }
 }
 
-/// A store in a directory.
+/// A RocksDB store in a data directory.
 ///
-/// Dropping the engine and the last of its snapshots closes it; what was written but not flushed is
-/// replayed from the log at the next start.
+/// It closes when the engine and all its snapshots are dropped. Unflushed writes are replayed from the write-ahead log
+/// at the next start.
 pub struct RocksEngine {
     database: Arc<Database>,
     /// For batches without range deletions, and for the others.
@@ -70,12 +79,12 @@ pub struct RocksEngine {
 }
 
 impl RocksEngine {
-    /// Opens the store in `dir`, making one if the directory is empty or missing.
+    /// Opens the store in `dir`, creating one if the directory is empty or missing.
     ///
     /// # Errors
-    /// - [`EngineError::Locked`], [`EngineError::ForeignDirectory`], [`EngineError::UnknownFormat`]
-    ///   for a directory that is not to be touched;
-    /// - [`EngineError::Corruption`] if files are missing or damaged, the log's torn tail excepted;
+    /// - [`EngineError::Locked`], [`EngineError::ForeignDirectory`], [`EngineError::UnknownFormat`] for a directory
+    ///   that must not be modified;
+    /// - [`EngineError::Corruption`] if files are missing or corrupt, except for a torn log tail;
     /// - [`EngineError::Io`], [`EngineError::DiskFull`] from the operating system.
     pub fn open(dir: &Path, options: EngineOptions) -> Result<Arc<RocksEngine>, EngineError> {
         let mut dir = DataDir::open(dir)?;
@@ -91,10 +100,9 @@ impl RocksEngine {
             dir.finish_creation()?;
         }
         let mut hinted = WriteOptions::default();
-        // In a concurrent write, neighbouring keys of one batch find their place in the memtable from one
-        // another. Not in a batch that deletes ranges: RocksDB keeps one hint for a family's keys and range
-        // deletions, which lie in two lists, and links a range deletion into the list of the keys. There it
-        // deletes nothing.
+        // Insert hints speed up adjacent keys of a batch in a concurrent write. They are unsafe for batches with range
+        // deletions: RocksDB shares one hint between a column family's point and range-deletion skip lists, and links
+        // the range deletion into the point list, where it deletes nothing.
         hinted.set_memtable_insert_hint_per_batch(true);
         let write_options = [hinted, WriteOptions::default()];
         let files =
@@ -114,7 +122,7 @@ impl RocksEngine {
 
     fn fail(&self, what: &'static str, error: rocksdb::Error) -> EngineError {
         let error = EngineError::from_rocks(what, error);
-        // A second failure at the same moment changes nothing: the first is kept.
+        // If two operations fail concurrently, the first error is kept.
         self.failure.get_or_init(|| error.clone());
         error
     }
@@ -130,7 +138,7 @@ impl RocksEngine {
                 Mutation::Delete { cf, key } => out.delete_cf(&self.database.family(*cf), key),
                 Mutation::DeleteRange { cf, range } => {
                     let end = bound(&range.end).unwrap_or(BEHIND_ALL_KEYS);
-                    // RocksDB takes inverted bounds for an error.
+                    // RocksDB rejects inverted bounds.
                     if &range.start[..] < end {
                         out.delete_range_cf(&self.database.family(*cf), &range.start[..], end);
                     }
@@ -184,9 +192,8 @@ impl Engine for RocksEngine {
         Ok(())
     }
 
-    /// `FlushWAL(sync)`: hands what writes have gathered to the kernel, which holds them up for no longer than that
-    /// takes, and then `fdatasync`s every log file that is not yet synced, oldest first, beside writes and not in
-    /// their queue.
+    /// `FlushWAL(sync)`: writes the buffered log to the kernel, blocking writers only for that, then `fdatasync`s every
+    /// unsynced log file, oldest first. The syncs run outside the write queue, concurrently with writes.
     fn sync(&self) -> Result<(), EngineError> {
         self.check_failure()?;
         self.database.db.flush_wal(true).map_err(|error| self.fail("sync", error))
@@ -233,7 +240,7 @@ impl Engine for RocksEngine {
             return Ok(());
         }
         let mut options = CompactOptions::default();
-        // Others that RocksDB has to do go on beside it.
+        // Let automatic compactions run concurrently.
         options.set_exclusive_manual_compaction(false);
         let (family, end) = (self.database.family(cf), bound(&range.end));
         self.database.db.compact_range_cf_opt(&family, Some(&range.start[..]), end, &options);
@@ -244,7 +251,7 @@ impl Engine for RocksEngine {
         self.deletions.take(cf)
     }
 
-    /// Compares uncompressed live rows with compressed files, so compression never passes for garbage.
+    /// Compares uncompressed live rows with compressed files, so compression is never mistaken for garbage.
     fn is_worth_compacting(&self, cf: Cf, range: &KeyRange) -> Result<bool, EngineError> {
         let stored = self.approximate_size_bytes(cf, range);
         let Some(live_max) = stored.checked_sub(GARBAGE_BYTES_MIN.max(stored / GARBAGE_PART))
@@ -292,7 +299,7 @@ mod tests {
         batch.delete(Cf::Lock, "free");
         engine.write(&batch).unwrap();
         let snapshot = engine.snapshot();
-        // Of this thread.
+        // The counters are thread-local.
         let mut counts = PerfContext::default();
         counts.reset();
         assert_eq!(snapshot.get(Cf::Lock, b"locked").unwrap().unwrap(), "lock");
@@ -328,7 +335,7 @@ mod tests {
         let (mut puts, mut deletes) = (WriteBatch::new(), WriteBatch::new());
         let mut state = 1_u64;
         for number in 0..2000 {
-            // Bytes that no compression makes shorter.
+            // Incompressible bytes.
             let value = (0..500).map(|_| {
                 state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 (state >> 33) as u8

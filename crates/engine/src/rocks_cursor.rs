@@ -1,4 +1,4 @@
-//! Snapshots of RocksDB that own what they read from, and cursors over them.
+//! RocksDB snapshots that keep their database open, and cursors over them.
 
 use std::sync::Arc;
 
@@ -9,21 +9,21 @@ use rocksdb::{DB, DBRawIterator, ReadOptions, Snapshot};
 use crate::rocks::Database;
 use crate::{Cursor, EngineError, EngineSnapshot};
 
-/// The end of a range as RocksDB wants it: `None` if there is none.
+/// Converts a range's end to RocksDB's form: `None` if unbounded.
 pub(crate) fn bound(end: &Bytes) -> Option<&[u8]> {
     (!end.is_empty()).then_some(&end[..])
 }
 
-/// A snapshot and the database that it is of.
+/// A snapshot and its database.
 ///
-/// Invariant: `snapshot` borrows from `database` under a lifetime that the compiler does not check.
-/// Fields are dropped in their order, so the snapshot goes before the database that it is released to;
-/// `snapshot` must stay private, because its lifetime is a lie outside this type.
+/// Invariant: `snapshot` borrows from `database` with a lifetime that the compiler does not check. Fields drop in
+/// declaration order, so the snapshot is released before the database. `snapshot` must stay private, because its
+/// `'static` lifetime is not valid outside this type.
 pub(crate) struct RocksSnapshot {
     /// Options for point reads; they hold `snapshot`'s address.
     read_options: ReadOptions,
     snapshot: Snapshot<'static>,
-    /// What was written before it, by the count of [`Database::recent_locks`].
+    /// The write count of [`Database::recent_locks`] before the snapshot was taken.
     writes: u64,
     database: Arc<Database>,
 }
@@ -36,7 +36,7 @@ impl RocksSnapshot {
         // outlives `snapshot` (see the invariant above); nothing ever borrows it mutably.
         #[expect(unsafe_code, reason = "the binding's snapshots can only borrow their database")]
         let db: &'static DB = unsafe { &*db };
-        // First: the snapshot has all of these writes in it, and maybe more.
+        // Read the count first, so that the snapshot includes at least these writes.
         let writes = database.recent_locks.writes();
         let snapshot = db.snapshot();
         let mut read_options = ReadOptions::default();
@@ -79,7 +79,7 @@ impl RocksCursor<'_> {
         if self.rows.valid() {
             return Ok(true);
         }
-        // The end of the bounds and an error look the same until asked.
+        // An invalid iterator means either the end of the bounds or an error.
         self.rows.status().map_err(|error| EngineError::from_rocks("read", error))?;
         Ok(false)
     }
@@ -117,10 +117,10 @@ impl Cursor for RocksCursor<'_> {
     }
 
     fn key(&self) -> &[u8] {
-        self.rows.key().expect("asked only after a move that landed on a key")
+        self.rows.key().expect("the cursor is on a key")
     }
 
     fn value(&self) -> &[u8] {
-        self.rows.value().expect("asked only after a move that landed on a key")
+        self.rows.value().expect("the cursor is on a key")
     }
 }

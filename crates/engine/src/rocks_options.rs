@@ -1,4 +1,4 @@
-//! How RocksDB is set up.
+//! RocksDB's configuration.
 
 use cribwork_types::Cf;
 use rocksdb::{
@@ -10,54 +10,51 @@ use crate::{EngineError, EngineOptions};
 
 /// Options that the Rust binding has no function for; see [`database`].
 const TEXT_OPTIONS: &str = "track_and_verify_wals=true";
-/// More of them, for families whose keys begin with a range and a kind of row, 9 bytes together: a row finds its place in
-/// the memtable from the last one that begins like it, beside which it nearly always belongs. That takes some 250
-/// bytes for each such beginning. Where RocksDB writes the batches of several threads at once, it does without.
+/// For column families whose keys start with a 9-byte prefix of range id and row kind. A memtable insert starts from
+/// the last row with the same prefix, which is nearly always adjacent. This costs about 250 bytes per prefix. RocksDB
+/// ignores the hint when it writes the batches of several threads concurrently.
 const NEIGHBOURS: &str = "memtable_insert_with_hint_prefix_extractor=fixed:9";
-/// For families of user data. After each range deletion, the next read fragments all of them in the memtable again, at a cost
-/// that grows with the square of the overlapping ones. So the memtable is flushed at this many.
+/// For the other column families. After each range deletion, the next read fragments all range tombstones in the
+/// memtable again, at a cost quadratic in the overlapping ones. The memtable is therefore flushed at this many.
 const RANGE_DELETIONS: &str = "memtable_max_range_deletions=256";
-/// Bits a key in the bloom filters: 1 % false positives.
+/// Bloom filter bits per key: 1 % false positives.
 const BLOOM_BITS: f64 = 10.0;
-/// Part of a memtable that its own filter takes, if it has one: over 10 bits a row.
+/// Fraction of a memtable used for its bloom filter, if it has one: over 10 bits per row.
 const MEMTABLE_FILTER_PART: f64 = 1.0 / 64.0;
-/// Memtables of one family, the one in use included, before writes stall.
+/// Memtables per column family, including the active one, before writes stall.
 const MEMTABLES_MAX: i32 = 4;
 const BLOCK_BYTES: usize = 16 << 10;
-/// How often background writes are let go on, and a hundredth of how often their rate is adjusted, microseconds.
+/// The rate limiter's refill period, in microseconds. It retunes the rate every 100 periods.
 const BACKGROUND_TURN_US: i64 = 2_500;
-/// One request in so many of compactions goes before those of flushes, so that they are not held up for ever.
+/// One compaction request in this many goes ahead of flushes, so that compactions do not starve.
 const BACKGROUND_FAIRNESS: i32 = 10;
-/// Bytes in which flushes and compactions hand their files to the disk. An fsync of the log waits for what is on its way.
+/// Flushes and compactions sync their files in chunks of this size, because the log's fsync waits for in-flight writes.
 const BACKGROUND_PIECE_BYTES: u64 = 256 << 10;
-/// Flushed files that gather before they are compacted, in families of values. Each such compaction writes the next level
-/// anew, so twice as many as usual halve that.
+/// Level-0 files that trigger a compaction in the value column families. Each such compaction rewrites the next level,
+/// so twice the default halves that cost.
 const VALUE_FLUSHES: i32 = 8;
-/// The same in the others, of which most reads look into every flushed file: RocksDB's default.
+/// The same for the other column families, where most reads probe every level-0 file: RocksDB's default.
 const FLUSHES: i32 = 4;
 const INFO_LOG_FILES: usize = 4;
 const INFO_LOG_BYTES: usize = 8 << 20;
 
-/// Options of the whole database.
+/// Database-wide options.
 ///
-/// On recovery, three things have to hold: a record that the crash cut short at the end of the log
-/// is dropped silently (it was never synced); anything else that does not check out is refused, since
-/// it may have been acknowledged; and what survives is a prefix of what was written.
-/// - `TolerateCorruptedTailRecords` gives the first two. `PointInTime`, RocksDB's default, stops
-///   silently at damage in the middle of the log and so forgets synced writes; `AbsoluteConsistency`
-///   refuses a torn tail, and no node would start after a power cut. What it cannot tell from a
-///   torn tail is a damaged length field within the last 32 KiB of a log file.
-/// - It does tolerate a torn tail in *each* log file, though: when the log has just moved on to a new
-///   file, a power cut may tear the unsynced end of the old file and keep the start of the new one,
-///   which is a hole. `track_and_verify_wals` records in each file where its predecessor ended,
-///   so that such a hole is refused as corruption.
-/// - Recycled log files would carry old records behind the torn tail, so they are off; `log_check` refuses
-///   what claims to be one.
+/// Recovery must silently drop a torn record at the end of the log, which was never synced. It must reject any other
+/// invalid record, which may have been acknowledged. What survives must be a prefix of the writes.
+/// - `TolerateCorruptedTailRecords` gives the first two. RocksDB's default, `PointInTime`, stops silently at corruption
+///   in the middle of the log and so loses synced writes. `AbsoluteConsistency` rejects a torn tail, so no node would
+///   start after a power cut. The chosen mode cannot distinguish a torn tail from a corrupt length field in the last 32
+///   KiB of a log file.
+/// - That mode tolerates a torn tail in *each* log file. Just after a log switch, a power cut may tear the old file's
+///   unsynced end and keep the start of the new file, leaving a hole. `track_and_verify_wals` records in each file
+///   where its predecessor ended, so a hole is reported as corruption.
+/// - Log recycling is off, because it would leave old records after a torn tail. `log_check` rejects records that claim
+///   to be recycled.
 ///
-/// Writes gather in memory until the next sync hands them to the kernel in one piece, so that applying entries
-/// costs no system call, and never waits in the file system for an fsync that is under way. A process that dies
-/// loses what a power cut might lose, and nothing else: the end of what was not synced. RocksDB hands over the
-/// rest of a log file before it moves on to the next one.
+/// Writes are buffered in memory until the next sync (manual WAL flush), so applying entries needs no system call and
+/// never blocks in the file system behind a running fsync. A process crash therefore loses at most what a power cut
+/// could: a suffix of the unsynced writes. RocksDB flushes the buffer before it switches log files.
 pub(crate) fn database(options: &EngineOptions, is_new: bool) -> Result<Options, EngineError> {
     let mut db = Options::default()
         .get_options_from_string(TEXT_OPTIONS)
@@ -85,7 +82,7 @@ pub(crate) fn database(options: &EngineOptions, is_new: bool) -> Result<Options,
     Ok(db)
 }
 
-/// Every family with its options, and RocksDB's own `default`, which stays empty.
+/// The options of every column family, including RocksDB's own `default`, which stays empty.
 pub(crate) fn families(
     options: &EngineOptions,
 ) -> Result<Vec<ColumnFamilyDescriptor>, EngineError> {
@@ -113,7 +110,7 @@ fn family(cf: Cf, mut family: Options, options: &EngineOptions, cache: &Cache) -
     table.set_block_size(BLOCK_BYTES);
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    // The log is read in order and never for a key that may be absent, so a filter would only cost.
+    // The Raft log is read sequentially and never for absent keys, so a filter would not help.
     if cf != Cf::Raft {
         table.set_bloom_filter(BLOOM_BITS, false);
     }
@@ -129,12 +126,12 @@ fn family(cf: Cf, mut family: Options, options: &EngineOptions, cache: &Cache) -
     family.set_max_write_buffer_number(MEMTABLES_MAX);
     family.set_level_zero_file_num_compaction_trigger(flushes);
     family.set_max_bytes_for_level_base(2 * flushes as u64 * memtable_bytes as u64);
-    // Small where files are short-lived: a disk that is told of freed blocks does nothing else while one is deleted.
+    // Keep short-lived files small: a disk mounted with `discard` stalls while a file is deleted.
     family.set_target_file_size_base(options.data_memtable_bytes as u64 / 2);
     family.set_target_file_size_multiplier(2);
     if matches!(cf, Cf::Lock | Cf::Write) {
-        // Single keys that RocksDB is asked for here are mostly absent: locks that nobody wrote lately, and the place
-        // that a commit is about to take.
+        // Point lookups here are mostly for absent keys: locks that were not written recently, and the key of a commit
+        // record that is about to be written.
         family.set_memtable_whole_key_filtering(true);
         family.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_PART);
     }
@@ -149,11 +146,11 @@ mod tests {
     use super::*;
     use crate::{Engine, RocksEngine};
 
-    /// Sixteen ranges write a row each in turn. Says how many keys RocksDB looks at to place one of the later rows.
+    /// Writes rows for sixteen ranges in turn. Returns the key comparisons per insert, after a warm-up.
     fn keys_looked_at(cf: Cf, key: impl Fn(u64, u64) -> Vec<u8>) -> u64 {
         let dir = tempfile::tempdir().unwrap();
         let engine = RocksEngine::open(dir.path(), EngineOptions::small()).unwrap();
-        // Of this thread.
+        // The counters are thread-local.
         let mut counts = PerfContext::default();
         for turn in 0..200 {
             if turn == 100 {

@@ -1,8 +1,7 @@
-//! A store that no process runs, opened to be looked at.
+//! Read-only access to the store of a stopped node.
 //!
-//! Invariant: looking changes nothing, not one byte and not one file. What is only in the write-ahead
-//! log is replayed into memory; the checks are those of a node that starts, so that what a node would
-//! refuse is refused here too.
+//! Invariant: no file is created or modified. The write-ahead log is replayed into memory. The checks are those of a
+//! starting node, so a store that a node would reject is rejected here too.
 
 use std::fs;
 use std::path::Path;
@@ -19,15 +18,15 @@ use crate::{
     EngineError, EngineOptions, EngineSnapshot, IDENTITY_KEY, StoreIdentity, rocks_options,
 };
 
-/// A stopped store. While it is open, no node can start on its directory; others may look too.
+/// A store opened read-only. While it is open, no node can start on its directory, but other readers can open it.
 pub struct StoppedStore {
     database: Arc<Database>,
 }
 
-/// One file of a store with rows of one family.
+/// An SST file of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableFile {
-    /// The family.
+    /// Its column family.
     pub cf: Cf,
     /// Its name in the database's directory.
     pub name: String,
@@ -39,10 +38,10 @@ impl StoppedStore {
     /// Opens the store in `dir`.
     ///
     /// # Errors
-    /// - [`EngineError::Locked`] while a process runs it;
-    /// - [`EngineError::NoStore`], [`EngineError::ForeignDirectory`], [`EngineError::UnknownFormat`] for a
-    ///   directory that holds no store of this format;
-    /// - [`EngineError::Corruption`] if files are missing or damaged, the log's torn tail excepted.
+    /// - [`EngineError::Locked`] if a node is running on it;
+    /// - [`EngineError::NoStore`], [`EngineError::ForeignDirectory`], [`EngineError::UnknownFormat`] if the directory
+    ///   holds no store of this format;
+    /// - [`EngineError::Corruption`] if files are missing or corrupt, except for a torn log tail.
     pub fn open(dir: &Path) -> Result<StoppedStore, EngineError> {
         let dir = DataDir::open_existing(dir)?;
         check_logs(&dir.database())?;
@@ -54,12 +53,12 @@ impl StoppedStore {
         Ok(StoppedStore { database: Arc::new(Database::new(db, dir)) })
     }
 
-    /// Everything that is in it.
+    /// A snapshot of the store's contents.
     pub fn view(&self) -> Arc<dyn EngineSnapshot> {
         Arc::new(RocksSnapshot::new(Arc::clone(&self.database)))
     }
 
-    /// Which store it is, or `None` if it has not joined a cluster.
+    /// The store's identity, or `None` if it has not joined a cluster.
     ///
     /// # Errors
     /// [`EngineError`] if it cannot be read.
@@ -67,10 +66,10 @@ impl StoppedStore {
         self.view().get(Cf::State, IDENTITY_KEY)?.map(StoreIdentity::decode).transpose()
     }
 
-    /// Its table files. What is only in the log is in none of them.
+    /// The store's SST files. They do not include writes that are only in the write-ahead log.
     ///
     /// # Errors
-    /// [`EngineError`] if RocksDB does not say.
+    /// [`EngineError`] if RocksDB cannot list them.
     pub fn table_files(&self) -> Result<Vec<TableFile>, EngineError> {
         let files = self.database.db.live_files();
         let files = files.map_err(|error| EngineError::from_rocks("list files", error))?;

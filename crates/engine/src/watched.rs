@@ -1,28 +1,28 @@
-//! An engine that tells of its first failure: whoever reads or writes, and whatever becomes of the error.
+//! An engine wrapper that reports the first storage failure, whichever caller hits it and however it handles the error.
 //!
-//! A store that answered with damaged bytes once, or could not read or write once, must not go on as if
-//! nothing had been: its node stops, and the other replicas take over. PostgreSQL and etcd stop likewise.
+//! A store that has returned corrupt data or failed an I/O once must not continue: its node stops, and the other
+//! replicas take over. PostgreSQL and etcd do the same.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use cribwork_types::seeded::{Bug, has};
-use cribwork_types::{Cf, KeyRange, WriteBatch};
+use cribwork_types::{Cf, KeyRange, WriteBatch, mutant};
 
+use crate::mutants::hide_corruption;
 use crate::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot};
 
-/// What hears of the first failure.
+/// Receives the first failure.
 type Hook = Arc<dyn Fn(EngineError) + Send + Sync>;
 
-/// Shared by the engine and everything that was made from it.
+/// Shared by the engine and its snapshots and cursors.
 struct Alarm {
     rung: AtomicBool,
     hook: Hook,
 }
 
 impl Alarm {
-    /// Passes `result` on; the first failure of the store rings.
+    /// Returns `result` unchanged, and calls the hook if it is the store's first failure.
     fn hear<T>(&self, result: Result<T, EngineError>) -> Result<T, EngineError> {
         if let Err(
             error @ (EngineError::Corruption { .. }
@@ -37,24 +37,14 @@ impl Alarm {
     }
 }
 
-/// What was read, as it is.
-fn blind<T: Default>(read: Result<T, EngineError>) -> Result<T, EngineError> {
-    match read {
-        Err(EngineError::Corruption { .. }) if has(Bug::DamageAsAbsence) => Ok(T::default()),
-        read => read,
-    }
-}
-
-/// Tells `on_failure` of the first time that the engine below it cannot read, cannot write, or finds
-/// damage. The error goes to the caller all the same.
+/// Wraps an engine and reports its first I/O error, full disk or corruption. The caller still gets the error.
 pub struct Watched {
     engine: Arc<dyn Engine>,
     alarm: Arc<Alarm>,
 }
 
 impl Watched {
-    /// Watches `engine`. `on_failure` is called at most once, by whoever met the failure; it must not
-    /// block.
+    /// Wraps `engine`. `on_failure` is called at most once, on the thread that hit the failure, and must not block.
     pub fn new(
         engine: Arc<dyn Engine>,
         on_failure: Arc<dyn Fn(EngineError) + Send + Sync>,
@@ -71,14 +61,14 @@ impl Engine for Watched {
 
     fn sync(&self) -> Result<(), EngineError> {
         let synced = self.engine.sync();
-        if has(Bug::FailedSyncIgnored) {
+        if mutant!(FailedSyncIgnored) {
             return Ok(());
         }
         self.alarm.hear(synced)
     }
 
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.alarm.hear(blind(self.engine.get(cf, key)))
+        self.alarm.hear(hide_corruption(self.engine.get(cf, key)))
     }
 
     fn snapshot(&self) -> Arc<dyn EngineSnapshot> {
@@ -122,7 +112,7 @@ struct WatchedSnapshot {
 
 impl EngineSnapshot for WatchedSnapshot {
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.alarm.hear(blind(self.snapshot.get(cf, key)))
+        self.alarm.hear(hide_corruption(self.snapshot.get(cf, key)))
     }
 
     fn cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
@@ -137,27 +127,27 @@ struct WatchedCursor<'a> {
 
 impl Cursor for WatchedCursor<'_> {
     fn seek_to_first(&mut self) -> Result<bool, EngineError> {
-        self.alarm.hear(blind(self.cursor.seek_to_first()))
+        self.alarm.hear(hide_corruption(self.cursor.seek_to_first()))
     }
 
     fn seek_to_last(&mut self) -> Result<bool, EngineError> {
-        self.alarm.hear(blind(self.cursor.seek_to_last()))
+        self.alarm.hear(hide_corruption(self.cursor.seek_to_last()))
     }
 
     fn seek(&mut self, key: &[u8]) -> Result<bool, EngineError> {
-        self.alarm.hear(blind(self.cursor.seek(key)))
+        self.alarm.hear(hide_corruption(self.cursor.seek(key)))
     }
 
     fn seek_for_prev(&mut self, key: &[u8]) -> Result<bool, EngineError> {
-        self.alarm.hear(blind(self.cursor.seek_for_prev(key)))
+        self.alarm.hear(hide_corruption(self.cursor.seek_for_prev(key)))
     }
 
     fn next(&mut self) -> Result<bool, EngineError> {
-        self.alarm.hear(blind(self.cursor.next()))
+        self.alarm.hear(hide_corruption(self.cursor.next()))
     }
 
     fn prev(&mut self) -> Result<bool, EngineError> {
-        self.alarm.hear(blind(self.cursor.prev()))
+        self.alarm.hear(hide_corruption(self.cursor.prev()))
     }
 
     fn key(&self) -> &[u8] {

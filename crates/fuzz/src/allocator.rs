@@ -1,16 +1,16 @@
-//! An allocator that counts, for each thread, how much is held and what the most of it was.
+//! An allocator that tracks each thread's current and peak memory use.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 thread_local! {
-    /// Bytes held now, and the most since the last reset. Negative when memory of another thread, or
-    /// from before, is given back here.
+    /// Current bytes, and the peak since the last reset. Negative if this thread frees memory allocated by another
+    /// thread or before counting started.
     static HELD: Cell<(isize, isize)> = const { Cell::new((0, 0)) };
 }
 
 fn count(change: isize) {
-    // Fails while the thread ends, when nobody measures any more.
+    // Fails during thread exit, when no measurement is running.
     let _ = HELD.try_with(|held| {
         let (now, most) = held.get();
         let now = now.wrapping_add(change);
@@ -23,12 +23,12 @@ struct Counting;
 #[global_allocator]
 static COUNTING: Counting = Counting;
 
-// SAFETY: every call is handed on to the system's allocator as it is, and what it returns is returned
-// as it is; counting neither allocates nor panics.
+// SAFETY: every call is forwarded unchanged to the system allocator, and so is its result. Counting neither allocates
+// nor panics.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size() as isize);
-        // SAFETY: the caller's promises are those of the system's allocator.
+        // SAFETY: the caller upholds the system allocator's contract.
         unsafe { System.alloc(layout) }
     }
 
@@ -51,8 +51,8 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// Runs `work` and says how many bytes it had asked for on this thread, beyond what it had given back,
-/// when that was the most. Memory that is asked for and never touched counts as well.
+/// Runs `work`, and returns its result and its peak net allocation on this thread, in bytes. Memory that is allocated
+/// but never touched counts too.
 pub fn measure<T>(work: impl FnOnce() -> T) -> (T, usize) {
     let before = HELD.with(|held| {
         let (now, _) = held.get();

@@ -1,4 +1,4 @@
-//! Panics of a check, those included that a task of its own caught before it returned.
+//! Captures the panics of a check, including those that one of its own tasks catches.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -6,11 +6,11 @@ use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
 thread_local! {
-    /// While a check runs on this thread: what panicked first.
+    /// Set while a check runs on this thread; holds the first panic message.
     static WATCHED: RefCell<Option<Option<String>>> = const { RefCell::new(None) };
 }
 
-/// Makes panics of watched threads silent: hundreds of them are the way to a short input.
+/// Silences panics on watched threads, because minimising an input causes hundreds of them.
 fn watch_panics() {
     static INSTALLED: Once = Once::new();
     INSTALLED.call_once(|| {
@@ -32,13 +32,13 @@ fn watch_panics() {
 
 fn words(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without words").to_owned()
+    text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message").to_owned()
 }
 
 /// Runs `work` on this thread.
 ///
 /// # Errors
-/// The words of the first panic, whether or not somebody caught it.
+/// The message of the first panic, even if `work` caught it.
 pub(crate) fn catch<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     watch_panics();
     WATCHED.set(Some(None));

@@ -1,4 +1,4 @@
-//! Hostile bytes for decoders: the engine behind the tests in the modules named `fuzz`.
+//! A mutation fuzzer for decoders, used by the tests in modules named `fuzz`.
 //!
 //! ```text
 //!  seeds (valid encodings) --> corpus --> mutate --> repair (checksums) --> check: decode, encode, compare
@@ -6,15 +6,14 @@
 //!                                +-------- inputs of a shape not seen before -+--> finding: panic, memory
 //! ```
 //!
-//! A target is an ordinary test that names its seeds and a check. Under `cargo test` it tries a few
-//! thousand inputs, always the same ones; under `make fuzz` ([`Settings`]) it goes on for as long as
-//! it is told to, from a new seed. There is no instrumentation: what a check returns, a [`Shape`], says
-//! which way through the decoder an input took, because every refusal of a decoder has words of its own.
-//! That is enough for formats of some dozen branches, needs no second compiler, and reaches private
-//! decoders from where they are.
+//! A target is an ordinary test that provides seeds and a check. Under `cargo test` it tries a fixed set of a few
+//! thousand inputs. Under `make fuzz` ([`Settings`]) it runs for a given time from a new seed. There is no coverage
+//! instrumentation: the check returns a [`Shape`] that identifies the path through the decoder, which works because
+//! each decoding error has its own message. That is enough for formats with a few dozen branches, needs no second
+//! compiler, and can test private decoders.
 //!
-//! This crate is a dev-dependency only. It counts the memory that a check asks for, so whatever links
-//! it runs with its allocator.
+//! This crate is a dev-dependency only. It measures a check's memory use, so every binary that links it uses its
+//! allocator.
 
 #![allow(
     clippy::disallowed_methods,

@@ -1,8 +1,8 @@
-//! Changes to valid encodings that tend to break decoders: lengths and counts first of all.
+//! Mutations of valid encodings that tend to break decoders, especially of lengths and counts.
 
 use crate::Random;
 
-/// Numbers at which something ends: a sign, a width, a limit.
+/// Boundary values of signs, integer widths and limits.
 const NUMBERS: [u64; 20] = [
     0,
     1,
@@ -26,19 +26,19 @@ const NUMBERS: [u64; 20] = [
     u64::MAX,
 ];
 const WIDTHS: [usize; 4] = [1, 2, 4, 8];
-/// Most changes to one input.
+/// Maximum mutations per input.
 const CHANGES_MAX: usize = 6;
-/// Most bytes that one change copies or invents.
+/// Maximum bytes that one mutation copies or generates.
 const CHUNK_BYTES_MAX: usize = 64;
 
-/// A new input out of the corpus, of at most `length_max` bytes.
+/// Derives a new input of at most `length_max` bytes from the corpus.
 pub(crate) fn input(
     random: &mut Random,
     corpus: &[Vec<u8>],
     words: &[Vec<u8>],
     length_max: usize,
 ) -> Vec<u8> {
-    // Now and then without any model, for what no mutation of valid bytes reaches.
+    // Occasionally use purely random bytes, to reach what mutations of valid input do not.
     if corpus.is_empty() || random.once_in(32) {
         let length = random.below(CHUNK_BYTES_MAX.min(length_max) + 1);
         return (0..length).map(|_| random.u64() as u8).collect();
@@ -73,7 +73,7 @@ fn change(random: &mut Random, bytes: &mut Vec<u8>, corpus: &[Vec<u8>], words: &
             let other = random.one_of(corpus);
             let from = random.below(other.len() + 1);
             match random.once_in(2) {
-                // The rest of the other.
+                // Splice in the other input's tail.
                 true => {
                     bytes.truncate(at);
                     bytes.extend_from_slice(&other[from..]);
@@ -122,8 +122,7 @@ fn insert(bytes: &mut Vec<u8>, at: usize, new: &[u8]) {
     bytes.splice(at..at, new.iter().copied());
 }
 
-/// Changes an integer: to a number at which something ends, to the count of bytes that are there or
-/// nearly so, or by one.
+/// Changes an integer to a boundary value, to about the number of remaining bytes, or by one.
 fn number(random: &mut Random, bytes: &mut Vec<u8>, at: usize) {
     let width = *random.one_of(&WIDTHS);
     let left = bytes.len() - at;
@@ -144,7 +143,7 @@ fn number(random: &mut Random, bytes: &mut Vec<u8>, at: usize) {
     }
 }
 
-/// As protobuf writes it.
+/// Encodes a protobuf varint.
 fn varint(mut value: u64) -> Vec<u8> {
     let mut out = Vec::new();
     while value >= 0x80 {

@@ -1,4 +1,4 @@
-//! How long a target runs and from where: what `make fuzz` says by the environment.
+//! A target's duration and seed, which `make fuzz` passes in environment variables.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ const INPUTS: usize = 3_000;
 /// Read from the environment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// `CRIBWORK_FUZZ_MS`: how long to go on; by default a fixed number of inputs.
+    /// `CRIBWORK_FUZZ_MS`: how long to run. By default, a fixed number of inputs is tried.
     pub duration: Option<Duration>,
     /// `CRIBWORK_FUZZ_SEED`.
     pub seed: u64,
@@ -17,19 +17,19 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Name of the setting in milliseconds.
+    /// The environment variable for the duration, in milliseconds.
     pub const DURATION: &str = "CRIBWORK_FUZZ_MS";
-    /// Name of the setting of the seed.
+    /// The environment variable for the seed.
     pub const SEED: &str = "CRIBWORK_FUZZ_SEED";
-    /// Name of the setting of one input.
+    /// The environment variable for a single input.
     pub const INPUT: &str = "CRIBWORK_FUZZ_INPUT";
 
     /// # Panics
-    /// If a setting cannot be read: a run with other settings than were asked for would prove nothing.
+    /// If a variable is malformed, because a run with other settings than requested would be misleading.
     pub(crate) fn from_environment() -> Self {
         let number = |name: &str| {
             let text = std::env::var(name).ok()?;
-            Some(text.parse().unwrap_or_else(|_| panic!("{name}={text:?} is no number")))
+            Some(text.parse().unwrap_or_else(|_| panic!("{name}={text:?} is not a number")))
         };
         let input = std::env::var(Self::INPUT).ok().map(|text| {
             bytes(&text).unwrap_or_else(|| panic!("{}={text:?} is not hexadecimal", Self::INPUT))
@@ -41,7 +41,7 @@ impl Settings {
         }
     }
 
-    /// Whether more inputs are to be tried after `tried` of them and this time.
+    /// Whether to continue after `tried` inputs and `elapsed` time.
     pub(crate) fn goes_on(&self, tried: usize, elapsed: Duration) -> bool {
         match self.duration {
             Some(duration) => elapsed < duration,

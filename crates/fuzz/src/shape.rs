@@ -1,21 +1,21 @@
-//! What a check says about an input: which way through the decoder it took.
+//! The fuzzer's substitute for coverage: which path an input took through the decoder.
 
 use std::fmt::Display;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// A fingerprint of what happened. An input whose shape is new is worth mutating further.
+/// A hash of a check's result. An input with a new shape is added to the corpus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Shape(u64);
 
 impl Shape {
-    /// The shape of anything that tells inputs apart: coarse, or every input would be new.
+    /// The shape of any hashable value. Keep the value coarse, or every input will look new.
     pub fn of(what: &impl Hash) -> Self {
         let mut hasher = DefaultHasher::new();
         what.hash(&mut hasher);
         Self(hasher.finish())
     }
 
-    /// The shape of a decoder's answer: an error by its words, a success by the magnitude of `size`.
+    /// The shape of a decoder's result: an error's message, or the order of magnitude of `size` on success.
     pub fn decoded<T, E: Display>(result: &Result<T, E>, size: impl FnOnce(&T) -> usize) -> Self {
         match result {
             Ok(value) => Self::of(&(true, size(value).checked_ilog2())),

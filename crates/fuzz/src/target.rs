@@ -1,4 +1,4 @@
-//! One decoder under fire.
+//! A fuzz target: the loop that mutates inputs, runs the check and minimises findings.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -6,19 +6,18 @@ use std::time::{Duration, Instant};
 use crate::caught::catch;
 use crate::{Random, Settings, Shape, measure, mutate};
 
-/// Most inputs that are kept to be mutated further.
+/// Maximum size of the corpus.
 const CORPUS_MAX: usize = 4_096;
-/// Longest input, unless a target says otherwise.
+/// Default maximum input length.
 const LENGTH_MAX: usize = 4_096;
-/// What a check may hold beside what depends on the input: errors, the first blocks of collections.
+/// Memory that a check may use regardless of its input, for errors and initial allocations.
 const MEMORY_BASE: usize = 16 * 1024;
-/// Bytes that a check may hold for each byte of input, unless a target says otherwise: the decoded
-/// value twice and its encoding.
+/// Default memory that a check may use per input byte: enough for the decoded value twice and its encoding.
 const MEMORY_PER_BYTE: usize = 32;
-/// Attempts to make an input shorter.
+/// Maximum attempts to minimise an input.
 const SHORTENINGS: usize = 2_000;
 
-/// Names a target. Its test should bear the same name, in a module `fuzz`.
+/// Creates a target. Its test should have the same name, in a module named `fuzz`.
 pub fn target(name: &'static str) -> Target {
     Target {
         name,
@@ -30,7 +29,7 @@ pub fn target(name: &'static str) -> Target {
     }
 }
 
-/// How bytes for one decoder are made.
+/// Configures how inputs for one decoder are generated.
 pub struct Target {
     name: &'static str,
     corpus: Vec<Vec<u8>>,
@@ -41,24 +40,25 @@ pub struct Target {
 }
 
 impl Target {
-    /// Adds a valid encoding to begin with.
+    /// Adds a valid encoding to the corpus.
     pub fn seed(mut self, bytes: impl AsRef<[u8]>) -> Self {
         self.corpus.push(bytes.as_ref().to_vec());
         self
     }
 
-    /// Adds valid encodings to begin with.
+    /// Adds valid encodings to the corpus.
     pub fn seeds<B: AsRef<[u8]>>(self, seeds: impl IntoIterator<Item = B>) -> Self {
         seeds.into_iter().fold(self, Self::seed)
     }
 
-    /// Adds byte strings that mean something to the decoder.
+    /// Adds dictionary entries: byte strings that are meaningful to the decoder.
     pub fn words<B: AsRef<[u8]>>(mut self, words: impl IntoIterator<Item = B>) -> Self {
         self.words.extend(words.into_iter().map(|word| word.as_ref().to_vec()));
         self
     }
 
-    /// Makes most mutated inputs pass a first hurdle that random changes never pass: a checksum.
+    /// Sets a function that is applied to most mutated inputs to fix what random changes never get right, such as a
+    /// checksum.
     pub fn repair(mut self, repair: fn(&mut [u8])) -> Self {
         self.repair = Some(repair);
         self
@@ -76,7 +76,7 @@ impl Target {
         self
     }
 
-    /// The check holds more than its input: a whole node, for example.
+    /// Disables the memory limit, for a check that allocates independently of its input, such as a whole node.
     pub fn memory_unbounded(mut self) -> Self {
         self.memory_per_byte = None;
         self
@@ -147,7 +147,7 @@ impl Target {
         }
     }
 
-    /// Cuts pieces out of an input as long as something is found.
+    /// Minimises an input by removing chunks while the check still fails.
     fn shorten(
         &self,
         mut input: Vec<u8>,

@@ -1,29 +1,28 @@
-//! What became of a transaction: its primary key knows.
+//! `CheckTxnStatus` and `TxnHeartBeat`: the status and TTL of a transaction, as recorded on its primary key.
 
 use bytes::Bytes;
-use cribwork_types::seeded::{Bug, has};
-use cribwork_types::{Cf, Timestamp, WriteBatch, key};
+use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
 use crate::rollback::{put_rollback, rollback_lock};
 use crate::versions::{TxnRecord, Versions, load_lock};
 use crate::{KeyError, Lock, LockInfo, LockKind, MvccError, ReadView};
 
-/// A question about the transaction `lock_ts`.
+/// Parameters of [`check_txn_status`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckTxnStatusParams {
-    /// Its primary key (plain), as the lock says that raised the question.
+    /// The transaction's primary key (plain), from the lock that the caller found.
     pub primary: Bytes,
-    /// The transaction.
+    /// The transaction's start timestamp.
     pub lock_ts: Timestamp,
-    /// Snapshot of the reader who asks; zero if it is no reader.
+    /// The caller's read timestamp; zero if the caller is not a reader.
     pub caller_start_ts: Timestamp,
-    /// Now; MAX rolls a living transaction back.
+    /// The current timestamp. `MAX` rolls back even a live transaction.
     pub current_ts: Timestamp,
-    /// If the primary shows no trace, make that final by a rollback record.
+    /// Write a rollback record if the primary has neither a lock nor a record.
     pub rollback_if_not_exist: bool,
-    /// Treat an async commit as a plain one.
+    /// Treat an async commit as a normal two-phase commit.
     pub force_sync_commit: bool,
-    /// Insist that the lock found names this key as its primary.
+    /// Fail unless the lock names this key as its primary.
     pub verify_is_primary: bool,
 }
 
@@ -32,21 +31,21 @@ pub struct CheckTxnStatusParams {
 pub enum TxnStatus {
     /// Committed.
     Committed {
-        /// Where.
+        /// The commit timestamp.
         commit_ts: Timestamp,
     },
-    /// Rolled back, or known to hold nothing.
+    /// Rolled back, or known to hold no locks.
     RolledBack,
-    /// Under way; the lock on its primary.
+    /// In progress, with this lock on its primary.
     Alive(Box<LockInfo>),
 }
 
-/// What the question caused; `kvrpcpb.Action`, the numbers are the wire's.
+/// The action that a status check took; `kvrpcpb.Action`, with the same numbers.
 ///
-/// TiKV has two more for questions that a pessimistic lock raised: 4, a pessimistic primary removed without a record,
-/// and 5, no trace and none left. Here a record is left all the same: some callers go on to roll back all other locks,
-/// prewritten ones as well, and a transaction that comes back to life, or whose primary was late, would commit the rest.
-/// Whoever answers such a question still has to give these numbers, because other callers go by them.
+/// TiKV has two more for checks caused by a pessimistic lock: 4 (pessimistic primary removed without a record) and 5
+/// (nothing found, nothing written). Cribwork writes a rollback record in both cases. Some callers go on to roll back
+/// all other locks, including prewritten ones, and without the record a transaction that resumes, or whose primary
+/// arrives late, would commit the rest. The RPC layer must still return 4 and 5, because other callers depend on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum StatusAction {
@@ -54,9 +53,9 @@ pub enum StatusAction {
     None = 0,
     /// The lock had expired: rolled back.
     TtlExpireRollback = 1,
-    /// No trace: a rollback record was written.
+    /// There was no lock or record, so a rollback record was written.
     LockNotExistRollback = 2,
-    /// The transaction will commit above the caller's snapshot: the caller may pass its locks.
+    /// The transaction will commit above the caller's timestamp, so the caller may ignore its locks.
     MinCommitTsPushed = 3,
 }
 
@@ -67,14 +66,14 @@ impl StatusAction {
     }
 }
 
-/// The answer.
+/// The result of [`check_txn_status`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StatusOutcome {
-    /// Must be applied before the answer is given.
+    /// Must be applied before the response is sent.
     pub batch: WriteBatch,
-    /// The state.
+    /// The transaction's status.
     pub status: TxnStatus,
-    /// What was done about it.
+    /// The action taken.
     pub action: StatusAction,
 }
 
@@ -84,11 +83,11 @@ impl StatusOutcome {
     }
 }
 
-/// Finds out, and if the transaction is dead decides, how it ended.
+/// Returns a transaction's status, and rolls it back if its primary lock has expired.
 ///
 /// # Errors
-/// In [`MvccError::Key`]: [`KeyError::PrimaryMismatch`]; [`KeyError::TxnNotFound`] if there is no trace
-/// and none may be left. Else a store failure.
+/// In [`MvccError::Key`]: [`KeyError::PrimaryMismatch`]; [`KeyError::TxnNotFound`] if there is no lock or record and
+/// `rollback_if_not_exist` is not set. Otherwise a storage error.
 pub fn check_txn_status(
     view: &dyn ReadView,
     params: &CheckTxnStatusParams,
@@ -100,10 +99,10 @@ pub fn check_txn_status(
     }
 }
 
-/// As [`check_txn_status`], for a question that a prewritten lock raised.
+/// Like [`check_txn_status`], for a check caused by a prewritten lock.
 ///
 /// Such a lock names the transaction's final primary. A pessimistic lock on that key that names another primary is
-/// therefore left over from an earlier attempt. It counts as no lock, and goes once the outcome is known.
+/// therefore left over from an earlier attempt. It is ignored, and deleted once the status is known.
 ///
 /// # Errors
 /// As [`check_txn_status`].
@@ -134,13 +133,13 @@ fn check_lock(
     if params.verify_is_primary && lock.primary != key {
         return Err(KeyError::PrimaryMismatch(Box::new(lock.info(key.clone()))).into());
     }
-    // The fate of an async commit hangs on all its keys, so the primary alone decides nothing.
+    // The status of an async commit depends on all its keys, so the primary alone cannot decide it.
     if lock.use_async_commit && !params.force_sync_commit {
         let status = TxnStatus::Alive(Box::new(lock.info(key.clone())));
         return Ok(StatusOutcome::new(batch, status, StatusAction::None));
     }
     if lock.is_expired(params.current_ts) {
-        if lock.kind == LockKind::Pessimistic && has(Bug::ExpiryWithoutRecord) {
+        if lock.kind == LockKind::Pessimistic && mutant!(ExpiryWithoutRecord) {
             batch.delete(Cf::Lock, encoded);
         } else {
             rollback_lock(view, &mut batch, encoded, &lock)?;
@@ -149,12 +148,11 @@ fn check_lock(
         return Ok(StatusOutcome::new(batch, status, action));
     }
     let caller = params.caller_start_ts;
-    // A reader of the newest version (MAX) passes without a push: the lock is proof that the
-    // transaction has not committed yet.
+    // A read at MAX needs no push: the lock proves that the transaction has not committed yet.
     let newest = caller == Timestamp::MAX;
     if lock.min_commit_ts != Timestamp::ZERO && !newest && caller >= lock.min_commit_ts {
         lock.min_commit_ts = caller.next().max(params.current_ts);
-        if !has(Bug::PushNotWritten) {
+        if !mutant!(PushNotWritten) {
             batch.put(Cf::Lock, encoded, lock.encode());
         }
     }
@@ -190,18 +188,17 @@ fn check_records(
 /// The result of [`heartbeat`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeartbeatOutcome {
-    /// Empty if the lock lives long enough.
+    /// Empty if the TTL is already long enough.
     pub batch: WriteBatch,
-    /// The lock's TTL from now on, milliseconds after its start timestamp.
+    /// The lock's new TTL, in milliseconds after its start timestamp.
     pub ttl_ms: u64,
 }
 
-/// Prolongs the life of a transaction: the TTL of its primary lock grows to `advise_ttl_ms`, and never
-/// shrinks.
+/// Raises the TTL of a transaction's primary lock to `advise_ttl_ms`. The TTL never decreases.
 ///
 /// # Errors
-/// [`KeyError::TxnNotFound`] in [`MvccError::Key`] if the transaction has no lock there; else a store
-/// failure.
+/// [`KeyError::TxnNotFound`] in [`MvccError::Key`] if the transaction has no lock on the key. Otherwise a storage
+/// error.
 pub fn heartbeat(
     view: &dyn ReadView,
     primary: &Bytes,

@@ -1,39 +1,38 @@
-//! Which versions nobody can read any more.
+//! MVCC garbage collection: finds and deletes the versions that no read can see.
 //!
-//! Once all reads are at or above a *safe point*, of the versions at or below it only the newest of a key
-//! can be seen, and not even that if it is a deletion. Lock and rollback records there speak of transactions
-//! that are over and are not let in again.
+//! All reads are at or above the GC safe point. Of a key's versions at or below it, only the newest is visible, and not
+//! even that if it is a delete. Lock and rollback records there belong to finished transactions, whose requests are
+//! rejected.
 //!
 //! ```text
 //!  commit_ts:   90 put | 60 put   50 rollback   40 delete   30 put     safe point 70
-//!               stays  | stays    goes          goes        goes, and its value in family `default`
+//!               kept   | kept     removed       removed     removed, with its value in `default`
 //! ```
 //!
-//! A deletion goes last of its key, or what it hides would be seen.
+//! A delete record is removed last, or the versions that it hides would become visible.
 
 use bytes::Bytes;
-use cribwork_types::seeded::{Bug, has};
-use cribwork_types::{Cf, Timestamp, WriteBatch, key};
+use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
 use crate::versions::{is_version_of, versioned};
 use crate::{KeySpan, MvccError, ReadView, WriteKind, WriteRef};
 
-/// Where to look for garbage, and how much of it to take at once.
+/// Parameters of [`collect`].
 #[derive(Clone, Debug)]
 pub struct CollectParams<'a> {
-    /// Where.
+    /// The keys to collect.
     pub span: &'a KeySpan,
-    /// No read is below it, and no transaction that started at or below it writes any more.
+    /// The GC safe point. No read is below it, and no transaction that started at or below it can still write.
     pub safe_point: Timestamp,
     /// Where the last call stopped.
     pub resume: Option<CollectPlace>,
-    /// Most records looked at, at least one.
+    /// Maximum records to examine; at least one.
     pub records_max: usize,
-    /// Bytes of the batch after which the call stops.
+    /// The call stops when the batch reaches this size, in bytes.
     pub batch_bytes: usize,
 }
 
-/// Where a walk over the records of a span has got to.
+/// The position at which garbage collection of a span resumes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CollectPlace {
     /// The next record, as stored.
@@ -51,14 +50,13 @@ pub struct CollectOutcome {
     pub keys: Vec<Bytes>,
     /// Records that it deletes.
     pub records: usize,
-    /// Pass as [`CollectParams::resume`] once the batch is applied; none when done.
+    /// Pass as [`CollectParams::resume`] once the batch is applied; `None` when done.
     pub resume: Option<CollectPlace>,
-    /// Some of the records seen here, and left, will be garbage at a later safe point if nothing else is
-    /// written.
+    /// Some of the kept records will be garbage at a later safe point, even without further writes.
     pub more_later: bool,
 }
 
-/// Finds versions that may go, and deletes them. It may be repeated, and stopped after any call.
+/// Builds a batch that deletes obsolete versions. Idempotent; the caller may stop after any call.
 ///
 /// # Errors
 /// [`MvccError`] if the store failed.
@@ -90,7 +88,7 @@ pub fn collect(
             || walk.outcome.batch.size_bytes() >= params.batch_bytes
         {
             let record = Bytes::copy_from_slice(cursor.key());
-            // Of a key that is not at its end, a deletion stays for another time.
+            // The key is unfinished, so its delete record is left for a later pass.
             walk.outcome.more_later |= walk.deletion.is_some();
             walk.outcome.resume = Some(CollectPlace { record, hidden: walk.hidden });
             return Ok(walk.outcome);
@@ -103,17 +101,17 @@ pub fn collect(
     Ok(walk.outcome)
 }
 
-/// What is known of the key that is walked over, newest version first.
+/// State of the scan over one key's versions, newest first.
 #[derive(Default)]
 struct Walk {
     safe_point: Timestamp,
-    /// Encoded; empty before the first.
+    /// The encoded key; empty before the first one.
     key: Vec<u8>,
-    /// A version at or below the safe point has come: the rest is hidden.
+    /// A version at or below the safe point was found, so older ones are hidden.
     hidden: bool,
-    /// That version, if it is a deletion.
+    /// That version, if it is a delete.
     deletion: Option<Bytes>,
-    /// Records that stay.
+    /// Number of records kept.
     kept: usize,
     outcome: CollectOutcome,
 }
@@ -122,7 +120,7 @@ impl Walk {
     fn begin(&mut self, encoded: &[u8]) {
         self.key.clear();
         self.key.extend_from_slice(encoded);
-        (self.hidden, self.deletion, self.kept) = (has(Bug::NewestCollected), None, 0);
+        (self.hidden, self.deletion, self.kept) = (mutant!(NewestCollected), None, 0);
     }
 
     fn record(
@@ -150,7 +148,7 @@ impl Walk {
         Ok(())
     }
 
-    /// All that the deletion hides is gone, or goes with it.
+    /// Removes the key's delete record. The versions that it hides are already gone, or are in the same batch.
     fn end_of_key(&mut self) -> Result<(), MvccError> {
         if let Some(deletion) = self.deletion.take() {
             self.delete(deletion)?;

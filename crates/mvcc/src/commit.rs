@@ -1,8 +1,7 @@
-//! The second phase of commit: locks become commit records.
+//! The second phase of two-phase commit: locks become commit records.
 
 use bytes::Bytes;
-use cribwork_types::seeded::{Bug, has};
-use cribwork_types::{Cf, Timestamp, WriteBatch, key};
+use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
 use crate::versions::{TxnRecord, Versions, load_lock, load_record_at, versioned};
 use crate::{KeyError, Lock, LockKind, MvccError, ReadView, WriteKind, WriteRecord};
@@ -10,23 +9,21 @@ use crate::{KeyError, Lock, LockKind, MvccError, ReadView, WriteKind, WriteRecor
 /// The result of a commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommitOutcome {
-    /// Empty if a repeat found everything done.
+    /// Empty if a retry found everything committed.
     pub batch: WriteBatch,
-    /// Where the transaction is committed: what was asked for, unless an earlier request had already
-    /// committed it elsewhere.
+    /// The commit timestamp: the requested one, unless an earlier request committed the transaction at another.
     pub commit_ts: Timestamp,
-    /// True if the batch is what commits the transaction: it holds the record of its primary. Without it, something
-    /// else has done so already.
+    /// True if this batch is the transaction's commit point, because it commits the primary. False if the transaction
+    /// was already committed.
     pub decides: bool,
 }
 
-/// Commits the locks of `start_ts` on `keys` (plain). The primary decides: it is committed first and
-/// alone.
+/// Commits the locks of `start_ts` on `keys` (plain). The client commits the primary first, which decides the outcome.
 ///
 /// # Errors
-/// In [`MvccError::Key`]: [`KeyError::CommitTsExpired`] if a reader raised the lock's minimum;
-/// [`KeyError::TxnLockNotFound`] if a key has neither lock nor commit record of the transaction;
-/// [`KeyError::Abort`] for a commit timestamp that cannot be right. Else a store failure.
+/// In [`MvccError::Key`]: [`KeyError::CommitTsExpired`] if a reader pushed the lock's `min_commit_ts`;
+/// [`KeyError::TxnLockNotFound`] if a key has neither a lock nor a commit record of the transaction;
+/// [`KeyError::Abort`] for an invalid commit timestamp. Otherwise a storage error.
 pub fn commit(
     view: &dyn ReadView,
     keys: &[Bytes],
@@ -37,7 +34,7 @@ pub fn commit(
     let mut outcome = CommitOutcome { batch: WriteBatch::new(), commit_ts, decides: false };
     for key in keys {
         let encoded = key::encode(key);
-        // What was never prewritten cannot be committed.
+        // Only a prewritten lock can be committed.
         let ready = |lock: &Lock| lock.start_ts == start_ts && lock.kind != LockKind::Pessimistic;
         match load_lock(view, &encoded)?.filter(ready) {
             Some(lock) => {
@@ -47,7 +44,7 @@ pub fn commit(
             }
             None => match versions.txn_record(&encoded, start_ts)? {
                 TxnRecord::Committed { commit_ts } => outcome.commit_ts = commit_ts,
-                _ if has(Bug::CommitWithoutLock) => {}
+                _ if mutant!(CommitWithoutLock) => {}
                 TxnRecord::RolledBack | TxnRecord::Missing => {
                     return Err(KeyError::TxnLockNotFound { start_ts, key: key.clone() }.into());
                 }
@@ -73,7 +70,7 @@ pub(crate) fn commit_lock(
         && lock.use_async_commit
         && lock.primary != key
         && commit_ts < lock.min_commit_ts
-        && !has(Bug::CheckedKeyLocked);
+        && !mutant!(CheckedKeyLocked);
     if lock.kind != LockKind::Pessimistic && !unlisted {
         put_commit(view, batch, key, &encoded, lock, commit_ts)?;
     }
@@ -81,7 +78,7 @@ pub(crate) fn commit_lock(
     Ok(())
 }
 
-/// Adds the commit record of what `lock` intends, which is no pessimistic one.
+/// Adds the commit record for `lock`, which must not be pessimistic.
 pub(crate) fn put_commit(
     view: &dyn ReadView,
     batch: &mut WriteBatch,
@@ -95,7 +92,7 @@ pub(crate) fn put_commit(
         let why = format!("commit timestamp {commit_ts} is not above start timestamp {start_ts}");
         return Err(KeyError::Abort(why).into());
     }
-    if commit_ts < lock.min_commit_ts && !has(Bug::MinCommitIgnored) {
+    if commit_ts < lock.min_commit_ts && !mutant!(MinCommitIgnored) {
         return Err(KeyError::CommitTsExpired {
             start_ts,
             attempted_commit_ts: commit_ts,
@@ -110,8 +107,8 @@ pub(crate) fn put_commit(
         LockKind::Lock | LockKind::Pessimistic => WriteKind::Lock,
     };
     let at = versioned(encoded, commit_ts);
-    // The place may be taken by the rollback of a transaction that started at this timestamp. It must
-    // not be forgotten, or a late prewrite of that transaction would succeed.
+    // This key may hold the rollback record of a transaction that started at `commit_ts`. Keep it as a flag, or a late
+    // prewrite of that transaction would succeed.
     let overlapped_rollback = match load_record_at(view, &at)? {
         None => false,
         Some(taken) if taken.kind == WriteKind::Rollback => true,

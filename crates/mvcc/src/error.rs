@@ -1,4 +1,4 @@
-//! Why a command was refused or could not be evaluated.
+//! Errors of transactional and raw commands.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use cribwork_types::{CodecError, CodedError, Timestamp};
 
 use crate::{Assertion, LockInfo, ViewError};
 
-/// A command could not be evaluated, or a key of it refuses it. Nothing was written.
+/// A command could not be evaluated, or was rejected on one of its keys. Nothing was written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MvccError {
     /// The store failed.
@@ -24,13 +24,13 @@ pub enum MvccError {
         /// Start timestamp of the transaction that wrote the value.
         start_ts: Timestamp,
     },
-    /// The answer would hold more values than the caller has room for.
+    /// The response would exceed the caller's size limit.
     #[error("the values of these keys have more than {bytes_max} bytes")]
     TooLarge {
-        /// What the caller has room for.
+        /// The limit, in bytes.
         bytes_max: usize,
     },
-    /// The protocol forbids it; the caller learns why.
+    /// The transaction protocol rejects the command.
     #[error(transparent)]
     Key(Box<KeyError>),
 }
@@ -41,13 +41,13 @@ impl From<KeyError> for MvccError {
     }
 }
 
-/// Why a key refuses a command; `kvrpcpb.KeyError` on the wire. Keys are plain user keys.
+/// Why a command was rejected on a key; `kvrpcpb.KeyError` on the wire. Keys are plain user keys.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// Another transaction's lock is in the way.
+    /// Another transaction holds a lock on the key.
     #[error("key {} is locked by transaction {}", .0.key.escape_ascii(), .0.lock_version)]
     Locked(Box<LockInfo>),
-    /// Somebody else wrote first, or the transaction was rolled back.
+    /// Another transaction committed first, or this one was rolled back.
     #[error("write conflict: {0}")]
     Conflict(Conflict),
     /// Insert or check-not-exists found a value.
@@ -56,24 +56,24 @@ pub enum KeyError {
         /// The key.
         key: Bytes,
     },
-    /// The lock may only be committed at `min_commit_ts` or later, because a reader went ahead of it.
+    /// A reader pushed the lock's `min_commit_ts` above the requested commit timestamp.
     #[error("key {}: commit at {attempted_commit_ts} is too early, earliest is {min_commit_ts}", key.escape_ascii())]
     CommitTsExpired {
         /// The transaction.
         start_ts: Timestamp,
-        /// What was asked for.
+        /// The requested commit timestamp.
         attempted_commit_ts: Timestamp,
         /// The key.
         key: Bytes,
         /// Earliest timestamp that is allowed.
         min_commit_ts: Timestamp,
     },
-    /// Neither lock nor record of the transaction on its primary key.
-    #[error("transaction {start_ts} has left no trace on its primary {}", primary_key.escape_ascii())]
+    /// The primary key has neither a lock nor a record of the transaction.
+    #[error("transaction {start_ts} has no lock or record on its primary {}", primary_key.escape_ascii())]
     TxnNotFound {
         /// The transaction.
         start_ts: Timestamp,
-        /// Where it was looked for.
+        /// The primary key.
         primary_key: Bytes,
     },
     /// A commit found neither its lock nor its own commit record.
@@ -84,8 +84,7 @@ pub enum KeyError {
         /// The key.
         key: Bytes,
     },
-    /// A prewrite relies on a pessimistic lock that the transaction has lost, and somebody may have
-    /// written the key since.
+    /// A prewrite relies on a pessimistic lock that was lost, and another transaction may have written the key since.
     #[error("PessimisticLockNotFound: transaction {start_ts} has lost its lock on key {}", key.escape_ascii())]
     PessimisticLockNotFound {
         /// The transaction.
@@ -93,44 +92,44 @@ pub enum KeyError {
         /// The key.
         key: Bytes,
     },
-    /// The client's claim about the key's existence is wrong.
+    /// The client's assertion about the key's existence is false.
     #[error("assertion {assertion:?} failed on key {}", key.escape_ascii())]
     AssertionFailed {
         /// The transaction.
         start_ts: Timestamp,
         /// The key.
         key: Bytes,
-        /// What the client claimed.
+        /// The client's assertion.
         assertion: Assertion,
         /// Start timestamp of the newest version, zero if there is none.
         existing_start_ts: Timestamp,
         /// Commit timestamp of the newest version, zero if there is none.
         existing_commit_ts: Timestamp,
     },
-    /// The key asked about as primary is locked, but not as primary.
+    /// The key given as the primary is locked, but its lock names another primary.
     #[error("key {} is not the primary of transaction {}", .0.key.escape_ascii(), .0.lock_version)]
     PrimaryMismatch(Box<LockInfo>),
-    /// What the transaction would read, or what it has done so far, may be collected as garbage. The text begins
-    /// as TiKV's clients word it.
+    /// The transaction is older than the GC safe point, so its snapshot or its records may be gone. The message starts
+    /// with the text that TiKV's clients use.
     #[error(
         "GC life time is shorter than transaction duration: the transaction started at {start_ts}, and versions \
          before {safe_point} may be gone; the cluster setting gc_life_time says how long they are kept"
     )]
     TooOld {
-        /// The transaction, or its snapshot.
+        /// The transaction's start timestamp, or the read timestamp.
         start_ts: Timestamp,
-        /// Of the range.
+        /// The range's GC safe point.
         safe_point: Timestamp,
     },
-    /// The transaction cannot go on; the text says why.
+    /// The transaction must abort, for this reason.
     #[error("{0}")]
     Abort(String),
-    /// The same request may succeed later; the text says why.
+    /// The request failed for this reason, and may succeed if retried.
     #[error("{0}")]
     Retryable(String),
 }
 
-/// Who won, where and when; `kvrpcpb.WriteConflict` on the wire.
+/// A write conflict; `kvrpcpb.WriteConflict` on the wire.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
     /// The transaction that lost.
@@ -143,7 +142,7 @@ pub struct Conflict {
     pub key: Bytes,
     /// The loser's primary.
     pub primary: Bytes,
-    /// What rule was broken.
+    /// The kind of conflict.
     pub reason: ConflictReason,
 }
 
@@ -160,14 +159,13 @@ impl fmt::Display for Conflict {
     }
 }
 
-/// `kvrpcpb.WriteConflict.Reason`; the numbers are the wire's.
+/// `kvrpcpb.WriteConflict.Reason`, with the same numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ConflictReason {
-    /// An optimistic transaction met a newer commit.
+    /// An optimistic transaction found a newer commit.
     Optimistic = 1,
-    /// A pessimistic lock was asked for as of a time before the newest commit: the client has to look at
-    /// the key again, and can go on.
+    /// A pessimistic lock request's `for_update_ts` is below the newest commit. The client can retry with a newer one.
     PessimisticRetry = 2,
     /// The transaction has been rolled back on this key.
     SelfRolledBack = 3,
@@ -199,9 +197,9 @@ impl CodedError for MvccError {
         match self {
             MvccError::View(_) => "the store's disk or files failed: see the node's log",
             MvccError::Record(_) | MvccError::ValueMissing { .. } => {
-                "the data of this replica is damaged: compare replicas with `cribwork verify`"
+                "this replica's data is corrupt: compare the replicas with `cribwork verify`"
             }
-            MvccError::TooLarge { .. } => "name fewer keys in one request",
+            MvccError::TooLarge { .. } => "request fewer keys at a time",
             MvccError::Key(error) => error.hint(),
         }
     }
@@ -231,18 +229,18 @@ impl CodedError for KeyError {
 
     fn hint(&self) -> &'static str {
         match self {
-            KeyError::Locked(_) => "resolve the lock through its primary, then repeat",
+            KeyError::Locked(_) => "resolve the lock through its primary, then retry",
             KeyError::Conflict(Conflict { reason: ConflictReason::PessimisticRetry, .. }) => {
-                "lock the key again as of a fresh timestamp"
+                "lock the key again with a newer timestamp"
             }
             KeyError::Conflict(_) | KeyError::PessimisticLockNotFound { .. } => {
                 "run the transaction again from the start"
             }
-            KeyError::AlreadyExist { .. } => "the key is taken: choose another or overwrite it",
+            KeyError::AlreadyExist { .. } => "the key exists: choose another or overwrite it",
             KeyError::CommitTsExpired { .. } => "commit the primary again at a fresh timestamp",
-            KeyError::TxnNotFound { .. } => "the primary may still be under way: ask again",
+            KeyError::TxnNotFound { .. } => "the primary's prewrite may still be in flight: retry",
             KeyError::TxnLockNotFound { .. } => {
-                "somebody rolled the transaction back: check its status, then run it again"
+                "the transaction was rolled back: check its status, then run it again"
             }
             KeyError::AssertionFailed { .. } => "the client's assumption about the key is wrong",
             KeyError::PrimaryMismatch(_) => "read the lock again: it names the right primary",
@@ -250,7 +248,7 @@ impl CodedError for KeyError {
                 "run the transaction again from the start, or raise the cluster's gc_life_time"
             }
             KeyError::Abort(_) => "run the transaction again from the start",
-            KeyError::Retryable(_) => "repeat the request",
+            KeyError::Retryable(_) => "retry the request",
         }
     }
 }

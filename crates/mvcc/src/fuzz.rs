@@ -1,4 +1,4 @@
-//! Hostile bytes for what transactions and the raw API read back from the store.
+//! Fuzz targets for stored locks, write records and raw values.
 
 use bytes::Bytes;
 use cribwork_fuzz::{Shape, target};
@@ -32,7 +32,7 @@ fn lock_records() {
         let decoded = Lock::decode(Bytes::copy_from_slice(bytes));
         if let Ok(lock) = &decoded {
             assert_eq!(lock.encode(), bytes, "a lock has one encoding");
-            // Whatever it says, a reader gets an answer.
+            // No lock contents may make a reader panic.
             let _ = lock.verdict(b"key", Timestamp(11), &crate::ReadOptions::default());
             let _ = lock.is_expired(Timestamp(u64::MAX - 1));
         }

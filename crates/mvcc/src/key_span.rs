@@ -1,12 +1,12 @@
-//! A set of user keys as the interval of their encodings.
+//! An interval of user keys in encoded form.
 
 use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange, WriteBatch, key};
 
 use crate::{MvccError, ReadView};
 
-/// The encodings of an interval of user keys. Requests name plain keys while range bounds are encoded;
-/// this type keeps the two apart, and clipping happens on the encoded side, where it is exact.
+/// An interval of encoded user keys. Requests carry plain keys, while range bounds are encoded. This type keeps the two
+/// apart, and clips in encoded form, where the result is exact.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeySpan(KeyRange);
 
@@ -20,12 +20,12 @@ impl KeySpan {
         Self(KeyRange { start: bound(&keys.start), end: bound(&keys.end) })
     }
 
-    /// What also lies within `bounds`, the encoded bounds of a range.
+    /// The intersection with `bounds`, the encoded bounds of a range.
     pub fn clip(&self, bounds: &KeyRange) -> Self {
         Self(self.0.intersection(bounds))
     }
 
-    /// The interval of encodings. The versions of a key lie inside exactly if the key does.
+    /// The encoded interval. It contains a key's versions exactly if it contains the key.
     pub fn encoded(&self) -> &KeyRange {
         &self.0
     }
@@ -36,9 +36,9 @@ impl KeySpan {
     }
 }
 
-/// Drops all locks, records and values of the keys in `span` at once, whatever transactions are under
-/// way (`UnsafeDestroyRange`); writes nothing where there are none. Clip the span to the range first:
-/// without an end it goes to the end of each family.
+/// Deletes all locks, records and values in `span`, ignoring running transactions (`UnsafeDestroyRange`). Skips column
+/// families with no rows in the span. Clip the span to the range first: an unbounded span extends to the end of each
+/// column family.
 ///
 /// # Errors
 /// [`MvccError`] if the store failed.

@@ -1,22 +1,31 @@
-//! Transactions and raw values as pure functions: Percolator (Peng and Dabek, OSDI 2010) in the form
-//! that TiKV gave it, over a [`ReadView`] of the store.
+//! MVCC transactions and raw values as pure functions over a [`ReadView`] of the store. The protocol is TiKV's variant
+//! of Percolator (Peng and Dabek, OSDI 2010).
 //!
 //! ```text
 //!            ReadView (one snapshot)            WriteBatch (physical, replicated as is)
 //!  lock     enc(k)              -> Lock    --+
 //!  write    enc(k) ++ !commit   -> Write     +--> Reader::{get, batch_get, scan}  -> values or locks
-//!  default  enc(k) ++ !start    -> value   --+--> prewrite, commit, rollback, ... -> batch + answer
+//!  default  enc(k) ++ !start    -> value   --+--> prewrite, commit, rollback, ... -> batch + result
 //! ```
 //!
-//! Nothing here reads a clock, a random number or configuration: what a function returns depends on
-//! its view and its parameters only. Time comes in as timestamps of the transaction protocol.
+//! Nothing here reads a clock, a random number or configuration: results depend only on the view and the parameters.
+//! Time is passed in as timestamps.
 //!
 //! Invariants:
-//! - A function writes only keys that it was given (or that lie in the span it was given), so holding
-//!   latches on them from evaluation to application makes each command atomic.
-//! - Every command can be repeated: evaluated again over its own result it changes nothing.
-//! - A transaction that has a rollback record on a key never gets a lock or commit record there.
-//! - At most one lock a key; a commit record replaces the lock in the same batch.
+//! - A function writes only the keys or the span that it was given, so holding latches on them from evaluation until
+//!   apply makes each command atomic.
+//! - Every command is idempotent: evaluating it again over its own result changes nothing.
+//! - A transaction with a rollback record on a key never gets a lock or commit record there.
+//! - A key has at most one lock, and a commit record replaces the lock in the same batch.
+//!
+//! Modules, lowest first:
+//! - `view`, [`memory_view`]: the storage interface, and an in-memory implementation;
+//! - `record/`: the formats of locks and write records;
+//! - `assertion`, `error`, `key_span`: shared types;
+//! - `reader/`: snapshot reads;
+//! - `txn/`: the transactional commands;
+//! - `gc`: garbage collection;
+//! - [`raw`]: the raw API.
 
 #![forbid(unsafe_code)]
 

@@ -7,8 +7,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_types::codec::{Reader, put_bytes};
-use cribwork_types::seeded::{Bug, has};
-use cribwork_types::{CodecError, Timestamp};
+use cribwork_types::{CodecError, Timestamp, mutant};
 
 use crate::ReadOptions;
 
@@ -18,16 +17,16 @@ const FIXED_BYTES: usize = 3 + 5 * 8 + 2 * 4;
 const SHORT_VALUE: u8 = 1;
 const ASYNC_COMMIT: u8 = 1 << 1;
 
-/// What the transaction intends.
+/// The operation that a lock is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockKind {
-    /// To set a value.
+    /// Sets a value.
     Put,
-    /// To remove the key.
+    /// Deletes the key.
     Delete,
-    /// To keep others from writing, without writing itself.
+    /// Blocks other writers without changing the key.
     Lock,
-    /// Not known yet: taken before the first phase of commit.
+    /// A pessimistic lock, taken before the prewrite.
     Pessimistic,
 }
 
@@ -52,24 +51,24 @@ impl LockKind {
     }
 }
 
-/// One transaction's claim on one key.
+/// A transaction's lock on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lock {
-    /// What is intended.
+    /// The operation.
     pub kind: LockKind,
-    /// Plain user key whose lock or record decides the transaction's fate.
+    /// The plain user key whose lock or record decides the transaction's status.
     pub primary: Bytes,
-    /// The transaction.
+    /// The transaction's start timestamp.
     pub start_ts: Timestamp,
     /// How long after the physical part of `start_ts` the transaction counts as alive, milliseconds.
     pub ttl_ms: u64,
-    /// The value of a put of at most 255 bytes; longer ones are in family `default`.
+    /// The value of a put of at most 255 bytes. Longer values are in the `default` column family.
     pub short_value: Option<Bytes>,
-    /// Keys of the transaction as far as the client said.
+    /// Number of keys in the transaction, as reported by the client.
     pub txn_size: u64,
-    /// For which timestamp a pessimistic transaction locked the key; zero for optimistic ones.
+    /// The timestamp at which a pessimistic transaction locked the key; zero for optimistic ones.
     pub for_update_ts: Timestamp,
-    /// The transaction will not commit below this. Zero: its client cannot have that raised.
+    /// Lower bound of the commit timestamp. Zero means that readers cannot push it.
     pub min_commit_ts: Timestamp,
     /// True if the transaction counts as committed once all its keys are locked.
     pub use_async_commit: bool,
@@ -77,14 +76,14 @@ pub struct Lock {
     pub secondaries: Vec<Bytes>,
 }
 
-/// What a lock means to a reader.
+/// How a lock affects a reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockVerdict {
-    /// It does not matter: read the committed versions.
+    /// The reader ignores the lock and reads the committed versions.
     Pass,
-    /// The reader knows that the transaction committed in time: read the lock's value.
+    /// The transaction is known to have committed at or below the read timestamp: read the lock's value.
     Committed,
-    /// The reader must find out the transaction's fate first.
+    /// The reader must check the transaction's status first.
     Blocked,
 }
 
@@ -155,15 +154,14 @@ impl Lock {
         Ok(lock)
     }
 
-    /// What this lock on `key` (plain) means to a snapshot read at `ts`.
+    /// How this lock on `key` (plain) affects a snapshot read at `ts`.
     ///
-    /// Only an intended put or delete blocks, and only one that may commit at or below `ts`. A read
-    /// of the newest version (`ts` = MAX) of a transaction's own primary passes too: as long as the
-    /// lock is there, the transaction has not committed (async commit excepted).
+    /// Only a put or delete that may commit at or below `ts` blocks. A read at `MAX` also ignores a primary lock,
+    /// because its presence proves that the transaction has not committed, unless it is an async commit.
     pub fn verdict(&self, key: &[u8], ts: Timestamp, options: &ReadOptions) -> LockVerdict {
         let writes = matches!(self.kind, LockKind::Put | LockKind::Delete);
         if !writes
-            || has(Bug::ReadThroughLocks)
+            || mutant!(ReadThroughLocks)
             || self.start_ts > ts
             || self.min_commit_ts > ts
             || options.resolved_locks.contains(&self.start_ts)
@@ -177,14 +175,13 @@ impl Lock {
         }
     }
 
-    /// True if the transaction has not been heard of for its TTL. A `current_ts` of MAX says so of
-    /// every lock.
+    /// True if the lock's TTL has passed. Every lock is expired at a `current_ts` of `MAX`.
     pub fn is_expired(&self, current_ts: Timestamp) -> bool {
         let end_ms = self.start_ts.physical_ms().saturating_add(self.ttl_ms);
         current_ts == Timestamp::MAX || end_ms < current_ts.physical_ms()
     }
 
-    /// The description that clients get; `key` is plain.
+    /// The description for clients; `key` is plain.
     pub fn info(&self, key: impl Into<Bytes>) -> LockInfo {
         LockInfo {
             primary: self.primary.clone(),
@@ -201,7 +198,7 @@ impl Lock {
     }
 }
 
-/// A lock as clients are told of it; `kvrpcpb.LockInfo` on the wire. Keys are plain.
+/// A lock as reported to clients; `kvrpcpb.LockInfo` on the wire. Keys are plain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockInfo {
     /// See [`Lock::primary`].

@@ -1,4 +1,4 @@
-//! A store in memory that is its own view: what tests, models and benchmarks run commands against.
+//! An in-memory [`ReadView`] for tests, models and benchmarks.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,7 +10,7 @@ use crate::{ReadView, ViewCursor, ViewError};
 
 type Table = BTreeMap<Bytes, Bytes>;
 
-/// One ordered map a column family.
+/// One ordered map per column family.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemoryView {
     tables: [Table; Cf::ALL.len()],
@@ -39,7 +39,7 @@ impl MemoryView {
         }
     }
 
-    /// Every stored key and value of a family, in order.
+    /// All rows of a column family, in key order.
     pub fn entries(&self, cf: Cf) -> impl Iterator<Item = (&Bytes, &Bytes)> {
         self.tables[cf as usize].iter()
     }

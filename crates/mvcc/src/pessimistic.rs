@@ -1,8 +1,8 @@
-//! Pessimistic locks: taken before the transaction knows what it will write.
+//! Pessimistic locks, which a transaction takes before it knows what it will write.
 //!
-//! A pessimistic transaction reads at `for_update_ts`, a timestamp newer than its start and fetched anew for
-//! each request. Its lock says: nobody has committed the key above that, and nobody will until the lock is
-//! gone. A prewrite turns it into an ordinary lock ([`crate::prewrite()`]). It blocks writers, never readers.
+//! A pessimistic transaction reads at `for_update_ts`, a timestamp after its start that it fetches for each request.
+//! Its lock guarantees that the key has no commit above that timestamp, and gets none while the lock is held. A
+//! prewrite converts it to a normal lock ([`crate::prewrite()`]). It blocks writers, never readers.
 
 use bytes::Bytes;
 use cribwork_types::{Cf, Timestamp, WriteBatch, key};
@@ -11,44 +11,44 @@ use crate::rollback::rollback_lock;
 use crate::versions::{KeyHistory, TxnRecord, Versions, load_lock, load_value};
 use crate::{Conflict, ConflictReason, KeyError, Lock, LockInfo, LockKind, MvccError, ReadView};
 
-/// Of a lock's TTL, how much counts from when it is taken, at most. Some clients count it from there, some
-/// from the start of the transaction.
+/// At most this much of a lock's TTL is counted from the time of locking. Some clients measure the TTL from there,
+/// others from the start of the transaction.
 const TTL_FROM_NOW_MS_MAX: u64 = 20_000;
 
-/// A request for pessimistic locks on keys of one range: all or none.
+/// A request for pessimistic locks on keys of one range. Either all are taken or none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PessimisticLockParams {
     /// The keys (plain), and whether each must not exist.
     pub keys: Vec<(Bytes, bool)>,
     /// Plain key whose record will decide the transaction.
     pub primary: Bytes,
-    /// The transaction.
+    /// The transaction's start timestamp.
     pub start_ts: Timestamp,
-    /// As of when it looks at the keys.
+    /// The timestamp at which the keys are read and locked.
     pub for_update_ts: Timestamp,
-    /// Milliseconds after `start_ts`, or after `for_update_ts` if that is later and the number is small,
-    /// during which nobody may take the lock away.
+    /// The lock's TTL, in milliseconds after `start_ts`. Its first 20 seconds count from `for_update_ts` if that gives
+    /// a later expiry.
     pub lock_ttl_ms: u64,
-    /// Not to be committed below this; zero if the client cannot handle it being raised.
+    /// Lower bound of the commit timestamp; zero if the client does not support pushing it.
     pub min_commit_ts: Timestamp,
-    /// Say what the keys hold, or whether they exist.
+    /// Whether to return the keys' values or existence.
     pub find: Find,
-    /// Most bytes of values in the answer.
+    /// Maximum bytes of values in the response.
     pub value_bytes_max: usize,
     /// Lock only keys that exist.
     pub only_if_exists: bool,
-    /// Where somebody has committed above `for_update_ts`, lock all the same as of that commit.
+    /// If a key has a commit above `for_update_ts`, lock it at that commit's timestamp instead of failing.
     pub with_conflict: bool,
 }
 
 impl PessimisticLockParams {
-    /// The lock that `key` (plain) gets if it is free, as others are told of it. If somebody has committed the key above
-    /// `for_update_ts`, the real one may be as of then.
+    /// The lock that `key` (plain) would get if it were free, as reported to other transactions. If the key has a
+    /// commit above `for_update_ts`, the real lock may use that timestamp.
     pub fn wanted(&self, key: &Bytes) -> LockInfo {
         self.lock(None).info(key.clone())
     }
 
-    /// The lock that a free key gets; as of `conflict_ts` if that is given.
+    /// The lock for a free key, at `conflict_ts` if given.
     fn lock(&self, conflict_ts: Option<Timestamp>) -> Lock {
         let (started_ms, now_ms) = (self.start_ts.physical_ms(), self.for_update_ts.physical_ms());
         let from_now_ms = self.lock_ttl_ms.min(TTL_FROM_NOW_MS_MAX);
@@ -67,7 +67,7 @@ impl PessimisticLockParams {
     }
 }
 
-/// What the answer says about the keys.
+/// What a pessimistic lock request returns about each key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Find {
     /// Nothing.
@@ -79,33 +79,33 @@ pub enum Find {
     Values,
 }
 
-/// What became of one key.
+/// The result for one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LockedKey {
-    /// Whether it has a value, if that was asked for.
+    /// Whether the key has a value, if requested.
     pub exists: bool,
-    /// The value, if that was asked for and there is one.
+    /// The value, if requested and present.
     pub value: Option<Bytes>,
-    /// The commit above `for_update_ts` as of which it was locked.
+    /// The commit timestamp above `for_update_ts` at which the key was locked, if any.
     pub conflict_ts: Option<Timestamp>,
 }
 
 /// The result of [`pessimistic_lock`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PessimisticLockOutcome {
-    /// Empty if a repeat found everything done.
+    /// Empty if a retry found all locks in place.
     pub batch: WriteBatch,
-    /// One for each key, in their order.
+    /// One result per key, in request order.
     pub keys: Vec<LockedKey>,
 }
 
-/// Takes pessimistic locks. A repeat succeeds, and a lock that is held moves to a later `for_update_ts`.
+/// Acquires pessimistic locks. A retry succeeds, and advances a held lock to a later `for_update_ts`.
 ///
 /// # Errors
-/// In [`MvccError::Key`]: [`KeyError::Conflict`] if somebody has committed above `for_update_ts`;
-/// [`KeyError::AlreadyExist`]; [`KeyError::Abort`] if the transaction is over or has prewritten the key; and
-/// only if nothing else is wrong with any key [`KeyError::Locked`], which is worth waiting for.
-/// [`MvccError::TooLarge`] if the values are too much for one answer. Else a store failure.
+/// In [`MvccError::Key`]: [`KeyError::Conflict`] if a key has a commit above `for_update_ts`;
+/// [`KeyError::AlreadyExist`]; [`KeyError::Abort`] if the transaction has ended or has prewritten the key;
+/// [`KeyError::Locked`], which is worth waiting for, only if no key has another error. [`MvccError::TooLarge`] if the
+/// values exceed the response limit. Otherwise a storage error.
 pub fn pessimistic_lock(
     view: &dyn ReadView,
     params: &PessimisticLockParams,
@@ -144,7 +144,7 @@ pub fn pessimistic_lock(
     }
 }
 
-/// Checks one key that no other transaction has locked, and says what it holds.
+/// Checks a key that no other transaction has locked, and reads its value.
 fn lock_key(
     view: &dyn ReadView,
     params: &PessimisticLockParams,
@@ -179,7 +179,7 @@ fn lock_key(
         (Some(own), _) if params.with_conflict && own.for_update_ts > params.for_update_ts => {
             row.conflict_ts = Some(own.for_update_ts);
         }
-        // Under a lock of its own nobody has committed since.
+        // No conflict, or the transaction's own lock has kept other writers out.
         _ => {}
     }
     if let Some(latest) = history.latest.as_ref().filter(|latest| latest.exists) {
@@ -195,7 +195,7 @@ fn lock_key(
     Ok(row)
 }
 
-/// Adds the lock, unless the one that is there says as much.
+/// Writes the lock, unless the existing one is at least as new.
 fn put_lock(
     params: &PessimisticLockParams,
     encoded: Vec<u8>,
@@ -206,7 +206,7 @@ fn put_lock(
     let lock = params.lock(conflict_ts);
     let lock = match &own {
         None => lock,
-        // An old request that comes late must not undo a newer one.
+        // A delayed older request must not undo a newer one.
         Some(own) if own.for_update_ts >= lock.for_update_ts => own.clone(),
         Some(own) => Lock {
             ttl_ms: lock.ttl_ms.max(own.ttl_ms),
@@ -219,12 +219,12 @@ fn put_lock(
     }
 }
 
-/// Drops the pessimistic locks of `start_ts` on `keys` (plain) that were taken as of `for_update_ts` or
-/// before. Leaves no record: the transaction may go on, and lock them again.
+/// Removes the pessimistic locks of `start_ts` on `keys` (plain) that were taken at or before `for_update_ts`. Writes
+/// no record, so the transaction may lock them again.
 ///
-/// Clients ask for the same when a commit has failed half-way. So if the primary is among the keys and
-/// prewritten, the transaction is rolled back for good, and nobody has to wait until its locks expire. Other
-/// prewritten keys, and those of an async commit, are not decided here.
+/// Clients also send this after a commit fails midway. If the prewritten primary is among the keys, the transaction is
+/// therefore rolled back permanently, and other transactions need not wait for its locks to expire. Other prewritten
+/// keys, and those of an async commit, are left alone.
 ///
 /// # Errors
 /// [`MvccError`] if the store failed.

@@ -1,22 +1,21 @@
-//! The first phase of commit: lock every key, keep the values beside the locks.
+//! Prewrite, the first phase of two-phase commit: locks every key and stores its value. Also async commit and 1PC.
 
 use bytes::Bytes;
 use cribwork_types::limits::SHORT_VALUE_BYTES_MAX;
-use cribwork_types::seeded::{Bug, has};
-use cribwork_types::{Cf, Timestamp, WriteBatch, key};
+use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
 use crate::commit::put_commit;
 use crate::versions::{KeyHistory, TxnRecord, Versions, load_lock, versioned};
 use crate::{Conflict, ConflictReason, KeyError, Lock, LockKind, MvccError, ReadView};
 
-/// What to do to a key; `kvrpcpb.Op` on the wire.
+/// The operation on a key; `kvrpcpb.Op` on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PrewriteOp {
     /// Set a value.
     Put,
     /// Remove the key.
     Delete,
-    /// Keep others from writing it.
+    /// Block other writers without changing the key.
     Lock,
     /// Set a value; the key must not exist.
     Insert,
@@ -25,7 +24,7 @@ pub enum PrewriteOp {
     CheckNotExists,
 }
 
-/// What the client believes about a key before its write.
+/// The client's assertion about a key's state before the write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Assertion {
     /// Nothing.
@@ -37,36 +36,36 @@ pub enum Assertion {
     NotExist,
 }
 
-/// How far assertions are checked.
+/// How strictly assertions are checked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AssertionLevel {
     /// Not at all.
     #[default]
     Off,
-    /// If that costs nothing extra. A prewrite here has the newest record at hand anyway, so this
-    /// checks the same as [`AssertionLevel::Strict`].
+    /// Only if the check is free. A prewrite reads the newest record anyway, so this is the same as
+    /// [`AssertionLevel::Strict`].
     Fast,
     /// Always.
     Strict,
 }
 
-/// How a prewrite makes sure that nobody has written a key behind the transaction's back.
+/// How a prewrite checks a key for write conflicts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum KeyCheck {
-    /// Nobody has committed it since the transaction began.
+    /// The key must have no commit since the transaction started.
     #[default]
     SinceStart,
-    /// Not at all: the client vouches for it.
+    /// No check: the client guarantees that there is no conflict.
     Nothing,
-    /// The transaction holds a pessimistic lock on it; as of this `for_update_ts`, if one is named. A lock
-    /// that was lost is taken anew if nobody has committed the key since the transaction began.
+    /// The transaction must hold a pessimistic lock, with this `for_update_ts` if given. A lost lock is reacquired if
+    /// the key has no commit since the transaction started.
     Locked(Option<Timestamp>),
 }
 
 /// One key of a prewrite.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PrewriteMutation {
-    /// What to do.
+    /// The operation.
     pub op: PrewriteOp,
     /// Plain user key.
     pub key: Bytes,
@@ -74,23 +73,23 @@ pub struct PrewriteMutation {
     pub value: Bytes,
     /// Checked unless the level is off.
     pub assertion: Assertion,
-    /// What else is checked.
+    /// The write conflict check.
     pub check: KeyCheck,
 }
 
-/// How the transaction is going to be committed.
+/// The commit protocol.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum CommitMode {
-    /// By another request, for its primary.
+    /// Two-phase commit: a later request commits the primary.
     #[default]
     TwoPhase,
-    /// By itself, as soon as all its keys are locked: at the largest minimum commit timestamp of its locks.
-    /// The primary's lock names all other keys (plain).
+    /// Async commit: the transaction is committed once all its keys are locked, at the largest `min_commit_ts` of its
+    /// locks. The primary's lock lists all other keys (plain).
     Async {
         /// Those keys; ignored unless the primary is among the mutations.
         secondaries: Vec<Bytes>,
     },
-    /// By this prewrite, which has all its keys. Nobody sees a lock.
+    /// 1PC: this prewrite has all the keys and commits them directly, without visible locks.
     OnePhase,
 }
 
@@ -101,53 +100,53 @@ pub struct PrewriteParams {
     pub mutations: Vec<PrewriteMutation>,
     /// Plain key whose record will decide the transaction, here or in another range.
     pub primary: Bytes,
-    /// The transaction.
+    /// The transaction's start timestamp.
     pub start_ts: Timestamp,
-    /// The newest time as of which it has locked a key; zero if it is optimistic.
+    /// The transaction's newest `for_update_ts`; zero if it is optimistic.
     pub for_update_ts: Timestamp,
-    /// Milliseconds after `start_ts` during which nobody may roll it back.
+    /// The locks' TTL, in milliseconds after `start_ts`.
     pub lock_ttl_ms: u64,
-    /// Keys of the whole transaction as far as the client knows.
+    /// Number of keys in the whole transaction, as reported by the client.
     pub txn_size: u64,
-    /// Not to be committed below this; zero if the client cannot handle it being raised. Where a prewrite
-    /// decides about the commit, this has to be above every snapshot that was read of these keys.
+    /// Lower bound of the commit timestamp; zero if the client does not support pushing it. For async commit and 1PC it
+    /// must be above every timestamp at which these keys were read.
     pub min_commit_ts: Timestamp,
-    /// What comes after the prewrite.
+    /// The commit protocol.
     pub mode: CommitMode,
-    /// Whether to look at the mutations' assertions.
+    /// Whether to check the mutations' assertions.
     pub assertion_level: AssertionLevel,
-    /// Do not look for newer commits nor for existing keys (bulk loads into fresh keys). The
-    /// transaction's own records are honoured all the same.
+    /// Skip the checks for newer commits and existing keys, for bulk loads into new keys. The transaction's own records
+    /// are still checked.
     pub skip_constraint_check: bool,
 }
 
-/// What a prewrite came to: all keys or none.
+/// The result of a prewrite, which succeeds for all keys or none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PrewriteOutcome {
     /// Every key is locked, or committed, once `batch` is applied.
     Done {
-        /// Empty if a repeat found everything done.
+        /// Empty if a retry found all locks in place.
         batch: WriteBatch,
         /// Largest minimum commit timestamp among the transaction's locks on these keys. Zero if the prewrite
         /// fell back to two phases.
         min_commit_ts: Timestamp,
-        /// Set if the transaction is committed: by the batch, or long ago.
+        /// The commit timestamp, if this batch or an earlier request commits the transaction.
         committed: Option<Timestamp>,
     },
-    /// Nothing may be written. Either locks of others, one a key, or one other error.
+    /// Nothing is written. Either one error per key that another transaction has locked, or a single other error.
     Refused(Vec<KeyError>),
 }
 
 /// Evaluates a prewrite.
 ///
-/// A key is refused for: another transaction's lock; an own rollback record
-/// ([`ConflictReason::SelfRolledBack`]); a commit at or after `start_ts`
-/// ([`ConflictReason::Optimistic`]); a pessimistic lock that was lost and cannot be made good; a failed
-/// insert, check or assertion. A repeat finds its own lock or commit record and succeeds without writing.
+/// A key is rejected for: another transaction's lock; the transaction's own rollback record
+/// ([`ConflictReason::SelfRolledBack`]); a commit at or after `start_ts` ([`ConflictReason::Optimistic`]); a lost
+/// pessimistic lock that cannot be reacquired; a failed insert, check or assertion. A retry finds its own lock or
+/// commit record and succeeds without writing.
 ///
 /// # Errors
-/// [`MvccError`] if the store failed; [`MvccError::Key`] only if a commit in one phase would take the place of
-/// another one, on a key that the client vouches for.
+/// [`MvccError`] if the store failed. [`MvccError::Key`] only if a 1PC would overwrite another commit record, on a key
+/// whose conflict check the client disabled.
 pub fn prewrite(
     view: &dyn ReadView,
     params: &PrewriteParams,
@@ -179,7 +178,7 @@ pub fn prewrite_bounded(
     let bounded = max_commit_ts != Timestamp::ZERO;
     // The Rust client sets no limit, and lists checked keys among the secondaries.
     let locks_checked_keys =
-        matches!(params.mode, CommitMode::Async { .. }) && (!bounded || has(Bug::CheckedKeyLocked));
+        matches!(params.mode, CommitMode::Async { .. }) && (!bounded || mutant!(CheckedKeyLocked));
     for mutation in &params.mutations {
         let encoded = key::encode(&mutation.key);
         match prewrite_key(view, &mut versions, params, mutation, &encoded)? {
@@ -192,7 +191,7 @@ pub fn prewrite_bounded(
                 locks.push((mutation, encoded, new_lock(params, mutation, held), found));
             }
             KeyOutcome::OwnLock(own) => locks.push((mutation, encoded, *own, Found::Own)),
-            // One key decides for all of them, whatever has become of the others since.
+            // One committed key proves that the whole transaction committed, whatever the other keys hold now.
             KeyOutcome::Committed(commit_ts) => {
                 let (batch, min_commit_ts) = (WriteBatch::new(), Timestamp::ZERO);
                 return Ok(PrewriteOutcome::Done {
@@ -232,7 +231,7 @@ type Planned<'p> = (&'p PrewriteMutation, Vec<u8>, Lock, Found);
 /// True if an async or one-phase commit has to become a two-phase commit.
 fn must_fall_back(params: &PrewriteParams, locks: &[Planned], max_commit_ts: Timestamp) -> bool {
     let rules_out = |(_, _, lock, found): &Planned| match found {
-        Found::Own if has(Bug::AsyncRepeatFallsBack) => params.min_commit_ts > max_commit_ts,
+        Found::Own if mutant!(AsyncRepeatFallsBack) => params.min_commit_ts > max_commit_ts,
         Found::Own => !lock.use_async_commit,
         Found::Nothing | Found::Held => lock.min_commit_ts > max_commit_ts,
     };
@@ -257,17 +256,17 @@ fn commit_point(params: &PrewriteParams, locks: &[Planned]) -> (Timestamp, Optio
     }
 }
 
-/// The transaction's lock that was there before.
+/// The lock that the transaction already had on a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Found {
     Nothing,
-    /// A pessimistic one.
+    /// A pessimistic lock.
     Held,
-    /// What an earlier prewrite left.
+    /// A lock from an earlier prewrite.
     Own,
 }
 
-/// Writes the locks, or the commit records in their place.
+/// Writes the locks, or the commit records for a 1PC.
 fn write(
     view: &dyn ReadView,
     params: &PrewriteParams,
@@ -295,18 +294,18 @@ fn write(
 }
 
 enum KeyOutcome {
-    /// The key is free to be locked; what its pessimistic lock says, if there is one, has to last.
+    /// The key can be locked. The fields of its pessimistic lock, if any, carry over.
     Write(Option<Held>),
-    /// The key was only to be checked, and has passed.
+    /// The key only needed a check, which passed.
     Checked,
-    /// A repeat.
+    /// A retry that found its own lock.
     OwnLock(Box<Lock>),
-    /// A repeat after the commit.
+    /// A retry after the commit.
     Committed(Timestamp),
     Refused(KeyError),
 }
 
-/// What a pessimistic lock passes on to the lock that takes its place.
+/// The fields that a prewrite lock inherits from the pessimistic lock that it replaces.
 #[derive(Clone, Copy)]
 struct Held {
     ttl_ms: u64,
@@ -322,11 +321,11 @@ fn prewrite_key(
     encoded: &[u8],
 ) -> Result<KeyOutcome, MvccError> {
     let lock = load_lock(view, encoded)?;
-    let lock = lock.filter(|lock| lock.start_ts == params.start_ts || !has(Bug::SkipLockCheck));
+    let lock = lock.filter(|lock| lock.start_ts == params.start_ts || !mutant!(SkipLockCheck));
     let held = match lock {
         None => None,
         Some(lock) if lock.start_ts != params.start_ts => {
-            // The transaction may be over, and the other one have come after it.
+            // This transaction may have ended before the other one locked the key.
             let own = versions.txn_record(encoded, params.start_ts)?;
             return Ok(ended(params, mutation, &own).unwrap_or_else(|| {
                 KeyOutcome::Refused(match mutation.check {
@@ -351,7 +350,7 @@ fn prewrite_key(
     check_history(versions, params, mutation, encoded, held)
 }
 
-/// What a repeat finds if the transaction is over.
+/// The outcome for a key on which the transaction has already committed or rolled back.
 fn ended(
     params: &PrewriteParams,
     mutation: &PrewriteMutation,
@@ -389,9 +388,9 @@ fn check_history(
     if let Some(ended) = ended(params, mutation, &history.own) {
         return Ok(ended);
     }
-    let protected = unchecked || (by_lock && held.is_some()) || has(Bug::SkipConflictCheck);
+    let protected = unchecked || (by_lock && held.is_some()) || mutant!(SkipConflictCheck);
     if let Some(winner) = history.conflict.filter(|_| !protected) {
-        if by_lock && !has(Bug::LostLockForgotten) {
+        if by_lock && !mutant!(LostLockForgotten) {
             return Ok(KeyOutcome::Refused(lock_not_found(params, mutation)));
         } else if !by_lock {
             let error = conflict(params, mutation, winner, ConflictReason::Optimistic);
@@ -405,7 +404,8 @@ fn check_history(
     if asserted && exists != (mutation.assertion == Assertion::Exist) {
         return Ok(KeyOutcome::Refused(assertion_failed(params, mutation, &history)));
     }
-    // A pessimistic lock has to become one that a commit removes, even one that was lost: its owner relies on it.
+    // A pessimistic lock, even a lost one, must become a prewrite lock, because its owner relies on it until the
+    // commit.
     Ok(match mutation.op {
         PrewriteOp::CheckNotExists if held.is_none() && !by_lock => KeyOutcome::Checked,
         _ => KeyOutcome::Write(held),
@@ -480,7 +480,7 @@ fn new_lock(params: &PrewriteParams, mutation: &PrewriteMutation, held: Option<H
         }
     }
     if params.mode != CommitMode::TwoPhase {
-        // What the lock was held as of is committed below it.
+        // The commit must be above the versions that the transaction read at `for_update_ts`.
         lock.min_commit_ts = lock.min_commit_ts.max(lock.for_update_ts.next());
     }
     lock

@@ -9,15 +9,15 @@ use crate::{KeyError, Lock, LockInfo, LockKind, LockVerdict, MvccError, ReadView
 /// What a reader knows about other transactions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadOptions {
-    /// Start timestamps of transactions that were rolled back or will commit above the read's
-    /// timestamp: their locks are passed over.
+    /// Start timestamps of transactions that were rolled back or will commit above the read timestamp. Their locks are
+    /// ignored.
     pub resolved_locks: Vec<Timestamp>,
     /// Start timestamps of transactions that committed at or below the read's timestamp: the value of
     /// their locks is read as if it were committed.
     pub committed_locks: Vec<Timestamp>,
 }
 
-/// One key's answer in a read of many.
+/// The result for one key of a batch get or scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadItem {
     /// The key (plain) has this value; empty if only keys were asked for.
@@ -49,11 +49,11 @@ impl<'v> Reader<'v> {
         Self { view }
     }
 
-    /// The value of `key` (plain) at `ts`: its newest put or delete with `commit_ts <= ts`. MAX means
-    /// the newest of all.
+    /// The value of `key` (plain) at `ts`: its newest put or delete with `commit_ts <= ts`. `MAX` reads the newest
+    /// version.
     ///
     /// # Errors
-    /// [`KeyError::Locked`] in [`MvccError::Key`] if a lock is in the way; else a store failure.
+    /// [`KeyError::Locked`] in [`MvccError::Key`] if a lock blocks the read. Otherwise a storage error.
     pub fn get(
         &self,
         key: &[u8],
@@ -63,8 +63,8 @@ impl<'v> Reader<'v> {
         Ok(self.get_version(key, ts, options)?.map(|(value, _)| value))
     }
 
-    /// As [`Reader::get`], with the timestamp at which the value was committed; zero for that of a lock in
-    /// [`ReadOptions::committed_locks`], which does not say.
+    /// Like [`Reader::get`], but also returns the commit timestamp. It is zero for a value read through
+    /// [`ReadOptions::committed_locks`], where it is unknown.
     ///
     /// # Errors
     /// As [`Reader::get`].
@@ -161,12 +161,12 @@ impl<'v> Reader<'v> {
 }
 
 enum Found {
-    /// And where it was committed.
+    /// The value and its commit timestamp.
     Value(Option<(Bytes, Timestamp)>),
     Locked(Box<LockInfo>),
 }
 
-/// The value that a lock intends to set; none for a delete.
+/// The value that a lock would write; `None` unless it is a put.
 pub(crate) fn lock_value(
     view: &dyn ReadView,
     encoded: &[u8],

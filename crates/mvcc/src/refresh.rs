@@ -1,19 +1,18 @@
-//! Whether a transaction would read later what it has read before.
+//! Read refresh: checks that a serializable transaction's reads are still valid at its commit timestamp.
 //!
-//! A read at `from` has seen what is committed at or below it. It would find the same at `to` if nobody else has
-//! committed a put or a deletion in between, and nobody can any more: locks tell who might.
+//! A read at `from` saw the commits at or below `from`. It is valid at `to` if no other transaction has committed a put
+//! or delete in between, and none still can. Locks identify the transactions that still can.
 //!
 //! ```text
 //!  commit_ts:   90 put | 60 rollback   50 put | 30 put      from 40, to 70: changed at 50
-//!               later  | looked at            | was seen
+//!               later  | checked              | already seen
 //! ```
 //!
-//! This is stricter than comparing values: a key that was written back to what it was has changed, and so has
-//! one that was deleted although it was not there.
+//! This is stricter than comparing values: rewriting the same value counts as a change, and so does deleting an absent
+//! key.
 
 use bytes::Bytes;
-use cribwork_types::seeded::{Bug, has};
-use cribwork_types::{KeyRange, Timestamp, key};
+use cribwork_types::{KeyRange, Timestamp, key, mutant};
 
 use crate::scan::Scanner;
 use crate::versions::{Versions, load_lock};
@@ -22,13 +21,12 @@ use crate::{
     ReadOptions, ReadView, ScanOptions, WriteKind, WriteRef,
 };
 
-/// What was read, and when.
+/// A span that a transaction read, and the read timestamp.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadSpan {
-    /// Plain keys, those that were absent too. A single key ends at itself and a zero byte, and is the
-    /// cheapest to look at.
+    /// Plain keys, including absent ones. A point read is `[key, key + 0x00)`, which is the cheapest to check.
     pub keys: KeyRange,
-    /// What is committed at or below it was seen.
+    /// The read saw the commits at or below this timestamp.
     pub from: Timestamp,
 }
 
@@ -40,46 +38,46 @@ impl ReadSpan {
     }
 }
 
-/// What a transaction wants to know before it commits.
+/// Parameters of [`refresh`].
 #[derive(Clone, Debug)]
 pub struct RefreshParams<'a> {
-    /// What it has read.
+    /// The transaction's reads.
     pub reads: &'a [ReadSpan],
-    /// The transaction. Its own locks and commits do not concern it.
+    /// The transaction's start timestamp. Its own locks and commits are ignored.
     pub start_ts: Timestamp,
-    /// Where it wants to commit; a point in time.
+    /// The intended commit timestamp.
     pub to: Timestamp,
-    /// What it knows of others: `resolved_locks` will not commit at or below `to`. `committed_locks` are in the way
-    /// like all others, because they do not say when.
+    /// The transactions in `resolved_locks` will not commit at or below `to`. Those in `committed_locks` block like any
+    /// other, because their commit timestamps are unknown.
     pub options: &'a ReadOptions,
     /// Where the last call stopped.
     pub resume: Option<RefreshPlace>,
-    /// Most keys to look at, at least one.
+    /// Maximum keys to check; at least one.
     pub keys_max: usize,
 }
 
-/// Where a look at reads has got to.
+/// The position at which a refresh resumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RefreshPlace {
-    /// Which of them is next.
+    /// Index of the next read span.
     read: usize,
-    /// The next key in it (plain), if it was begun.
+    /// The next key (plain), if that span is partly checked.
     key: Option<Bytes>,
 }
 
 /// The result of [`refresh`]: nothing has changed up to [`RefreshOutcome::resume`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RefreshOutcome {
-    /// Locks of those who may yet commit a change at or below `to`.
+    /// Locks of transactions that may still commit a change at or below `to`.
     pub locks: Vec<LockInfo>,
-    /// Pass as [`RefreshParams::resume`], with the same view; none when done.
+    /// Pass as [`RefreshParams::resume`], with the same view; `None` when done.
     pub resume: Option<RefreshPlace>,
 }
 
-/// Looks for changes of what a transaction has read.
+/// Checks a transaction's read spans for changes.
 ///
 /// # Errors
-/// [`KeyError::Conflict`] in [`MvccError::Key`] at the first one; else a store failure.
+/// [`KeyError::Conflict`] in [`MvccError::Key`] at the first change. Otherwise a storage error.
 pub fn refresh(
     view: &dyn ReadView,
     params: &RefreshParams<'_>,
@@ -117,7 +115,7 @@ pub fn refresh(
     Ok(outcome)
 }
 
-/// Looks at up to `left` keys of an interval (plain); gives the next one if there are more.
+/// Checks up to `left` keys of an interval (plain). Returns the next key if there are more.
 fn refresh_span(
     view: &dyn ReadView,
     params: &RefreshParams<'_>,
@@ -150,15 +148,15 @@ fn refresh_span(
 }
 
 impl RefreshParams<'_> {
-    /// What is told of a lock on `key` (plain) if a change may come of it.
+    /// Describes the lock on `key` (plain) if it may commit a change at or below `to`.
     fn in_the_way(&self, key: &[u8], lock: &Lock) -> Option<LockInfo> {
         let passes = lock.start_ts == self.start_ts
             || lock.verdict(key, self.to, self.options) == LockVerdict::Pass
-            || has(Bug::RefreshThroughLocks);
+            || mutant!(RefreshThroughLocks);
         (!passes).then(|| lock.info(Bytes::copy_from_slice(key)))
     }
 
-    /// Whether older records of the key matter, too, given one at or below `to`. Fails if that is a change.
+    /// Checks a record at or below `to`, and returns whether older records need checking too. Fails if it is a change.
     fn goes_on(
         &self,
         from: Timestamp,
@@ -180,6 +178,6 @@ impl RefreshParams<'_> {
             })
             .into());
         }
-        Ok(!has(Bug::RefreshNewestOnly))
+        Ok(!mutant!(RefreshNewestOnly))
     }
 }

@@ -1,4 +1,4 @@
-//! Finding and finishing the locks that transactions left behind.
+//! `ScanLock` and `ResolveLock`: finding and resolving the locks that transactions left behind.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::rollback::rollback_lock;
 use crate::versions::load_lock;
 use crate::{KeySpan, Lock, LockInfo, MvccError, ReadView};
 
-/// Most locks of any transaction that one [`resolve_locks`] looks at before it hands back.
+/// Maximum locks, of any transaction, that one call of [`resolve_locks`] examines.
 const LOCKS_EXAMINED_MAX: usize = 16 * 1024;
 
 /// The locks in `span` with `start_ts <= max_ts`, in key order, at most `limit`.
@@ -39,16 +39,16 @@ pub fn scan_locks(
     Ok(locks)
 }
 
-/// Which locks to finish, and how.
+/// Parameters of [`resolve_locks`].
 #[derive(Clone, Debug)]
 pub struct ResolveParams<'a> {
-    /// Where.
+    /// The keys to scan.
     pub span: &'a KeySpan,
-    /// Start timestamps of transactions and where each committed; none for rolled back.
+    /// Maps start timestamps to commit timestamps; `None` means rolled back.
     pub txns: &'a BTreeMap<Timestamp, Option<Timestamp>>,
     /// Only these keys (plain), if given; the caller has checked that they lie in the span.
     pub keys: Option<&'a [Bytes]>,
-    /// Most locks to finish in this call, at least one: bounds the batch.
+    /// Maximum locks to resolve in this call, which limits the batch; at least one.
     pub locks_max: usize,
     /// Where the last call stopped.
     pub resume: Option<Bytes>,
@@ -59,17 +59,16 @@ pub struct ResolveParams<'a> {
 pub struct ResolveOutcome {
     /// May be empty although there is more to do.
     pub batch: WriteBatch,
-    /// Locks finished by the batch.
+    /// Number of locks that the batch resolves.
     pub resolved: usize,
-    /// Pass as [`ResolveParams::resume`] once the batch is applied; none when done.
+    /// Pass as [`ResolveParams::resume`] once the batch is applied; `None` when done.
     pub resume: Option<Bytes>,
 }
 
-/// Commits or rolls back the locks of finished transactions. Keys without such a lock are passed over,
-/// so that it can be repeated freely.
+/// Commits or rolls back the locks of finished transactions. Skips keys without such a lock, so it is idempotent.
 ///
 /// # Errors
-/// As [`crate::commit`] if a commit timestamp cannot be right for a lock; else a store failure.
+/// As [`crate::commit`] if a commit timestamp is invalid for a lock. Otherwise a storage error.
 pub fn resolve_locks(
     view: &dyn ReadView,
     params: &ResolveParams<'_>,

@@ -1,21 +1,19 @@
-//! Rolling a transaction back, key by key.
+//! Transaction rollback.
 //!
-//! A rollback leaves a record even where the transaction never was, so that its prewrite, should it
-//! arrive late, fails.
+//! A rollback writes a record even on keys that the transaction never locked, so that a late prewrite fails.
 
 use bytes::Bytes;
-use cribwork_types::seeded::{Bug, has};
-use cribwork_types::{Cf, Timestamp, WriteBatch, key};
+use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
 use crate::versions::{TxnRecord, Versions, load_lock, load_record_at, versioned};
 use crate::{KeyError, Lock, LockKind, MvccError, ReadView, WriteKind, WriteRecord};
 
-/// Rolls `start_ts` back on `keys` (plain): drops its locks and values, writes rollback records. The
-/// batch is empty if a repeat found everything done.
+/// Rolls `start_ts` back on `keys` (plain): deletes its locks and values, and writes rollback records. The batch is
+/// empty if a retry found everything rolled back.
 ///
 /// # Errors
-/// [`KeyError::Abort`] in [`MvccError::Key`] if the transaction is committed on one of the keys; else
-/// a store failure.
+/// [`KeyError::Abort`] in [`MvccError::Key`] if the transaction is committed on one of the keys. Otherwise a storage
+/// error.
 pub fn rollback(
     view: &dyn ReadView,
     keys: &[Bytes],
@@ -38,17 +36,17 @@ pub fn rollback(
 /// The result of [`cleanup`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CleanupOutcome {
-    /// What rolls the transaction back; empty if it is over.
+    /// The rollback; empty if the transaction has already ended.
     pub batch: WriteBatch,
     /// Set if the transaction turned out to be committed.
     pub committed: Option<Timestamp>,
 }
 
-/// Rolls `start_ts` back on one key (plain) if its lock has expired at `current_ts`; a zero
-/// `current_ts` means whether or not it has.
+/// Rolls `start_ts` back on one key (plain) if its lock has expired at `current_ts`. A `current_ts` of zero skips the
+/// TTL check.
 ///
 /// # Errors
-/// [`KeyError::Locked`] in [`MvccError::Key`] if the lock is alive; else a store failure.
+/// [`KeyError::Locked`] in [`MvccError::Key`] if the lock has not expired. Otherwise a storage error.
 pub fn cleanup(
     view: &dyn ReadView,
     key: &Bytes,
@@ -105,15 +103,15 @@ pub(crate) fn rollback_lock(
     Ok(())
 }
 
-/// Leaves a rollback record of a transaction. If another transaction's commit record has that place,
-/// the rollback becomes a flag of it.
+/// Writes a transaction's rollback record. If another transaction's commit record has the same key, sets its
+/// `overlapped_rollback` flag instead.
 pub(crate) fn put_rollback(
     view: &dyn ReadView,
     batch: &mut WriteBatch,
     encoded: &[u8],
     start_ts: Timestamp,
 ) -> Result<(), MvccError> {
-    if has(Bug::RollbackWithoutRecord) {
+    if mutant!(RollbackWithoutRecord) {
         return Ok(());
     }
     let at = versioned(encoded, start_ts);

@@ -1,8 +1,8 @@
-//! Snapshot reads of many neighbouring keys.
+//! Snapshot scans.
 //!
-//! One cursor walks the locks and one the commit records, merged by user key. A key's versions that
-//! the read does not want are stepped over one by one at first, because most keys have few, and by a
-//! seek after [`STEPS_BEFORE_SEEK`], so that a key with many versions costs two seeks, not a walk.
+//! One cursor iterates over the locks and one over the write records, merged by user key. Most keys have few versions,
+//! so unwanted ones are skipped with `next`. After [`STEPS_BEFORE_SEEK`] steps the scan seeks instead, so a key with
+//! many versions costs at most two seeks.
 
 use std::cmp::Ordering;
 
@@ -73,7 +73,7 @@ impl Reader<'_> {
     }
 }
 
-/// A cursor and whether it stands on a key.
+/// A cursor and whether it is on a key.
 struct Side<'v> {
     cursor: Box<dyn ViewCursor + 'v>,
     valid: bool,
@@ -151,7 +151,7 @@ impl<'v> Scanner<'v> {
         &self.current
     }
 
-    /// The lock on the current key, if it has one. To be asked for once a key.
+    /// The lock on the current key, if any. Call at most once per key.
     pub(crate) fn take_lock(&mut self) -> Result<Option<Lock>, MvccError> {
         if !self.has_lock {
             return Ok(None);
@@ -161,7 +161,7 @@ impl<'v> Scanner<'v> {
         Ok(Some(lock))
     }
 
-    /// The answer for the current key, if it has one; leaves both cursors behind the key.
+    /// Reads the current key, and moves both cursors past it.
     fn read_key(&mut self) -> Result<Option<ReadItem>, MvccError> {
         if let Some(lock) = self.take_lock()? {
             let plain = Bytes::from(key::decode(&self.current)?);
@@ -191,7 +191,7 @@ impl<'v> Scanner<'v> {
         ReadItem::Pair(plain, if self.scan.key_only { Bytes::new() } else { value })
     }
 
-    /// True if there is a record of the current key to look at.
+    /// True if the write cursor is on a record of the current key.
     pub(crate) fn on_current(&self) -> bool {
         self.writes.valid && is_version_of(self.writes.cursor.key(), &self.current)
     }
@@ -222,7 +222,7 @@ impl<'v> Scanner<'v> {
         Ok(self.on_current() && key::split_versioned(self.writes.cursor.key())?.1 > self.scan.ts)
     }
 
-    /// The value at the snapshot, looked for from where the cursor is towards older versions.
+    /// The value at the snapshot, searching from the cursor towards older versions.
     fn visible(&mut self) -> Result<Option<Bytes>, MvccError> {
         self.skip_newer()?;
         while self.on_current() {
@@ -239,7 +239,7 @@ impl<'v> Scanner<'v> {
         Ok(None)
     }
 
-    /// The same for a cursor on the oldest version, as a walk backwards meets it.
+    /// The same for a reverse scan, where the cursor starts on the oldest version.
     fn visible_from_oldest(&mut self) -> Result<Option<Bytes>, MvccError> {
         let mut newest: Option<(Timestamp, Option<Bytes>)> = None;
         for _ in 0..STEPS_BEFORE_SEEK {

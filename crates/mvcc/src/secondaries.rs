@@ -1,14 +1,13 @@
-//! The other keys of an async commit: all locked means committed.
+//! `CheckSecondaryLocks`: an async commit is committed once all its keys are locked.
 
 use bytes::Bytes;
-use cribwork_types::seeded::{Bug, has};
-use cribwork_types::{Timestamp, WriteBatch, key};
+use cribwork_types::{Timestamp, WriteBatch, key, mutant};
 
 use crate::rollback::{put_rollback, rollback_lock};
 use crate::versions::{TxnRecord, Versions, load_lock};
 use crate::{LockInfo, LockKind, MvccError, ReadView};
 
-/// What keys of a transaction say about it, once the outcome's batch is applied.
+/// A transaction's status according to some of its secondary keys, once the outcome's batch is applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SecondariesStatus {
     /// All of them are locked. The locks, in the order of the keys.
@@ -22,14 +21,14 @@ pub enum SecondariesStatus {
 /// The result of [`check_secondary_locks`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SecondariesOutcome {
-    /// Must be applied before the answer is given.
+    /// Must be applied before the response is sent.
     pub batch: WriteBatch,
-    /// The answer.
+    /// The status.
     pub status: SecondariesStatus,
 }
 
-/// Finds out whether `start_ts` has locked all of `keys` (plain). A key that it has not prewritten gets a
-/// rollback record, so that the answer lasts.
+/// Checks whether `start_ts` has prewritten all of `keys` (plain). The first key that it has not prewritten gets a
+/// rollback record, which makes the result final.
 ///
 /// # Errors
 /// [`MvccError`] if the store failed.
@@ -55,7 +54,7 @@ pub fn check_secondary_locks(
                     return Ok(SecondariesOutcome { batch, status });
                 }
                 TxnRecord::RolledBack => {}
-                TxnRecord::Missing if has(Bug::SecondariesUnrecorded) => {}
+                TxnRecord::Missing if mutant!(SecondariesUnrecorded) => {}
                 TxnRecord::Missing => put_rollback(view, &mut batch, &encoded, start_ts)?,
             },
         }

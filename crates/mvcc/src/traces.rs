@@ -1,12 +1,12 @@
-//! What a transaction has left behind: its locks, and the records of its end.
+//! Finds a transaction's MVCC records: its locks, and its commit and rollback records.
 //!
-//! Nothing leads from a transaction to its keys, so everything is looked at, in steps. A place between two steps is a
-//! stored key, in the one order that locks and records share. Bounds of ranges have their place in it, too.
+//! There is no index from a transaction to its keys, so this is a paged scan of everything. The resume position is a
+//! stored key, in the order that locks, write records and range bounds share.
 //!
 //! ```text
 //!  lock   enc(a)                        enc(b)
 //!  write          enc(a) 90 | enc(a) 60         enc(b) 50
-//!                           ' a step may end here
+//!                           ' a page may end here
 //! ```
 
 use bytes::Bytes;
@@ -14,42 +14,42 @@ use cribwork_types::{Cf, KeyRange, Timestamp, key};
 
 use crate::{Lock, LockInfo, MvccError, ReadView, WriteKind, WriteRef};
 
-/// Whose traces to look for, where, and how much to look at in one step.
+/// Parameters of [`txn_records`].
 #[derive(Clone, Debug)]
 pub struct TracesParams<'a> {
-    /// The transaction.
+    /// The transaction's start timestamp.
     pub start_ts: Timestamp,
-    /// Stored keys: a step goes on at the [`TracesOutcome::next`] of the one before.
+    /// The stored keys to scan. Each page starts at the previous [`TxnRecordsOutcome::next`].
     pub stored: &'a KeyRange,
-    /// Most locks, and most records, to look at; at least one.
+    /// Maximum locks, and maximum write records, to examine; at least one.
     pub rows_max: usize,
-    /// Bytes of locks, and of records, that are found after which the step ends.
+    /// A page ends after this many bytes of matching locks, or of matching records.
     pub bytes_max: usize,
 }
 
-/// A record that a transaction has left on a key.
+/// A transaction's commit or rollback record on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trace {
-    /// Plain.
+    /// The plain user key.
     pub key: Bytes,
-    /// What was done.
+    /// The kind of record.
     pub kind: WriteKind,
-    /// When; of a rollback, the transaction's start.
+    /// The commit timestamp; the start timestamp for a rollback.
     pub commit_ts: Timestamp,
 }
 
-/// The result of [`traces`].
+/// The result of [`txn_records`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TracesOutcome {
-    /// What it has locked, in key order.
+    /// The transaction's locks, in key order.
     pub locks: Vec<LockInfo>,
-    /// What it has committed or rolled back, in key order.
+    /// Its commit and rollback records, in key order.
     pub records: Vec<Trace>,
-    /// Where to go on, with the same view or a later one; none at the end.
+    /// Where to resume, with the same view or a later one; `None` at the end.
     pub next: Option<Bytes>,
 }
 
-/// Looks for what a transaction has left.
+/// Scans one page for a transaction's locks and write records.
 ///
 /// # Errors
 /// [`MvccError`] if the store failed.
@@ -77,7 +77,7 @@ pub fn traces(view: &dyn ReadView, params: &TracesParams<'_>) -> Result<TracesOu
         Ok(encoded.len())
     })?;
     if let Some(next) = &after_records {
-        // The next step meets them again.
+        // The next page returns these again.
         outcome.locks.retain(|lock| key::encode(&lock.key)[..] < next[..]);
     }
     outcome.next = after_records.or(after_locks);
@@ -85,7 +85,7 @@ pub fn traces(view: &dyn ReadView, params: &TracesParams<'_>) -> Result<TracesOu
 }
 
 impl TracesParams<'_> {
-    /// What a record says about the transaction, if it is one of its own.
+    /// The record's kind, if it belongs to the transaction.
     fn kind(&self, commit_ts: Timestamp, record: &WriteRef<'_>) -> Option<WriteKind> {
         let is_rollback = record.kind == WriteKind::Rollback;
         if commit_ts == self.start_ts && (is_rollback || record.overlapped_rollback) {
@@ -95,8 +95,8 @@ impl TracesParams<'_> {
     }
 }
 
-/// Has `find` look at rows of `stored` until the step is over; it says how many bytes it has found. Gives the stored
-/// key behind the last row that was looked at, if there are more.
+/// Calls `find` on the rows of `stored` until the page is full; `find` returns the bytes that it found. Returns the
+/// stored key after the last examined row, if there are more rows.
 fn walk(
     view: &dyn ReadView,
     params: &TracesParams<'_>,
@@ -108,7 +108,7 @@ fn walk(
     let mut more = cursor.seek_to_first()?;
     let (mut looked_at, mut bytes) = (0, 0);
     while more {
-        // Each step looks at something, or there would be no end.
+        // Every page examines at least one row, so that the scan makes progress.
         if looked_at > 0 && (looked_at >= params.rows_max || bytes >= params.bytes_max) {
             return Ok(Some(Bytes::copy_from_slice(cursor.key())));
         }

@@ -1,5 +1,5 @@
-//! The commit records of single keys, newest first: one cursor for all keys of a command, opened only
-//! if a key needs it.
+//! A cursor over the write records of single keys, newest first. One cursor serves all keys of a command, and is opened
+//! lazily.
 
 use bytes::Bytes;
 use cribwork_types::{Cf, CodecError, KeyRange, Timestamp, key};
@@ -7,13 +7,13 @@ use cribwork_types::{Cf, CodecError, KeyRange, Timestamp, key};
 use crate::key_span::span_of_keys;
 use crate::{Lock, MvccError, ReadView, ViewCursor, WriteKind, WriteRecord, WriteRef};
 
-/// What the records of a key say about one transaction that holds no lock there.
+/// A transaction's status according to the write records of a key on which it holds no lock.
 pub(crate) enum TxnRecord {
     /// It committed.
     Committed { commit_ts: Timestamp },
     /// It was rolled back.
     RolledBack,
-    /// Nothing.
+    /// The key has no record of it.
     Missing,
 }
 
@@ -32,7 +32,7 @@ pub(crate) struct KeyHistory {
     pub(crate) own: TxnRecord,
     /// Start and commit timestamp of the newest commit at or after the transaction's start.
     pub(crate) conflict: Option<(Timestamp, Timestamp)>,
-    /// Filled if asked for; looked for only behind what the rest needs.
+    /// The newest put or delete, if requested. Only that search goes below the transaction's start.
     pub(crate) latest: Option<Latest>,
 }
 
@@ -158,7 +158,7 @@ pub(crate) fn load_record_at(
     }
 }
 
-/// The value that `start_ts` put: the short one, or what family `default` holds.
+/// The value that `start_ts` wrote: the short value, or the row in the `default` column family.
 pub(crate) fn load_value(
     view: &dyn ReadView,
     encoded: &[u8],

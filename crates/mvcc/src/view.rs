@@ -1,4 +1,4 @@
-//! What transactions read from: one consistent view of a store's column families.
+//! The storage interface of this crate: a consistent view of a store's column families.
 
 use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange};
@@ -16,13 +16,12 @@ pub trait ReadView {
     /// [`ViewError`] if the store failed.
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, ViewError>;
 
-    /// A cursor over the stored keys of `range` in `cf`, not yet positioned. `range` is never empty
-    /// when this crate asks.
+    /// An unpositioned cursor over the stored keys of `range` in `cf`. This crate never passes an empty `range`.
     fn cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn ViewCursor + '_>;
 }
 
-/// Walks stored keys in order within its bounds. Each move says whether it landed on a key; after
-/// `false` only seeks are allowed, and [`ViewCursor::key`] and [`ViewCursor::value`] are not.
+/// An iterator over the stored keys within fixed bounds. Each move returns whether the cursor is on a key. After
+/// `false`, only seeks may be called.
 pub trait ViewCursor {
     /// To the first key in bounds.
     ///

@@ -1,10 +1,9 @@
 //! Commit and rollback records, column family `write`, key `enc(k) ++ !commit_ts`.
 //!
-//! Bytes: version 1, kind (`P`, `D`, `L` or `R`), flags, start timestamp (8 bytes, big-endian), and
-//! with flag bit 1 the rest is the value. Flag bit 0 is the overlapped rollback: beside the commit of
-//! one transaction at this timestamp, another whose *start* timestamp is the same was rolled back.
-//! The two would need the same key; such timestamps meet only where commit timestamps do not come
-//! from the timestamp oracle.
+//! Bytes: version 1, kind (`P`, `D`, `L` or `R`), flags, start timestamp (8 bytes, big-endian), then the value if flag
+//! bit 1 is set. Flag bit 0 marks an overlapped rollback: a transaction whose *start* timestamp equals this commit
+//! timestamp was rolled back, and its record would need the same key. That happens only when commit timestamps do not
+//! come from the timestamp oracle.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_types::{CodecError, Timestamp};
@@ -24,7 +23,7 @@ pub enum WriteKind {
     Delete,
     /// Locked the key without changing it.
     Lock,
-    /// Rolled back; sits at `commit_ts == start_ts` and keeps a late prewrite out.
+    /// Rolled back. Stored at `commit_ts == start_ts`, where it blocks a late prewrite.
     Rollback,
 }
 
@@ -39,14 +38,14 @@ impl WriteKind {
     }
 }
 
-/// A record on its way to disk.
+/// An owned write record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteRecord {
-    /// What was done.
+    /// The kind of record.
     pub kind: WriteKind,
     /// The transaction.
     pub start_ts: Timestamp,
-    /// The value of a put of at most 255 bytes; longer ones are in family `default`.
+    /// The value of a put of at most 255 bytes. Longer values are in the `default` column family.
     pub short_value: Option<Bytes>,
     /// A transaction that started at this record's commit timestamp was rolled back.
     pub overlapped_rollback: bool,
@@ -74,10 +73,10 @@ impl WriteRecord {
     }
 }
 
-/// A record read in place: nothing is copied until the value is wanted.
+/// A write record that borrows its value from the stored bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteRef<'b> {
-    /// What was done.
+    /// The kind of record.
     pub kind: WriteKind,
     /// The transaction.
     pub start_ts: Timestamp,

@@ -1,4 +1,4 @@
-//! How messages travel in gRPC: protobuf, and a look at what a request would become before it is decoded.
+//! The gRPC codec: protobuf, with a check of a request's decoded size before it is decoded.
 
 use std::marker::PhantomData;
 
@@ -10,10 +10,10 @@ use tonic_prost::{ProstDecoder, ProstEncoder};
 
 use crate::weight;
 
-/// What a request takes before its first byte has come. tonic's default of 8 KiB would be most of what an
-/// open request costs; for longer messages the buffer grows at once to their length.
+/// Initial buffer size per request. tonic's default of 8 KiB would be most of an open request's memory. For a longer
+/// message the buffer grows to its length in one step.
 const FIRST_BUFFER_BYTES: usize = 1024;
-/// Answers that are ready are sent together up to this size: tonic's default.
+/// Ready responses are batched up to this size: tonic's default.
 const YIELD_BYTES: usize = 32 * 1024;
 
 /// The codec of all services and their clients.
@@ -53,7 +53,7 @@ pub fn decode_bounded<M: Message + Default + Name>(bytes: Bytes) -> Result<M, St
     M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Refuses what would become too large.
+/// A decoder that rejects messages whose decoded size would exceed the limit.
 pub(crate) struct BoundedDecoder<U>(ProstDecoder<U>);
 
 impl<U: Message + Default + Name> Decoder for BoundedDecoder<U> {
@@ -61,7 +61,7 @@ impl<U: Message + Default + Name> Decoder for BoundedDecoder<U> {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        // The whole message lies in one piece; if it ever does not, the largest one is looked at.
+        // The whole message is contiguous. If that ever changes, only its first chunk is checked.
         weight::check::<U>(buffer.chunk())
             .map_err(|error| Status::out_of_range(error.to_string()))?;
         self.0.decode(buffer)

@@ -1,5 +1,5 @@
-//! Conversions between wire messages and the words of [`cribwork_types`]. From a type to a message
-//! never fails; the other way is checked, because the message comes from somebody else.
+//! Conversions between wire messages and [`cribwork_types`]. Converting to a message never fails. Converting from one
+//! validates it, because it is untrusted input.
 
 use cribwork_types::{
     CodedError, KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId,
@@ -8,18 +8,18 @@ use cribwork_types::{
 
 use crate::{metapb, pdpb};
 
-/// A message that does not describe what it should.
+/// An invalid wire message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConvertError {
-    /// A message or a field that must be there is not.
+    /// A required field is missing.
     #[error("{message}: no {field}")]
     Missing {
         /// The message.
         message: &'static str,
-        /// What it lacks.
+        /// The missing field.
         field: &'static str,
     },
-    /// A field holds what nobody may send.
+    /// A field has an invalid value.
     #[error("{message}: {field} {why}")]
     Invalid {
         /// The message.
@@ -44,7 +44,7 @@ impl CodedError for ConvertError {
     }
 
     fn hint(&self) -> &'static str {
-        "the sender speaks another dialect of the protocol: compare the versions of both sides"
+        "the sender uses an incompatible protocol: compare the versions of both sides"
     }
 }
 
@@ -97,7 +97,7 @@ impl TryFrom<metapb::Peer> for ReplicaDescriptor {
                 return Err(ConvertError::Invalid {
                     message: "metapb.Peer",
                     field: "role",
-                    why: "is no role of a member",
+                    why: "is not a valid replica role",
                 });
             }
         };

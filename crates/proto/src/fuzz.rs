@@ -1,5 +1,4 @@
-//! Hostile bytes for everything that a node takes in over gRPC: what others ask of it, and what they
-//! answer.
+//! Fuzz targets for all requests and responses that a node decodes.
 
 use std::fmt::Debug;
 
@@ -23,17 +22,17 @@ use crate::kvrpcpb::*;
 use crate::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, batch_commands_request};
 use crate::{ConvertError, etcdserverpb, metapb, pdpb, weight};
 
-/// Decodes bytes as one message, and checks what must hold of any.
+/// Decodes bytes as one message type, and checks the properties common to all messages.
 type Decode = fn(&[u8]) -> Result<usize, String>;
 
-/// Bytes that decoding may ask for beside what was foreseen: a list grows to the next power of two, at
-/// first to four elements, and is copied when it grows.
+/// Allowance over the estimated size: a list grows to the next power of two, starting at four elements, and is copied
+/// when it grows.
 const SLACK_BYTES: usize = 16 * 1024;
 
 fn decode<M: Message + Default + Name + PartialEq + Debug>(bytes: &[u8]) -> Result<usize, String> {
     let foreseen = weight::weight(&M::full_name(), bytes);
     let (message, taken) = measure(|| M::decode(bytes));
-    // Texts and bytes are copied out of a slice, but shared with a buffer.
+    // Strings and bytes are copied from a slice, but shared with a buffer.
     let allowed =
         foreseen.saturating_add(bytes.len()).saturating_mul(4).saturating_add(SLACK_BYTES);
     assert!(taken <= allowed, "{}: {taken} bytes taken, {foreseen} foreseen", M::NAME);
@@ -107,7 +106,7 @@ fn seeds() -> Vec<Vec<u8>> {
     [batch.encode_to_vec(), prewrite.encode_to_vec(), scan.encode_to_vec()].into()
 }
 
-/// What the members of a cluster say to each other, behind the number of the message.
+/// Seeds for node-to-node messages, each prefixed with its index in the message list.
 fn member_seeds() -> Vec<Vec<u8>> {
     let transfer = TransferLeaderOperator { range: 7, to_store: 2 };
     let step = Some(operator::Step::TransferLeader(transfer));
@@ -182,7 +181,7 @@ fn ranges_and_times_of_others() {
         let region = metapb::Region::decode(bytes).ok().map(RangeDescriptor::try_from);
         if let Some(Ok(range)) = &region {
             let again = RangeDescriptor::try_from(metapb::Region::from(range));
-            assert_eq!(again.as_ref(), Ok(range), "what was understood is said the same way");
+            assert_eq!(again.as_ref(), Ok(range), "a valid range round-trips");
             assert!(!range.span.is_empty() && range.id.get() != 0);
         }
         let ts = pdpb::Timestamp::decode(bytes).ok().map(Timestamp::try_from);

@@ -1,4 +1,4 @@
-//! Generated code, one module a proto package.
+//! Generated code, one module per proto package.
 
 #![allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all)]
 
@@ -17,7 +17,7 @@ pub mod deadlock {
     tonic::include_proto!("deadlock");
 }
 
-/// Requests and answers of the key-value service.
+/// Requests and responses of the key-value service.
 pub mod kvrpcpb {
     tonic::include_proto!("kvrpcpb");
 }
@@ -27,24 +27,24 @@ pub mod tikvpb {
     tonic::include_proto!("tikvpb");
 }
 
-/// The placement service.
+/// The placement driver's service.
 pub mod pdpb {
     tonic::include_proto!("pdpb");
 }
 
-/// What clients ask of the etcd inside the placement service.
+/// The subset of the etcd API that clients use on the placement driver.
 pub mod etcdserverpb {
     tonic::include_proto!("etcdserverpb");
 }
 
-/// Keys and values in its answers.
+/// Keys and values in etcd responses.
 pub mod mvccpb {
     tonic::include_proto!("mvccpb");
 }
 
 /// Cribwork's own services.
 pub mod cribwork {
-    /// For people and scripts (`Admin`), and between nodes (`Node`).
+    /// Services for operators (`Admin`) and between nodes (`Node`).
     pub mod admin {
         tonic::include_proto!("cribwork.admin");
     }
@@ -54,7 +54,7 @@ pub mod cribwork {
         tonic::include_proto!("cribwork.lineage");
     }
 
-    /// What a node knows about itself.
+    /// A node's self-reported status.
     pub mod monitor {
         tonic::include_proto!("cribwork.monitor");
     }
@@ -64,7 +64,7 @@ pub mod cribwork {
         tonic::include_proto!("cribwork.peer");
     }
 
-    /// What serializable transactions ask of ranges.
+    /// Requests that support serializable transactions.
     pub mod txn {
         tonic::include_proto!("cribwork.txn");
     }

@@ -1,12 +1,11 @@
-//! The wire format: code generated from `proto/*.proto`, and conversions between its messages and
-//! [`cribwork_types`].
+//! The wire format: code generated from `proto/*.proto`, and conversions between its messages and [`cribwork_types`].
 //!
-//! Modules carry the names of the proto packages. `bytes` fields are [`prost::bytes::Bytes`], so a
-//! decoded message shares the buffer that it came in. The services that TiKV's clients speak are
-//! [`tikvpb`] and [`pdpb`], and a little of [`etcdserverpb`]; people and nodes use [`cribwork`].
+//! Modules are named after the proto packages. `bytes` fields are [`prost::bytes::Bytes`], so a decoded message shares
+//! its source buffer. TiKV's clients use [`tikvpb`], [`pdpb`] and a subset of [`etcdserverpb`]. Operators and nodes use
+//! [`cribwork`].
 //!
-//! Invariant: what a node takes in grows to no more than [`DECODED_BYTES_MAX`] beside its own bytes when it
-//! is decoded; whatever would is refused first.
+//! Invariant: a decoded request takes at most [`DECODED_BYTES_MAX`] in addition to its own bytes. A request that would
+//! take more is rejected before decoding.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]

@@ -1,9 +1,8 @@
-//! What a message will take in memory once it is decoded, found by walking over its bytes.
+//! Estimates a message's decoded size by scanning its bytes.
 //!
-//! An element of a repeated field takes two bytes on the wire if it is empty, and several hundred
-//! decoded, because a struct has room for all that it may hold. So a message of 16 MiB, which is
-//! allowed, could become gigabytes. The walk follows the descriptors and adds up what repeated
-//! fields will hold; what a message holds once lies in its parent.
+//! An empty element of a repeated field takes two bytes on the wire but several hundred decoded, because its struct has
+//! space for every field. A legal 16 MiB message could therefore decode to gigabytes. The scan follows the descriptors
+//! and sums the sizes of repeated fields. A singular field is counted in its parent's size.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -15,17 +14,16 @@ use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 use crate::FILE_DESCRIPTOR_SET;
 use crate::boxed::is_boxed;
 
-/// Bytes up to which elements of repeated fields may grow in memory: the most pairs that one request may
-/// name ([`cribwork_types::limits::BATCH_KEYS_MAX`]) with room to spare.
+/// Maximum decoded size of a request's repeated fields. Leaves ample room for
+/// [`cribwork_types::limits::BATCH_KEYS_MAX`] pairs.
 pub const DECODED_BYTES_MAX: usize = 32 << 20;
 
-/// Smaller messages are decoded without a look: at worst they become some megabytes, and most requests
-/// are small.
+/// Smaller messages are not checked: most requests are small, and they decode to a few megabytes at worst.
 const UNCHECKED_BYTES: usize = 8 * 1024;
 /// Deeper messages are not followed; prost refuses them.
 const DEPTH_MAX: usize = 100;
 
-/// Bytes of a field that is bytes or text, of a list, of a boxed message and of a number.
+/// In-memory sizes of a bytes or string field, a list, and a number or box.
 const TEXT_BYTES: usize = 32;
 const LIST_BYTES: usize = 24;
 const NUMBER_BYTES: usize = 8;
@@ -39,7 +37,7 @@ pub(crate) struct TooHeavy {
     message: String,
 }
 
-/// Looks at a message of type `M`. Answers are not bounded: whoever gets one has asked for it.
+/// Checks a message of type `M`. Responses are not limited, because their receiver requested them.
 pub(crate) fn check<M: Name>(bytes: &[u8]) -> Result<(), TooHeavy> {
     if bytes.len() <= UNCHECKED_BYTES || M::NAME.ends_with("Response") {
         return Ok(());
@@ -51,8 +49,8 @@ pub(crate) fn check<M: Name>(bytes: &[u8]) -> Result<(), TooHeavy> {
     }
 }
 
-/// What repeated fields of the message will take; of a damaged one, those before the damage, up to
-/// where prost stops too.
+/// The decoded size of the message's repeated fields. For a malformed message, counts up to the error, where prost
+/// stops too.
 pub(crate) fn weight(message: &str, bytes: &[u8]) -> usize {
     match SCHEMA.names.get(message) {
         Some(kind) => SCHEMA.walk(*kind, bytes, 0),
@@ -63,9 +61,9 @@ pub(crate) fn weight(message: &str, bytes: &[u8]) -> usize {
 /// What to do with a field.
 #[derive(Clone, Copy, Debug)]
 enum Field {
-    /// A message that its parent holds.
+    /// An inline message.
     One(usize),
-    /// A message in a box of its own.
+    /// A boxed message.
     Boxed(usize),
     /// Messages in a list.
     Many(usize),
@@ -137,9 +135,9 @@ impl Schema {
         schema
     }
 
-    /// An upper bound of the struct's size: all fields side by side, one of each choice.
+    /// An upper bound of the struct's size: the sum of its fields, counting one variant of each oneof.
     fn size(&self, messages: &[(String, DescriptorProto)], at: usize, depth: usize) -> usize {
-        // A message that holds itself does so in a box.
+        // A recursive message is boxed.
         if depth > 8 {
             return NUMBER_BYTES;
         }
@@ -167,7 +165,7 @@ impl Schema {
         let (mut rest, mut weight) = (bytes, 0_usize);
         while let Some((number, value)) = next_field(&mut rest).filter(|_| depth < DEPTH_MAX) {
             if matches!(value, Value::Group) {
-                // Nobody sends one, except to hide what comes behind it from this walk.
+                // The only reason to send a group is to hide the following fields from this scan.
                 return usize::MAX;
             }
             let Some(field) = self.kinds[kind].fields.get(&number) else { continue };
@@ -203,11 +201,11 @@ fn own_bytes(field: Type) -> usize {
 enum Value<'b> {
     Number,
     Bytes(&'b [u8]),
-    /// A form of old protobuf that this protocol does not have. prost skips it and reads on.
+    /// A proto2 group, which this protocol does not use. prost skips it and continues.
     Group,
 }
 
-/// Takes the next field off the front; none at the end, or where the bytes are no protobuf.
+/// Takes the next field from the front. `None` at the end, or at invalid protobuf.
 fn next_field<'b>(rest: &mut &'b [u8]) -> Option<(u32, Value<'b>)> {
     if rest.is_empty() {
         return None;
@@ -283,13 +281,13 @@ mod tests {
 
     #[test]
     fn empty_elements_without_end_are_refused() {
-        // The tag of the repeated field and a length of zero, again and again.
+        // The repeated field's tag and a zero length, repeated many times.
         let flood = |tag: u8| [tag, 0].repeat(MESSAGE_BYTES_MAX / 2);
         assert!(check::<BatchCommandsRequest>(&flood(0x0A)).is_err());
         assert!(check::<RawBatchPutRequest>(&flood(0x12)).is_err());
         assert!(check::<PrewriteRequest>(&flood(0x12)).is_err());
         assert!(check::<Frame>(&flood(0x12)).is_err());
-        // The same one level down, and behind what prost skips.
+        // The same nested one level down, and after a group that prost skips.
         let mut nested = vec![0x0A, 0x85, 0x80, 0x80, 0x08, 0x1A, 0x80, 0x80, 0x80, 0x08];
         nested.extend_from_slice(&flood(0x12));
         let group = [&[0x7B, 0x7C][..], &flood(0x0A)].concat();

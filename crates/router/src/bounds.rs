@@ -1,16 +1,16 @@
-//! Bounds of ranges that exist before there is data.
+//! Bounds for pre-splitting an empty key space or table.
 
 use bytes::Bytes;
 use cribwork_types::key;
 
-/// Most ranges that a cluster may be initialised with: two bytes tell that many bounds apart.
+/// Maximum initial number of ranges: the bounds are two bytes long.
 pub const RANGES_MAX: u32 = 1 << 16;
 
-/// A number of ranges that cannot be made.
+/// An invalid number of initial ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot make {asked} ranges: the number must be between 1 and {RANGES_MAX}")]
 pub struct BoundsError {
-    /// The number asked for.
+    /// The requested number.
     pub asked: u32,
 }
 
@@ -32,11 +32,10 @@ pub fn evenly_split_bounds(n: u32) -> Result<Vec<Bytes>, BoundsError> {
     Ok(inner.chain([key::top_bound()]).collect())
 }
 
-/// The bounds at which a table is cut into `n` ranges, rising: `enc(tag ++ 4-byte big-endian
-/// floor(i * 2^32 / n))` for `i` in `0..n`. The first one is the table's own start. The table's keys
-/// are `tag ++ 4-byte big-endian spread number ++ ...`.
+/// The ascending bounds that split a table into `n` ranges: `enc(tag ++ 4-byte big-endian floor(i * 2^32 / n))` for `i`
+/// in `0..n`. The first is the table's start. The table's keys are `tag ++ 4-byte big-endian spread number ++ ...`.
 ///
-/// The answer has `n` elements of some 50 bytes; limit `n` before you call.
+/// The result has `n` elements of about 50 bytes, so the caller must limit `n`.
 pub fn tagged_bounds(tag: [u8; 4], n: u32) -> Vec<Bytes> {
     let bound = |i: u32| {
         let mut key = [0; 8];

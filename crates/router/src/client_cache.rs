@@ -1,7 +1,7 @@
-//! A client's knowledge of which range holds a key and who leads it, and how routing errors repair it.
+//! A client's route cache: the range and leader of each key, corrected by routing errors.
 //!
-//! The cache may be wrong at any time: servers check every request, so a wrong route costs a round
-//! trip and never an answer. It only ever moves to newer epochs.
+//! The cache may be stale at any time. Servers check every request, so a stale route costs a round trip but never gives
+//! a wrong result. The cache only moves to newer epochs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,11 +10,10 @@ use cribwork_types::{RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, St
 
 use crate::{Inserted, LeaderUpdate, RangeEntry, RangeMap};
 
-/// Most routes that a client keeps unless it is told otherwise: twice what a cluster can be
-/// initialised with, at some 300 bytes each.
+/// Default maximum number of routes, at about 300 bytes each: twice the maximum initial number of ranges.
 pub const ROUTES_MAX: usize = 128 * 1024;
 
-/// Clients do not learn terms from routing errors; the last word heard counts.
+/// Routing errors carry no term, so the most recent leader hint wins.
 const NO_TERM: u64 = 0;
 
 /// Where to send a request.
@@ -22,11 +21,11 @@ const NO_TERM: u64 = 0;
 pub struct Route {
     /// The range, whose epoch goes into the request.
     pub descriptor: Arc<RangeDescriptor>,
-    /// Its leader; if unknown, ask another replica or the directory.
+    /// Its leader. If unknown, try another replica or the placement driver.
     pub leader: Option<ReplicaDescriptor>,
 }
 
-/// Routes, at most a given number. Over it the least recently inserted one goes.
+/// A bounded route cache that evicts the least recently inserted route.
 #[derive(Clone, Debug)]
 pub struct ClientCache {
     map: RangeMap,
@@ -75,8 +74,7 @@ impl ClientCache {
         self.map.get_by_id(range).map(route)
     }
 
-    /// Takes in what the directory answered. The leader is ignored if the descriptor is stale or the
-    /// leader is none of its replicas.
+    /// Inserts a route from the placement driver. The leader is ignored if the descriptor is stale or does not list it.
     pub fn insert(
         &mut self,
         descriptor: Arc<RangeDescriptor>,
@@ -99,8 +97,8 @@ impl ClientCache {
         outcome
     }
 
-    /// A replica answered that it does not lead `range`; `epoch` is that of the request. Answers to
-    /// requests made under another epoch than the one cached say nothing about what is cached now.
+    /// Handles a not-leader error for `range`; `epoch` is the request's. The error is ignored if the cached epoch
+    /// differs.
     pub fn on_not_leader(
         &mut self,
         range: RangeId,
@@ -113,13 +111,13 @@ impl ClientCache {
         if leader.is_none() {
             self.map.forget_leader(range);
         } else if self.map.update_leader(range, leader, NO_TERM) == LeaderUpdate::Unknown {
-            // Led by a replica that we have never heard of: the membership is another one.
+            // The leader is not in the cached descriptor, so the membership has changed.
             self.on_gone(range);
         }
     }
 
-    /// A replica answered that the epoch of `range` is another one and named the ranges that it now
-    /// knows in its place. Older ones than those cached are ignored: the replica is behind.
+    /// Handles an epoch mismatch for `range`; `current` lists the ranges that the replica now has in its place.
+    /// Descriptors older than the cached ones are ignored, because that replica is behind.
     pub fn on_epoch_changed(&mut self, range: RangeId, current: Vec<RangeDescriptor>) {
         let leader = self.map.get_by_id(range).and_then(|entry| entry.leader);
         let named = current.iter().any(|descriptor| descriptor.id == range);
@@ -137,14 +135,13 @@ impl ClientCache {
         }
     }
 
-    /// The range is not where the route says, or no more: the directory must be asked again.
+    /// Removes the route of a range that has moved or no longer exists, so that it is looked up again.
     pub fn on_gone(&mut self, range: RangeId) {
         self.forget_sequence(range);
         self.map.remove(range);
     }
 
-    /// A store does not answer: whatever it led is led by someone else or will be soon. Looks at
-    /// every route.
+    /// Clears the cached leader of every range led by an unreachable store. Scans all routes.
     pub fn on_store_failed(&mut self, store: StoreId) {
         let led = |entry: &&RangeEntry| entry.leader.is_some_and(|leader| leader.store == store);
         let ranges: Vec<_> = self.map.iter().filter(led).map(|entry| entry.descriptor.id).collect();
@@ -206,7 +203,7 @@ mod tests {
         cache.on_not_leader(RangeId(1), epoch, Some(replicas[2]));
         assert_eq!(leader_store(&cache, "a"), Some(3));
         cache.on_not_leader(RangeId(1), RangeEpoch { conf_ver: 1, version: 7 }, None);
-        assert_eq!(leader_store(&cache, "a"), Some(3), "an answer to another epoch is no news");
+        assert_eq!(leader_store(&cache, "a"), Some(3), "an error for another epoch is ignored");
         cache.on_not_leader(RangeId(1), epoch, None);
         assert_eq!(leader_store(&cache, "a"), None);
         let stranger = ReplicaDescriptor { id: ReplicaId(99), ..replicas[0] };
@@ -232,7 +229,7 @@ mod tests {
         cache.on_epoch_changed(RangeId(1), vec![(*range(1, "", "m", 1)).clone()]);
         assert_eq!(cache.route_by_id(RangeId(1)).unwrap().descriptor, range(1, "", "f", 2));
         cache.on_epoch_changed(RangeId(1), Vec::new());
-        assert_eq!(cache.route_by_id(RangeId(1)), None, "changed, but nobody says to what");
+        assert_eq!(cache.route_by_id(RangeId(1)), None, "the error names no replacement");
     }
 
     #[test]
@@ -266,7 +263,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever comes in whatever order: bounded, and the books agree with the map.
+        /// For any order of updates, the cache stays bounded and its indexes match the map.
         #[test]
         fn stays_bounded_and_consistent(
             changes in changes(),

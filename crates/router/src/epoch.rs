@@ -1,30 +1,30 @@
-//! The comparison that keeps a command made under one epoch from taking effect under another.
+//! The epoch check, which keeps a command built for one epoch from taking effect under another.
 
 use cribwork_types::{RangeDescriptor, RangeEpoch, RangeId};
 
 /// Which parts of the epoch a command depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EpochNeed {
-    /// Data commands: the bounds (`version`). They stay right when members come and go.
+    /// Data commands depend on the bounds (`version`) only, so they stay valid across conf changes.
     Version,
     /// Admin commands: bounds and membership (`version` and `conf_ver`).
     Full,
 }
 
-/// The command was made for another shape of the range. It has certainly had no effect.
+/// The command's epoch does not match the range's. The command had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("range {range} has epoch {current}, the request was made for {request}")]
 pub struct Stale {
     /// The range.
     pub range: RangeId,
-    /// The epoch that holds here.
+    /// This replica's epoch.
     pub current: RangeEpoch,
-    /// The epoch of the request. May also be ahead: then this replica has yet to catch up.
+    /// The request's epoch. If it is newer, this replica is behind.
     pub request: RangeEpoch,
 }
 
-/// Checks that what a command was made for is what the range is. Ahead is refused like behind: a
-/// replica that has not applied the change yet must not run the command on the old bounds.
+/// Checks a command's epoch against the range's. A newer epoch is rejected too, because a replica that has not applied
+/// the change must not run the command on the old bounds.
 ///
 /// # Errors
 /// [`Stale`] if a needed part differs.

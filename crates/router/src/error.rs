@@ -1,4 +1,4 @@
-//! Every error of this crate under one roof, with its code.
+//! The errors of this crate, with their codes and hints.
 
 use cribwork_types::CodedError;
 
@@ -7,16 +7,16 @@ use crate::{BoundsError, SplitError, Stale, TilingError};
 /// Any error of this crate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RouterError {
-    /// A split that cannot be made.
+    /// An invalid split.
     #[error(transparent)]
     Split(#[from] SplitError),
-    /// A command made for another epoch.
+    /// A command with a mismatched epoch.
     #[error(transparent)]
     Stale(#[from] Stale),
     /// Ranges that do not tile the key space.
     #[error(transparent)]
     Tiling(#[from] TilingError),
-    /// A number of ranges out of bounds.
+    /// An invalid number of initial ranges.
     #[error(transparent)]
     Bounds(#[from] BoundsError),
 }
@@ -56,7 +56,7 @@ impl CodedError for RouterError {
             }
             RouterError::Stale(_) => "refresh the route of the key and send the request again",
             RouterError::Tiling(_) => {
-                "if it lasts longer than a split takes, report it: keys there are not reachable"
+                "keys there are unreachable: if this lasts longer than a split, report it as a bug"
             }
             RouterError::Bounds(_) => "choose a number of ranges between 1 and 65536",
         }

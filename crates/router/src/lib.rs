@@ -1,15 +1,14 @@
-//! The range map: from a key to its range to the replica that leads it.
+//! Routing: from a key to its range and that range's leader.
 //!
-//! * [`RangeMap`] holds descriptors and who leads them, and decides by epoch what replaces what. A
-//!   store uses it for its local replicas, the placement group for its directory, and a client,
-//!   through [`ClientCache`], for its routes.
-//! * [`split`] and [`merge`] are the algebra of splits and merges, [`check_epoch`] the comparison that fences commands,
-//!   [`check_tiling`] the invariant that ranges cover the key space exactly once.
-//! * [`SplitSampler`] finds where a range that has grown too large is cut, [`load_bounds`] where one that
-//!   serves too much is.
+//! * [`RangeMap`] holds descriptors and leaders, and uses epochs to decide which descriptor is newer. A store uses it
+//!   for its local replicas, the placement driver for its directory, and a client, through [`ClientCache`], for its
+//!   routes.
+//! * [`split`] and [`merge`] compute the descriptors after a split or merge. [`check_epoch`] fences stale commands.
+//!   [`check_tiling`] checks that ranges cover the key space exactly once.
+//! * [`SplitSampler`] chooses the key for a size-based split, and [`load_bounds`] for a load-based split.
 //! * [`evenly_split_bounds`] and [`tagged_bounds`] compute bounds for pre-split ranges.
 //!
-//! Pure: no I/O, no clock, no randomness, so the same calls give the same answers everywhere.
+//! The crate is deterministic: no I/O, clock or randomness.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]

@@ -1,11 +1,10 @@
-//! Where a range that serves too much is cut: a key with about half of what is asked for on either side.
+//! Chooses the key for a load-based split: one with about half of the requests on each side.
 //!
-//! Somebody keeps, in the order in which they came, some of the keys that requests touched. Most bounds near the
-//! middle of them would divide the load of that moment; what counts is the next one. If the load moves through
-//! the keys, as it does when they are written in order, one side serves nothing soon, wherever the cut is. So
-//! a bound has to divide the earlier and the later half of the samples, too. TiKV and CockroachDB sample keys
-//! for their splits by load likewise; the latter refuses bounds that many requests would touch on both sides, as
-//! is done here.
+//! The caller samples the keys that requests touch, in arrival order. Most keys near the median would split the past
+//! load, but the future load is what matters. If the load moves through the key space, as with sequential writes, one
+//! side soon goes idle wherever the split is. A split key must therefore also divide both the earlier and the later
+//! half of the samples. TiKV and CockroachDB sample keys for load-based splits too. Like CockroachDB, this rejects keys
+//! that many requests span.
 
 use bytes::Bytes;
 use cribwork_types::{KeyRange, key};
@@ -13,18 +12,18 @@ use cribwork_types::{KeyRange, key};
 use crate::KeyForm;
 use crate::split_key::bounds_near;
 
-/// Fewer samples say too little.
+/// Minimum number of samples for a meaningful result.
 pub const LOAD_SAMPLES_MIN: usize = 32;
-/// Of all samples, at least one in so many lies on either side of a bound.
+/// At least one in this many samples must lie on each side of a split key.
 const SHARE_ONE_IN: usize = 4;
-/// The same of the earlier half, and of the later one.
+/// The same within the earlier half of the samples, and within the later half.
 const SHARE_OF_HALF_ONE_IN: usize = 8;
-/// Samples, spread over the middle half, near which bounds are tried.
+/// Number of samples, spread over the middle half, near which split keys are tried.
 const TRIED: usize = 24;
-/// Bounds that are proposed.
+/// Maximum split keys returned.
 const PROPOSED_MAX: usize = 8;
 
-/// What one request touched: every key from the first to the last one, as far as a bound can tell.
+/// The span of keys that one request touched.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoadSample {
     first: Bytes,
@@ -33,7 +32,7 @@ pub struct LoadSample {
 }
 
 impl LoadSample {
-    /// Of keys as they are stored. `None` if there are none.
+    /// Builds a sample from stored keys. `None` if there are none.
     pub fn new<'k>(keys: impl IntoIterator<Item = (&'k [u8], KeyForm)>) -> Option<Self> {
         let mut found: Option<(&[u8], &[u8], KeyForm)> = None;
         for (stored, form) in keys {
@@ -54,30 +53,30 @@ impl LoadSample {
     }
 }
 
-/// Why no bound divides a load.
+/// Why no split key divides a range's load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoadKeptWhole {
-    /// Most of it goes to one key, to keys that no bound can tell apart, or to many keys at once.
+    /// Most requests go to one key, go to keys that no bound can separate, or span many keys.
     OnePlace,
-    /// It moves through the keys.
+    /// The load moves through the key space, as with sequential writes.
     Moves,
 }
 
 impl LoadKeptWhole {
-    /// In words.
+    /// The reason, for users.
     pub const fn why(self) -> &'static str {
         match self {
             LoadKeptWhole::OnePlace => {
-                "most requests are for one key, for keys that no bound can tell apart, or for many at once"
+                "most requests are for one key, for keys that no split can separate, or for many keys at once"
             }
             LoadKeptWhole::Moves => {
-                "requests move through the keys, so that one side would soon serve nothing"
+                "requests move through the keys, so one side of a split would soon be idle"
             }
         }
     }
 }
 
-/// Both edges of what some samples touched, each in order.
+/// The sorted first keys and the sorted last keys of some samples.
 struct Edges<'s> {
     firsts: Vec<&'s [u8]>,
     lasts: Vec<&'s [u8]>,
@@ -110,8 +109,8 @@ impl<'s> Edges<'s> {
     }
 }
 
-/// Bounds inside of `span` that divide the load which `samples` are of, the earliest first; the best bound
-/// comes first. Whether there is data on both sides is for the caller to look at.
+/// Split keys inside `span` that divide the load, best first. `samples` must be in arrival order. The caller checks
+/// that there is data on both sides.
 ///
 /// # Errors
 /// [`LoadKeptWhole`] if there is none.
@@ -178,7 +177,7 @@ mod tests {
         assert_eq!(load_bounds(&samples, &KeyRange::all()), Err(LoadKeptWhole::OnePlace));
         samples.extend((0..20).map(|n| plain(format!("warm{n}").as_bytes())));
         assert_eq!(load_bounds(&samples, &KeyRange::all()), Err(LoadKeptWhole::OnePlace));
-        // Two hot keys go apart.
+        // Two hot keys can be separated.
         let two: Vec<_> = (0..100).map(|n| plain([&b"hot"[..], b"warm"][n % 2])).collect();
         assert_eq!(sides(&two, &load_bounds(&two, &KeyRange::all()).unwrap()[0]), (50, 50));
     }
@@ -187,7 +186,7 @@ mod tests {
     fn keys_in_order_are_not_divided() {
         let samples: Vec<_> = (0..300).map(|n| txn(format!("{n:03}").as_bytes())).collect();
         assert_eq!(load_bounds(&samples, &KeyRange::all()), Err(LoadKeptWhole::Moves));
-        // As many requests anywhere else make a cut worth while.
+        // With as many requests spread over other keys, a split is worthwhile.
         let both = samples
             .into_iter()
             .zip(anywhere(300))

@@ -1,5 +1,5 @@
-//! What a merge makes of two neighbours. Every replica computes it from the same log entry, so it
-//! depends on nothing but its arguments.
+//! Computes the descriptor after a merge. Every replica derives it from the same log entry, so it depends only on its
+//! arguments.
 
 use std::collections::BTreeSet;
 
@@ -9,26 +9,26 @@ use cribwork_types::{KeyRange, RangeDescriptor, RangeEpoch, ReplicaRole, StoreId
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MergeError {
     /// The right one does not begin where the left one ends.
-    #[error("the ranges are no neighbours")]
+    #[error("the ranges are not adjacent")]
     NoNeighbours,
-    /// The placement group, or a range without keys.
-    #[error("one of them is no part of the key space")]
+    /// One of the ranges is empty, like the placement group, or both are the same range.
+    #[error("one of the ranges is not part of the key space")]
     NoPart,
     /// A store holds a replica of one and not of the other.
-    #[error("they do not live on the same stores")]
+    #[error("their replicas are not on the same stores")]
     Stores,
-    /// A member of one is a learner, or its members are changing.
-    #[error("one of them is changing its members")]
+    /// One of the ranges has a learner or is in joint consensus.
+    #[error("one of the ranges has a conf change in progress")]
     Members,
 }
 
-/// What the left one is once it has absorbed its right neighbour.
+/// The descriptor of `left` after its right neighbour is merged into it.
 ///
-/// It keeps its id and its members and gets the right one's keys. Its version is above both, so that at
-/// every key it rises. Replicas of both have to lie on the same stores, and all have to vote.
+/// It keeps its id and replicas and gains the right range's keys. Its version is above both, so the version increases
+/// at every key. The replicas of both ranges must be on the same stores, and must all be voters.
 ///
 /// # Errors
-/// [`MergeError`] if they do not fit.
+/// [`MergeError`] if the ranges cannot be merged.
 pub fn merge(
     left: &RangeDescriptor,
     right: &RangeDescriptor,

@@ -1,10 +1,9 @@
-//! From keys and ids to ranges and their leaders.
+//! A map from keys and ids to ranges and their leaders.
 //!
-//! Invariants: no two ranges in the map overlap, none is empty, and a descriptor that is not provably
-//! newer never displaces another. "Newer" is decided as in TiKV's placement driver: at every key the
-//! `version` rises with each split and merge, so of two overlapping descriptors of different ranges
-//! the one with the larger version describes the later state; of one range, the one whose epoch is
-//! behind in neither part.
+//! Invariants: ranges in the map never overlap and are never empty, and only a provably newer descriptor replaces
+//! another. As in TiKV's placement driver, `version` increases at every key with each split and merge. Of two
+//! overlapping descriptors of different ranges, the one with the larger version is newer. Of two descriptors of one
+//! range, the one whose epoch is behind in neither component is newer.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -15,14 +14,14 @@ use cribwork_types::{KeyRange, RangeDescriptor, RangeId, ReplicaDescriptor};
 
 use crate::{TilingError, check_tiling};
 
-/// A range and who leads it.
+/// A range and its leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeEntry {
     /// The range.
     pub descriptor: Arc<RangeDescriptor>,
     /// Its leader as far as known; always one of the descriptor's replicas.
     pub leader: Option<ReplicaDescriptor>,
-    /// The newest Raft term heard of, 0 for none.
+    /// The highest known Raft term; 0 if unknown.
     pub term: u64,
 }
 
@@ -35,14 +34,14 @@ pub enum Inserted {
         /// descriptor of the same range is not listed.
         replaced: Vec<RangeEntry>,
     },
-    /// The very descriptor was there already.
+    /// An identical descriptor was already in the map.
     Unchanged,
-    /// The map knows something newer, or something else of the same age; nothing changed.
+    /// The map has a newer descriptor, or a different one of the same age. Nothing changed.
     Stale {
-        /// What spoke against it.
+        /// The conflicting descriptor.
         current: Arc<RangeDescriptor>,
     },
-    /// The descriptor holds no key (that of the placement group, say); nothing changed.
+    /// The descriptor covers no keys, like that of the placement group. Nothing changed.
     Empty,
 }
 
@@ -124,10 +123,9 @@ impl RangeMap {
         self.by_start.values()
     }
 
-    /// Takes in a descriptor if it is newer than everything it overlaps and than what is known of its
-    /// own range. Overlapped ranges leave the map, and a gap stays where the new range does not
-    /// cover them, until their own newer descriptors come. The leader known for the range stays if it
-    /// is still a member.
+    /// Inserts a descriptor if it is newer than everything that it overlaps and than its range's current entry.
+    /// Overlapped ranges are removed, leaving gaps until their newer descriptors arrive. The range's known leader is
+    /// kept if it is still a member.
     pub fn insert(&mut self, descriptor: Arc<RangeDescriptor>) -> Inserted {
         if descriptor.span.is_empty() {
             return Inserted::Empty;
@@ -163,14 +161,14 @@ impl RangeMap {
         Inserted::Applied { replaced }
     }
 
-    /// Takes a range out.
+    /// Removes a range.
     pub fn remove(&mut self, id: RangeId) -> Option<RangeEntry> {
         let start = self.starts.remove(&id)?;
         self.by_start.remove(&start)
     }
 
-    /// Notes who leads a range as of `term`. An older term is refused. Within one term there is only
-    /// one leader, so "unknown" in the term known does not erase it; [`Self::forget_leader`] does.
+    /// Records a range's leader in `term`. An older term is rejected. A term has only one leader, so `None` for the
+    /// known term does not clear it; [`Self::forget_leader`] does.
     pub fn update_leader(
         &mut self,
         id: RangeId,
@@ -196,7 +194,7 @@ impl RangeMap {
         LeaderUpdate::Changed
     }
 
-    /// Forgets who leads a range; the term stays.
+    /// Clears a range's leader and keeps the term.
     pub fn forget_leader(&mut self, id: RangeId) {
         if let Some(entry) = self.entry_mut(id) {
             entry.leader = None;

@@ -1,5 +1,5 @@
-//! What a split makes of a descriptor. Every replica computes it from the same log entry, so it
-//! depends on nothing but its arguments.
+//! Computes the descriptors after a split. Every replica derives them from the same log entry, so they depend only on
+//! the arguments.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use cribwork_types::{
 /// Why a split cannot be made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SplitError {
-    /// The key is empty or no memcomparable encoding.
+    /// The key is empty or not a memcomparable encoding.
     #[error("0x{} is not an encoded key", hex(.key))]
     NotABound {
         /// The key given.
@@ -42,7 +42,7 @@ pub enum SplitError {
     Replicas {
         /// The store where they do not match.
         store: StoreId,
-        /// In which way.
+        /// How they differ.
         why: &'static str,
     },
 }

@@ -1,10 +1,9 @@
-//! Where a range that has grown too large is cut: a key near the middle of its bytes.
+//! Chooses the key for a size-based split: one near the middle of the range's bytes.
 //!
-//! Somebody walks over the data and shows every row; about a thousand of them are kept, each with the
-//! bytes that it stands for. A bound has to be the encoding of a user key, and cuts plain keys by their
-//! bytes, too. So plain keys that share their first eight bytes and go on with one that is not `FF` lie on
-//! one side of any bound: such data may be indivisible, and nothing is proposed then that leaves a side
-//! without a row.
+//! The caller scans the range and passes in every row. About a thousand rows are sampled, each weighted by the bytes
+//! that it represents. A split key must be an encoded user key, but raw keys are compared with it unencoded. Raw keys
+//! that share their first eight bytes, followed by a byte other than `FF`, therefore fall on the same side of every
+//! split key. Such data may be unsplittable, and a key that would leave one side empty is never proposed.
 
 use bytes::Bytes;
 use cribwork_types::{KeyRange, key};
@@ -12,7 +11,7 @@ use cribwork_types::{KeyRange, key};
 /// Leading bytes of a plain key that are tried as user keys of bounds.
 const PLAIN_PREFIXES_MAX: usize = 1024;
 
-/// In which form a family stores user keys.
+/// How a column family stores user keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KeyForm {
     /// The user key itself: raw data.
@@ -23,23 +22,23 @@ pub enum KeyForm {
     Versioned,
 }
 
-/// One row that was kept.
+/// A sampled row.
 #[derive(Clone, Debug)]
 struct Sample {
     stored: Bytes,
     form: KeyForm,
-    /// Of all rows of its family behind the sample before it, itself included.
+    /// Bytes of the column family's rows since the previous sample, including this row.
     bytes: u64,
 }
 
-/// What is known of a range's data, for [`SplitSampler::choose`].
+/// Samples a range's rows for [`SplitSampler::choose`].
 #[derive(Debug)]
 pub struct SplitSampler {
     step_bytes: u64,
     samples: Vec<Sample>,
-    /// Shown since the last sample.
+    /// Bytes seen since the last sample.
     pending: u64,
-    /// The family's last row so far, in a buffer that is used again.
+    /// The column family's latest row, in a reused buffer.
     last: Vec<u8>,
     form: Option<KeyForm>,
     lowest: Option<Bytes>,
@@ -62,7 +61,7 @@ impl SplitSampler {
         }
     }
 
-    /// Shows a row. The rows of a family come in order, one family after the other.
+    /// Adds a row. Pass the rows in key order, one column family after another.
     pub fn row(&mut self, stored: &[u8], form: KeyForm, value_bytes: usize) {
         let bytes = (stored.len() + value_bytes) as u64;
         self.total += bytes;
@@ -78,7 +77,7 @@ impl SplitSampler {
         }
     }
 
-    /// A family's rows are over. What is left over counts with the last of them.
+    /// Ends a column family. Its remaining bytes are attributed to its last row.
     pub fn end_of_family(&mut self) {
         let Some(form) = self.form.take() else { return };
         if self.highest.as_ref().is_none_or(|highest| self.last[..] > highest[..]) {
@@ -95,13 +94,13 @@ impl SplitSampler {
         self.samples.push(Sample { stored, form, bytes });
     }
 
-    /// Keys and values of all rows that were shown.
+    /// Total bytes of the keys and values added.
     pub fn total_bytes(&self) -> u64 {
         self.total
     }
 
-    /// The bound inside of `span` that has a row on either side and comes closest to leaving as much on
-    /// both, by the samples. `None` if there is none near the middle.
+    /// The most balanced split key inside `span`, according to the samples, that has a row on each side. `None` if
+    /// there is none near the middle.
     pub fn choose(mut self, span: &KeyRange) -> Option<Bytes> {
         self.end_of_family();
         let (lowest, highest) = (self.lowest.take()?, self.highest.take()?);
@@ -127,7 +126,7 @@ impl SplitSampler {
     }
 }
 
-/// Bounds that cut near a row.
+/// Candidate split keys near a row.
 pub(crate) fn bounds_near(stored: &[u8], form: KeyForm) -> Vec<Bytes> {
     match form {
         KeyForm::Encoded => before_and_behind(stored),
@@ -140,8 +139,7 @@ pub(crate) fn bounds_near(stored: &[u8], form: KeyForm) -> Vec<Bytes> {
     }
 }
 
-/// The bound at a user's key, by its encoding, and the one right behind it: all versions of a key stay
-/// together, on either side.
+/// The split keys at an encoded user key and just after it. Both keep all versions of the key together.
 fn before_and_behind(encoded: &[u8]) -> Vec<Bytes> {
     let mut bounds = vec![Bytes::copy_from_slice(encoded)];
     if let Ok(mut user) = key::decode(encoded) {

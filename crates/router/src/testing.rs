@@ -40,7 +40,7 @@ pub(crate) fn range(id: u64, start: &str, end: &str, version: u64) -> Arc<RangeD
     })
 }
 
-/// One change of shape.
+/// A split, merge or conf change.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
     /// Split at the encoding of this key.
@@ -62,12 +62,12 @@ pub(crate) fn changes() -> impl Strategy<Value = Vec<Change>> {
     proptest::collection::vec(change, 1..40)
 }
 
-/// Every descriptor that ever was, and those that hold now.
+/// All past and current descriptors.
 #[derive(Debug)]
 pub(crate) struct History {
-    /// In the order in which they came to be.
+    /// In order of creation.
     pub(crate) all: Vec<Arc<RangeDescriptor>>,
-    /// What holds now, from left to right.
+    /// The current descriptors, in key order.
     pub(crate) now: Vec<Arc<RangeDescriptor>>,
     next_id: u64,
 }

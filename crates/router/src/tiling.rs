@@ -6,10 +6,10 @@ use cribwork_types::{KeyRange, RangeDescriptor, RangeId};
 /// Where ranges fail to tile the key space.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TilingError {
-    /// Nobody holds these keys.
+    /// No range covers these keys.
     #[error("no range holds {span}")]
     Gap {
-        /// The keys that nobody holds.
+        /// The uncovered keys.
         span: KeyRange,
     },
     /// Two ranges hold the same keys.

@@ -1,16 +1,15 @@
-//! Stories of a client that finds its way while ranges change under it: text files in `tests/scenarios`. Blocks are
-//! separated by blank lines; each is commands, a line `----` and what they print. `CRIBWORK_REWRITE=1` writes
-//! what they print now.
+//! Scenario tests of client routing while ranges change, read from `tests/scenarios`. Blocks are separated by blank
+//! lines; each has commands, a line `----` and their output. `CRIBWORK_REWRITE=1` rewrites the output.
 //!
 //! ```text
-//! cluster f m       ranges 1, 2 and 3 with these bounds, on stores 1 to 3, led by store 1; the client knows none
-//! split 1 c 4       range 1 is split at c, and the right part is range 4
-//! merge 1           range 1 absorbs its right neighbour
-//! lead 1 2          store 2 leads range 1 from now on
-//! send a            the client sends a request for the key a until it is served
-//! hear 1 2          the client is told of range 1 as it was at version 2
-//! fail 1            store 1 does not answer the client
-//! routes            what the client knows
+//! cluster f m       ranges 1, 2 and 3 with these bounds, on stores 1 to 3, led by store 1; the cache is empty
+//! split 1 c 4       splits range 1 at c; the right part is range 4
+//! merge 1           merges range 1 with its right neighbour
+//! lead 1 2          store 2 becomes the leader of range 1
+//! send a            the client retries a request for the key a until it is served
+//! hear 1 2          the client receives the descriptor of range 1 at version 2
+//! fail 1            store 1 does not respond to the client
+//! routes            prints the client's cache
 //! ```
 
 // The lint exempts test functions but not their helpers.
@@ -31,7 +30,7 @@ use cribwork_types::{
 /// Attempts after which a request should have been served.
 const ATTEMPTS_MAX: usize = 8;
 
-/// Ranges that a replica names in the place of one that has changed.
+/// Maximum descriptors in an epoch mismatch error.
 const CURRENT_MAX: usize = 16;
 
 #[test]
@@ -90,12 +89,12 @@ fn replica_id(range: u64, store: StoreId) -> ReplicaId {
     ReplicaId(10 * range + store.get())
 }
 
-/// What there is, and what a client knows of it.
+/// The cluster's state and a client's cache.
 #[derive(Default)]
 struct World {
     /// Every range and its leader, as the cluster has them.
     directory: RangeMap,
-    /// Every descriptor that ever was.
+    /// All past and current descriptors.
     history: Vec<Arc<RangeDescriptor>>,
     client: ClientCache,
 }
@@ -116,7 +115,7 @@ impl World {
         }
     }
 
-    /// The cluster has a range, or has it in another shape.
+    /// Adds or replaces a range in the cluster.
     fn change(&mut self, range: RangeDescriptor) {
         let range = Arc::new(range);
         self.history.push(range.clone());
@@ -152,7 +151,7 @@ impl World {
         let halves = split(&parent.descriptor, &encoded(at), RangeId(right), &replicas).unwrap();
         self.change(halves.0);
         self.change(halves.1);
-        // As real ones do, the new range begins where its parent is led.
+        // As in a real split, the new range's leader is on the store that leads its parent.
         self.lead(RangeId(right), parent.leader.unwrap().store);
         self.directory.check_tiling().unwrap();
     }
@@ -171,7 +170,7 @@ impl World {
         assert_eq!(updated, LeaderUpdate::Changed);
     }
 
-    /// Routes, sends, and learns from what a store answers, as a client does.
+    /// Routes and sends a request, and updates the cache from routing errors, as a client does.
     fn send(&mut self, key: &str, out: &mut String) {
         let encoded = encoded(key);
         for _ in 0..ATTEMPTS_MAX {
@@ -182,7 +181,7 @@ impl World {
                 continue;
             };
             let (range, epoch) = (route.descriptor.id, route.descriptor.epoch);
-            // If nobody is known to lead, any replica may know more.
+            // Without a known leader, ask any replica.
             let to = route.leader.or(route.descriptor.replicas.last().copied()).unwrap();
             write!(out, "{key}: range {range}, store {}: ", to.store).unwrap();
             let Some(entry) = self.directory.get_by_id(range) else {

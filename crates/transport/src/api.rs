@@ -1,29 +1,29 @@
-//! The words of the transport: what is sent, in which class, and who receives it.
+//! The transport's public types: messages, their classes, and the callbacks that a node provides.
 
 use bytes::Bytes;
 use cribwork_types::{BoxFuture, ClusterId, RangeId, ReplicaId, StoreId};
 
-/// One message of one Raft group. The transport looks at nothing but its size.
+/// A message of one Raft group. The transport inspects only its size.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     /// The group; [`RangeId::PLACEMENT`] for the placement group.
     pub range: RangeId,
-    /// The replica that sends.
+    /// The sending replica.
     pub from: ReplicaId,
-    /// The replica that is meant.
+    /// The destination replica.
     pub to: ReplicaId,
-    /// What the payload is; the sender and the handler agree on the numbers.
+    /// The payload's type, as agreed by the sender and the handler.
     pub kind: u8,
-    /// Matches an answer to its question.
+    /// Matches a response to its request.
     pub call: u64,
     /// Opaque.
     pub payload: Bytes,
 }
 
-/// How urgent a message is. Within a frame the classes travel in this order.
+/// A message's priority. Within a frame, classes are sent in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Class {
-    /// Heartbeats, votes, liveness, acks: drained first, and let through a full window.
+    /// Heartbeats, votes, store liveness and acks. Drained first, and may exceed a full window.
     Control = 0,
     /// Log entries.
     Data = 1,
@@ -35,7 +35,7 @@ impl Class {
     /// All classes, in the order in which they are drained.
     pub const ALL: [Class; 3] = [Class::Control, Class::Data, Class::Bulk];
 
-    /// The word in metrics and errors.
+    /// The name in metrics and errors.
     pub const fn name(self) -> &'static str {
         match self {
             Class::Control => "control",
@@ -45,7 +45,7 @@ impl Class {
     }
 }
 
-/// Who this node is.
+/// The local node's identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerIdentity {
     /// Streams from any other cluster are refused.
@@ -54,28 +54,28 @@ pub struct PeerIdentity {
     pub store: StoreId,
 }
 
-/// Takes what arrives. Every method runs on the transport's tasks: it must not block or wait, and
-/// must not call [`crate::Transport::shutdown`]. It may send.
+/// Receives messages and connection events. Every method runs on the transport's tasks: it may send, but must not block
+/// or call [`crate::Transport::shutdown`].
 pub trait MessageHandler: Send + Sync + 'static {
     /// A message from store `from`. Calls for one store never overlap and follow the sending order
     /// within a range and class.
     fn on_message(&self, from: StoreId, message: Message);
 
-    /// The stream to `peer` is open: what is sent from now on is under way at once.
+    /// The stream to `peer` is open, so messages are now sent without delay.
     fn on_connected(&self, _peer: StoreId) {}
 
-    /// `peer` opened a new stream to this node. What it sent on an older one, answers among it, may be
-    /// lost, though nothing of it comes any more.
+    /// `peer` opened a new stream to this node. Messages on its older streams, including responses, may be lost, and no
+    /// more of them will be delivered.
     fn on_accepted(&self, _peer: StoreId) {}
 
-    /// What was sent to `peer` since the last [`Self::on_connected`] may be lost. Also called after
-    /// each attempt to connect that failed, because that drops what waited for it.
+    /// Messages sent to `peer` since the last [`Self::on_connected`] may be lost. Also called after each failed
+    /// connection attempt, which drops the queued messages.
     fn on_disconnected(&self, _peer: StoreId) {}
 }
 
-/// Knows where stores live.
+/// Resolves store ids to addresses.
 pub trait AddressResolver: Send + Sync + 'static {
-    /// `host:port` of `store`, or `None` if no such store exists. Asked on every attempt to connect.
+    /// The `host:port` of `store`, or `None` if the store does not exist. Called on every connection attempt.
     fn address(&self, store: StoreId) -> Option<String>;
 }
 

@@ -1,5 +1,5 @@
-//! Pauses between attempts to connect: exponential, with jitter, so that the peers of a node that
-//! returns do not all call at the same instant.
+//! Exponential backoff between connection attempts. Jitter keeps the peers of a restarted node from reconnecting at the
+//! same instant.
 
 use std::time::Duration;
 

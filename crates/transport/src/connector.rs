@@ -1,4 +1,4 @@
-//! How a connection to a peer comes about: TCP in production, anything else in tests.
+//! Opens connections to peers: TCP in production, any byte stream in tests.
 
 use cribwork_types::BoxFuture;
 use tonic::transport::{Channel, Endpoint};
@@ -6,7 +6,7 @@ use tonic::transport::{Channel, Endpoint};
 use crate::TransportError;
 use crate::options::tune_endpoint;
 
-/// Opens connections. The transport puts the time limit around it.
+/// Opens connections. The transport applies the timeout.
 pub trait Connector: Send + Sync + 'static {
     /// A fresh connection to `address` (`host:port`). A channel is used for one stream only and
     /// dropped after it, so it need not reconnect by itself.
@@ -32,7 +32,7 @@ impl Connector for TcpConnector {
     }
 }
 
-/// An error with its causes: tonic's own text alone says only "transport error".
+/// Formats an error with its causes, because tonic's own message is only "transport error".
 fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

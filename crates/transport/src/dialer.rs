@@ -1,4 +1,4 @@
-//! The task behind each link: connect, shake hands, take acks until the stream breaks, pause, again.
+//! The task of each link: connects, does the handshake, processes acks until the stream breaks, backs off and retries.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -25,9 +25,9 @@ struct Dialer {
     backoff: Backoff,
     /// The stream of this attempt was accepted.
     opened: bool,
-    /// Some stream was accepted since the start.
+    /// A stream has been accepted at least once.
     ever_opened: bool,
-    /// What was logged last, so that a lasting failure is logged once.
+    /// The code of the last logged error, so that a persistent failure is logged once.
     logged: Option<&'static str>,
 }
 
@@ -73,7 +73,7 @@ impl Dialer {
         }
     }
 
-    /// One connection from its start to its end, which is always an error.
+    /// Runs one connection until it fails.
     async fn attempt(&mut self) -> Result<Infallible, TransportError> {
         let mut acks = self.open_stream().await?;
         self.opened = true;
@@ -88,15 +88,15 @@ impl Dialer {
 
         let interval = self.shared.options.stall_limit / STALL_CHECKS_PER_LIMIT;
         let mut check = self.shared.runtime.sleep(interval);
-        // A process that was stopped for a while finds the time-out before the acks that wait in
-        // its sockets: only the second look counts.
+        // A process that was suspended sees the timeout before the acks waiting in its sockets, so only a second
+        // consecutive check counts as a stall.
         let mut suspected = false;
         loop {
             tokio::select! {
                 biased;
                 ack = acks.message() => {
                     let ack = ack.map_err(broken)?.ok_or_else(|| TransportError::Broken {
-                        why: "the peer ended it".to_owned(),
+                        why: "the peer closed it".to_owned(),
                     })?;
                     self.link.acked(ack.sequence, &self.shared)?;
                     self.backoff.reset();
@@ -149,11 +149,11 @@ impl Dialer {
         Ok(response.map_err(refused_or_broken)?.into_inner())
     }
 
-    /// Waits before the next attempt; shorter if somebody calls for it.
+    /// Backs off before the next attempt. [`Link::retry_now`] shortens the wait.
     async fn pause(&mut self, error: &TransportError, started: Duration) {
         let Shared { options, runtime, .. } = &*self.shared;
         if matches!(error, TransportError::Refused { .. }) {
-            // Somebody has to change something first: no hurry helps.
+            // A rejected handshake needs a configuration change, so retrying early does not help.
             return runtime.sleep(options.backoff_max).await;
         }
         let pause = runtime.sleep(self.backoff.pause(runtime.random_u64()));

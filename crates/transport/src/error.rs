@@ -1,11 +1,11 @@
-//! What can go wrong: with one message ([`SendError`]) and with a stream ([`TransportError`]).
+//! Errors for one message ([`SendError`]) and for a stream ([`TransportError`]).
 
 use cribwork_types::{CodedError, StoreId};
 
 /// Why a message was not queued.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
-    /// The lane of this class holds as much as it may.
+    /// The queue for this class is full.
     #[error("the {class} lane to store {store} is full")]
     Full {
         /// The destination.
@@ -13,7 +13,7 @@ pub enum SendError {
         /// Name of the class.
         class: &'static str,
     },
-    /// Nobody knows an address for the store, or it is this store itself.
+    /// The store has no known address, or is the local store.
     #[error("store {store} is not known")]
     UnknownStore {
         /// The destination.
@@ -50,9 +50,11 @@ impl CodedError for SendError {
 
     fn hint(&self) -> &'static str {
         match self {
-            SendError::Full { .. } => "the peer or the network is slower than the load: send later",
+            SendError::Full { .. } => {
+                "the peer or the network cannot keep up with the load: retry later"
+            }
             SendError::UnknownStore { .. } => "check that the store has joined the cluster",
-            SendError::TooLarge { .. } => "send less at a time",
+            SendError::TooLarge { .. } => "send smaller messages",
             SendError::Shutdown => "the node is stopping: use another one",
         }
     }
@@ -61,47 +63,47 @@ impl CodedError for SendError {
 /// Why a stream did not open or ended.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
-    /// Nobody knows an address for the store any more.
+    /// The store no longer has a known address.
     #[error("store {store} is not known")]
     UnknownStore {
         /// The destination.
         store: StoreId,
     },
-    /// The address is no valid `host:port`.
+    /// The address is not a valid `host:port`.
     #[error("{address:?} is not an address: {why}")]
     InvalidAddress {
-        /// What the resolver answered.
+        /// The address from the resolver.
         address: String,
         /// What is wrong with it.
         why: String,
     },
-    /// No connection came about.
+    /// The connection failed.
     #[error("cannot connect to {address}: {why}")]
     Unreachable {
-        /// Where.
+        /// The peer's address.
         address: String,
-        /// What the network said.
+        /// The network error.
         why: String,
     },
-    /// The peer answers, but says that it is not the one that is meant, or that we are not.
+    /// The peer is reachable, but rejected the handshake.
     #[error("refused: {why}")]
     Refused {
-        /// What the peer, or the check of its handshake, said.
+        /// The peer's reason.
         why: String,
     },
-    /// Connecting, the handshake or an acknowledgement took too long.
-    #[error("{what} took too long")]
+    /// Connecting, the handshake or an acknowledgement timed out.
+    #[error("{what} timed out")]
     Stalled {
-        /// What did not come.
+        /// What timed out.
         what: &'static str,
     },
     /// The open stream broke.
     #[error("the stream broke: {why}")]
     Broken {
-        /// What the network said.
+        /// The network error.
         why: String,
     },
-    /// The other end sent what no correct peer sends.
+    /// The peer violated the protocol.
     #[error("protocol violation: {why}")]
     Protocol {
         /// What is wrong with it.
@@ -139,8 +141,8 @@ impl CodedError for TransportError {
                 "the address belongs to another store or cluster, or to another version: \
                  check the advertised addresses"
             }
-            TransportError::Protocol { .. } => "the other end is damaged or no Cribwork node",
-            _ => "check that the node runs and that the network lets it through",
+            TransportError::Protocol { .. } => "the peer is faulty or is not a Cribwork node",
+            _ => "check that the node is running and reachable over the network",
         }
     }
 }

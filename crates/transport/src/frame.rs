@@ -1,4 +1,4 @@
-//! Between [`Message`]s and the frames of `cribwork/peer.proto`.
+//! Converts between [`Message`]s and the frames of `cribwork/peer.proto`.
 
 use cribwork_types::{RangeId, ReplicaId};
 
@@ -19,10 +19,10 @@ pub(crate) fn encode(sequence: u64, messages: Vec<Message>) -> Frame {
     Frame { sequence, messages: messages.collect() }
 }
 
-/// Checks a frame that should be number `expected` and takes its messages out.
+/// Validates a frame that should have sequence number `expected`, and returns its messages.
 ///
 /// # Errors
-/// [`TransportError::Protocol`] if no correct sender would have sent it.
+/// [`TransportError::Protocol`] if the frame is invalid.
 pub(crate) fn decode(frame: Frame, expected: u64) -> Result<Vec<Message>, TransportError> {
     let violation = |why| Err(TransportError::Protocol { why });
     if frame.sequence != expected {
@@ -42,7 +42,7 @@ fn decode_message(message: PeerMessage) -> Result<Message, TransportError> {
         return Err(TransportError::Protocol { why: "a message over the size limit" });
     }
     let kind = u8::try_from(message.kind)
-        .map_err(|_| TransportError::Protocol { why: "a kind that is no byte" })?;
+        .map_err(|_| TransportError::Protocol { why: "a message kind above 255" })?;
     Ok(Message {
         range: RangeId(message.range),
         from: ReplicaId(message.from),

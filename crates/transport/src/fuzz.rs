@@ -1,4 +1,4 @@
-//! Hostile bytes for what peers send: frames, and the metadata that a stream opens with.
+//! Fuzz targets for peer input: frames and handshake metadata.
 
 use cribwork_fuzz::{Shape, target};
 use cribwork_proto::cribwork::peer::Frame;
@@ -79,7 +79,7 @@ fn handshakes() {
             hello.write(&mut again);
             assert_eq!(Hello::read(&again), Ok(*hello));
         }
-        // Errors name what was sent: by kind only, or every number would be a shape.
+        // Use only the kind of error: the messages quote the input, so every number would be a new shape.
         Shape::decoded(&checked.map_err(|refusal| refusal.reason()), |_| 0)
     });
 }

@@ -1,4 +1,4 @@
-//! Who calls whom: the metadata with which a stream opens, and its check.
+//! The handshake: the metadata that opens a stream, and its validation.
 
 use bytes::Bytes;
 use cribwork_types::{ClusterId, StoreId};
@@ -7,7 +7,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 
 use crate::{PROTOCOL_VERSION, PeerIdentity};
 
-/// What the caller says about itself and about whom it means to call.
+/// Identifies the caller and the store that it intends to reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Hello {
     pub(crate) protocol: u64,
@@ -16,15 +16,15 @@ pub(crate) struct Hello {
     pub(crate) to: StoreId,
     /// Random for each start of the caller.
     pub(crate) incarnation: u64,
-    /// Rises with each stream of one incarnation: tells an old stream from a new one when a
-    /// process that hung for a while finds several of them waiting.
+    /// Increases with each stream of an incarnation. Identifies the newest stream when a receiver that was suspended
+    /// finds several waiting.
     pub(crate) attempt: u64,
 }
 
 /// Why a stream is not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
-    #[error("the handshake lacks {0} or it is no number")]
+    #[error("handshake field {0} is missing or malformed")]
     Malformed(&'static str),
     #[error("protocol version {theirs}, this node speaks {PROTOCOL_VERSION}")]
     Protocol { theirs: u64 },
@@ -32,7 +32,7 @@ pub(crate) enum Refusal {
     Cluster { theirs: ClusterId, ours: ClusterId },
     #[error("meant for store {meant}, this is store {ours}")]
     Store { meant: StoreId, ours: StoreId },
-    #[error("the caller says that it is store {ours}, which is this one")]
+    #[error("the caller claims to be store {ours}, which is this store")]
     OwnStore { ours: StoreId },
     #[error("a newer stream from store {from} is open")]
     Stale { from: StoreId },
@@ -45,7 +45,7 @@ pub(crate) enum Refusal {
 }
 
 impl Refusal {
-    /// The word in metrics.
+    /// The metric label.
     pub(crate) const fn reason(self) -> &'static str {
         match self {
             Refusal::Malformed(_) => "malformed",
@@ -60,7 +60,8 @@ impl Refusal {
         }
     }
 
-    /// What the caller sees. `FAILED_PRECONDITION` means that somebody has to change something.
+    /// The status returned to the caller. `FAILED_PRECONDITION` means that a retry will not help without a
+    /// configuration change.
     pub(crate) fn status(self) -> Status {
         let text = self.to_string();
         match self {
@@ -121,7 +122,7 @@ impl Hello {
         })
     }
 
-    /// Checks that the caller means this store.
+    /// Checks the protocol version, and that the caller intends to reach this store.
     pub(crate) fn check(&self, own: PeerIdentity) -> Result<(), Refusal> {
         if self.protocol != PROTOCOL_VERSION {
             return Err(Refusal::Protocol { theirs: self.protocol });

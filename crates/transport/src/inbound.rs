@@ -1,8 +1,7 @@
-//! The inbound streams: at most one live stream a peer, the newest.
+//! The inbound streams. Only the newest stream of each peer is live.
 //!
-//! A peer that lost its connection opens a new one while the old one may still hold frames. The new
-//! one is admitted only after the old one has stopped for good, so that nothing old is handed over
-//! after something new.
+//! A peer that lost its connection opens a new stream while the old one may still have buffered frames. The new stream
+//! is admitted only after the old one has stopped, so that no old message is delivered after a new one.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,13 +18,13 @@ pub(crate) struct Slot {
     pub(crate) from: StoreId,
     incarnation: u64,
     attempt: u64,
-    /// False once the stream must hand over nothing more; locked while a frame is handed over.
+    /// False once the stream is stopped. Locked while a frame is delivered.
     live: Mutex<bool>,
     stopped: Notify,
 }
 
 impl Slot {
-    /// Runs `deliver` unless the stream was stopped. A stop waits for it.
+    /// Runs `deliver` unless the stream was stopped. A concurrent stop waits for it.
     pub(crate) fn if_live<T>(&self, deliver: impl FnOnce() -> T) -> Option<T> {
         let live = self.live.lock();
         live.then(deliver)
@@ -84,7 +83,7 @@ impl Inbound {
         Ok(slot)
     }
 
-    /// Forgets a stream that has ended.
+    /// Removes a stream that has ended.
     pub(crate) fn remove(&self, slot: &Arc<Slot>) {
         let mut state = self.0.lock();
         if state.slots.get(&slot.from).is_some_and(|current| Arc::ptr_eq(current, slot)) {

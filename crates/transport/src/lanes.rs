@@ -1,5 +1,4 @@
-//! What waits for one peer: a bounded queue for each class, and the choice of what enters the next
-//! frame. Pure.
+//! The send queues for one peer, one bounded lane per class, and the selection of messages for the next frame. No I/O.
 
 use std::collections::VecDeque;
 
@@ -46,7 +45,7 @@ pub(crate) struct Batch {
 pub(crate) struct Lanes([Lane; 3]);
 
 impl Lanes {
-    /// Queues a message; answers whether its lane was empty, or gives up if the lane is full.
+    /// Queues a message. Returns whether its lane was empty, or `None` if the lane is full.
     pub(crate) fn push(
         &mut self,
         class: Class,
@@ -66,13 +65,13 @@ impl Lanes {
         Some(was_empty)
     }
 
-    /// True if something waits in a lane that is `allowed` to send.
+    /// True if a lane that is `allowed` to send has queued messages.
     pub(crate) fn has_work(&self, allowed: [bool; 3]) -> bool {
         self.0.iter().zip(allowed).any(|(lane, allowed)| allowed && !lane.messages.is_empty())
     }
 
-    /// Takes what enters the next frame. Control goes first, then data; bulk has an allowance of
-    /// its own in each frame, so that it neither starves nor delays what shares the frame by more.
+    /// Takes the messages for the next frame: control first, then data. Bulk has its own allowance in each frame, so it
+    /// does not starve, and delays the other classes by at most that allowance.
     pub(crate) fn take(&mut self, allowed: [bool; 3], options: &TransportOptions) -> Batch {
         let mut batch = Batch::default();
         for class in Class::ALL {
@@ -106,7 +105,7 @@ impl Lanes {
         batch
     }
 
-    /// Drops everything; answers how many messages of each class that were.
+    /// Drops all queued messages, and returns their count per class.
     pub(crate) fn clear(&mut self) -> [usize; 3] {
         std::mem::take(&mut self.0).map(|lane| lane.messages.len())
     }

@@ -1,4 +1,4 @@
-//! Messages between the stores of one cluster.
+//! Message transport between the stores of a cluster.
 //!
 //! ```text
 //!            store A                                             store B
@@ -9,21 +9,22 @@
 //!            one stream A -> B; B opens its own stream for B -> A
 //! ```
 //!
-//! Messages of all ranges for one store share its link. What queued up while the task was not
-//! running leaves as one frame, and several frames are under way at a time, so that the cost per
-//! message falls as load rises while an idle link sends at once, without a timer.
+//! All ranges share one link per destination store. Messages that queue up while the sender is not running leave as one
+//! frame, and several frames are in flight at once. The cost per message therefore falls as load rises, while an idle
+//! link sends immediately, without a timer.
 //!
 //! # Invariants
-//! - Messages of one range and class arrive in the order in which they were sent, some perhaps not
-//!   at all: a broken stream loses what was queued and under way. Raft sends again.
-//! - No message is handed over twice, and none of an older stream after one of a newer stream from
-//!   the same process.
-//! - Nothing queues without a bound: lanes, frames under way and inbound streams are limited, and
-//!   over a limit comes a typed error.
+//! - Messages of one range and class arrive in send order, but some may be lost: a broken stream drops what was queued
+//!   or in flight. Raft retransmits.
+//! - No message is delivered twice, or after a message of a newer stream from the same process.
+//! - Lanes, in-flight frames and inbound streams are all bounded. Exceeding a limit returns a typed error.
 //! - A stream is accepted only if both ends agree on cluster, store ids and protocol version, and the receiver's
 //!   [`Admission`], if it has one, agrees too.
 //!
-//! What is deliberately absent: retries of messages, and any judgement about which store is alive.
+//! The transport does not retry messages and does not judge store liveness.
+//!
+//! Modules, lowest first: `api`, `error`, `options`, `metrics`, `backoff`, `connector`, `frame`, `lanes`, `window`,
+//! `handshake`, `inbound`, `shared`, `link`, `dialer` (sending), `service` (receiving), `transport`.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]

@@ -1,8 +1,8 @@
-//! One destination: what waits for it, what is under way to it, and the frames in between.
+//! The link to one store: its send queues, its in-flight frames, and frame assembly.
 //!
-//! `send` queues and wakes; the [`FrameSource`] of the open stream, polled by the HTTP/2 client when
-//! it has room, takes what the window allows; the dialer feeds acks back. No task stands between a
-//! queued message and the network, and HTTP/2 never holds more than the window.
+//! `send` queues a message and wakes the open stream's [`FrameSource`]. The HTTP/2 client polls that when it has
+//! capacity, and it takes what the window allows. The dialer feeds acks back. There is no extra task between the queue
+//! and the network, and HTTP/2 never buffers more than the window.
 
 use std::sync::Arc;
 
@@ -17,9 +17,9 @@ use crate::transport::Shared;
 use crate::window::Window;
 use crate::{Class, Message, SendError, TransportError, frame};
 
-/// One stream's life. Only the newest session of a link takes messages.
+/// The state of one stream. Only a link's newest session takes messages.
 struct Session {
-    /// Wakes the frame source; also tells sessions apart.
+    /// Wakes the frame source, and identifies the session.
     work: Arc<Notify>,
     /// The peer accepted the handshake.
     open: bool,
@@ -30,7 +30,7 @@ struct State {
     lanes: Lanes,
     window: Window,
     session: Option<Session>,
-    /// The link's task is over; nothing would ever drain the lanes.
+    /// The link's task has exited, so the lanes would never be drained.
     ended: bool,
 }
 
@@ -44,7 +44,7 @@ impl State {
 pub(crate) struct Link {
     pub(crate) peer: StoreId,
     state: Mutex<State>,
-    /// Ends a pause between attempts.
+    /// Cuts the dialer's backoff short.
     hurry: Notify,
 }
 
@@ -79,7 +79,7 @@ impl Link {
         };
         shared.metrics.queue_depth[class as usize].inc();
         match &state.session {
-            // A lane that was not empty has woken the source already, or waits for an ack.
+            // If the lane was not empty, the source is already awake or is waiting for an ack.
             Some(session) if session.open && was_empty => session.work.notify_one(),
             Some(session) if session.open => {}
             _ if class == Class::Control => self.hurry.notify_one(),
@@ -88,13 +88,12 @@ impl Link {
         Ok(())
     }
 
-    /// Makes a pausing dialer try again soon.
+    /// Asks a dialer that is backing off to retry soon.
     pub(crate) fn hurry(&self) {
         self.hurry.notify_one();
     }
 
-    /// Completes when somebody calls for an early attempt, at once if that happened since the last
-    /// call.
+    /// Completes when an early retry is requested; at once if one was requested since the last call.
     pub(crate) async fn hurried(&self) {
         self.hurry.notified().await;
     }
@@ -115,7 +114,7 @@ impl Link {
         }
     }
 
-    /// Takes an ack of the open session.
+    /// Processes an ack of the open session.
     pub(crate) fn acked(&self, sequence: u64, shared: &Shared) -> Result<(), TransportError> {
         let mut state = self.state.lock();
         let frames = state.window.acked(sequence, shared.runtime.now())?;
@@ -128,13 +127,12 @@ impl Link {
         Ok(())
     }
 
-    /// True if the open session is owed an ack for too long.
+    /// True if an ack for the open session is overdue.
     pub(crate) fn is_stalled(&self, shared: &Shared) -> bool {
         self.state.lock().window.is_stalled(shared.runtime.now(), &shared.options)
     }
 
-    /// Ends the session and drops what waited and what was under way. With `ended`, later sends
-    /// fail.
+    /// Ends the session and drops the queued and in-flight messages. If `ended` is set, later sends fail.
     pub(crate) fn end_session(&self, shared: &Shared, ended: bool) {
         let mut state = self.state.lock();
         state.ended |= ended;
@@ -185,7 +183,7 @@ impl Link {
     }
 }
 
-/// Makes the frames of one session.
+/// Produces the frames of one session.
 pub(crate) struct FrameSource {
     link: Arc<Link>,
     shared: Arc<Shared>,
@@ -204,8 +202,8 @@ impl FrameSource {
                 }
                 Readiness::Ready => {}
             }
-            // Lets every task that is about to send do so first: halves the frames under load and
-            // costs nothing when idle.
+            // Yield so that other runnable tasks can send first. This halves the frames under load and costs nothing
+            // when idle.
             tokio::task::yield_now().await;
             if let Some(frame) = self.link.take_frame(&self.work, &self.shared) {
                 return Some(frame);

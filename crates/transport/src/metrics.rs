@@ -1,5 +1,4 @@
-//! What the transport counts. Names begin with `cribwork_transport_`. Messages per frame, the
-//! measure of batching, is `messages_sent / frames_sent`.
+//! Transport metrics, with the prefix `cribwork_transport_`. `messages_sent / frames_sent` measures batching.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -62,19 +61,19 @@ impl TransportMetrics {
         };
         let m = &metrics;
         let counters = [
-            ("frames_sent", "Frames handed to the network", &m.frames_sent),
-            ("bytes_sent", "Payload and overhead handed to the network", &m.bytes_sent),
-            ("messages_received", "Messages handed to the handler", &m.messages_received),
-            ("frames_received", "Frames handed to the handler", &m.frames_received),
-            ("bytes_received", "Payload and overhead handed to the handler", &m.bytes_received),
+            ("frames_sent", "Frames sent to peers", &m.frames_sent),
+            ("bytes_sent", "Bytes sent to peers, including overhead", &m.bytes_sent),
+            ("messages_received", "Messages received from peers", &m.messages_received),
+            ("frames_received", "Frames received from peers", &m.frames_received),
+            ("bytes_received", "Bytes received from peers, including overhead", &m.bytes_received),
             ("streams_opened", "Outbound streams that a peer accepted", &m.streams_opened),
-            ("reconnects", "Outbound streams accepted after an earlier one broke", &m.reconnects),
+            ("reconnects", "Outbound streams reopened after a failure", &m.reconnects),
         ];
         for (name, help, counter) in counters {
             registry.register(name, help, counter.clone());
         }
-        registry.register("messages_sent", "Messages handed to the network", messages_sent);
-        registry.register("queue_depth", "Messages that wait for a frame", queue_depth);
+        registry.register("messages_sent", "Messages sent to peers", messages_sent);
+        registry.register("queue_depth", "Messages queued for sending", queue_depth);
         registry.register(
             "frames_in_flight",
             "Frames sent and not acknowledged",
@@ -83,7 +82,7 @@ impl TransportMetrics {
         registry.register("messages_dropped", "Messages not sent, by reason", m.dropped.clone());
         registry.register(
             "stream_failures",
-            "Outbound streams that did not open or broke, by error code",
+            "Outbound streams that failed to open or broke, by error code",
             m.failures.clone(),
         );
         registry.register(

@@ -7,31 +7,29 @@ use tonic::transport::Server;
 
 use crate::Class;
 
-/// What the handshake and the frames mean; ends with different versions refuse each other.
+/// The version of the handshake and frame format. Peers with different versions reject each other.
 pub const PROTOCOL_VERSION: u64 = 1;
 
-/// Upper bound of what a message takes in a frame beside its payload: four ids and a kind as
-/// varints with their tags, and two length prefixes.
+/// Upper bound of a message's framing overhead: four ids and a kind as tagged varints, and two length prefixes.
 pub const MESSAGE_OVERHEAD_BYTES: usize = 64;
 
-/// Largest payload of class [`Class::Bulk`]: a heartbeat may share its frame with one.
+/// Maximum payload of class [`Class::Bulk`]. Kept small, because a heartbeat may share the frame.
 pub const BULK_BYTES_MAX: usize = 1024 * 1024;
 
 /// Largest frame that a receiver decodes: the largest message, one bulk message, and framing.
 pub const FRAME_BYTES_MAX: usize = MESSAGE_BYTES_MAX + BULK_BYTES_MAX + 64 * 1024;
 
-/// Most messages in one frame.
+/// Maximum messages per frame.
 pub(crate) const FRAME_MESSAGES_MAX: usize = 1024;
 
-/// How many of these only bulk may use.
+/// How many of those are reserved for bulk.
 pub(crate) const FRAME_BULK_MESSAGES: usize = 16;
 
-/// Most inbound streams, one a peer.
+/// Maximum inbound streams, one per peer.
 pub(crate) const INBOUND_STREAMS_MAX: usize = 1024;
 
-/// Receive window of one HTTP/2 stream: over the default of
-/// [`TransportOptions::window_bytes_max`], so that acks alone limit what is under way and nothing
-/// queues inside HTTP/2 where it could not be overtaken.
+/// HTTP/2 receive window per stream. Larger than the default [`TransportOptions::window_bytes_max`], so that only acks
+/// limit the bytes in flight and nothing queues inside HTTP/2, where control messages could not overtake it.
 const HTTP2_STREAM_WINDOW_BYTES: u32 = 5 * 1024 * 1024;
 const HTTP2_CONNECTION_WINDOW_BYTES: u32 = 2 * HTTP2_STREAM_WINDOW_BYTES;
 const HTTP2_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -40,23 +38,22 @@ const HTTP2_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How much one lane may hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LaneLimit {
-    /// Most messages.
+    /// Maximum messages.
     pub messages_max: usize,
-    /// Most bytes of payload and overhead; a message that is larger alone fits an empty lane.
+    /// Maximum bytes of payload and overhead. An empty lane accepts a larger message.
     pub bytes_max: usize,
 }
 
-/// Limits and times. The defaults fit a cluster in one data centre.
+/// Limits and timeouts. The defaults suit a cluster in one data centre.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransportOptions {
-    /// What may wait in each lane of a link, in the order of [`Class::ALL`].
+    /// The limits of each lane of a link, in the order of [`Class::ALL`].
     pub lanes: [LaneLimit; 3],
-    /// Most bytes of control and data in a frame; a larger message travels without others of these
-    /// classes.
+    /// Maximum bytes of control and data messages per frame. A larger message is sent without others of these classes.
     pub frame_bytes_max: usize,
-    /// Most bytes of bulk in a frame, one message at least.
+    /// Maximum bytes of bulk per frame; one message always fits.
     pub frame_bulk_bytes_max: usize,
-    /// Most unacknowledged frames.
+    /// Maximum unacknowledged frames.
     pub window_frames_max: usize,
     /// No further frame is sent while this many bytes are unacknowledged.
     pub window_bytes_max: usize,
@@ -64,24 +61,24 @@ pub struct TransportOptions {
     pub window_bulk_bytes_max: usize,
     /// Frames of control messages that may be sent over a full window.
     pub control_reserve_frames: usize,
-    /// The receiver acknowledges at the latest this long after a frame; sooner at half a window, so
-    /// that a longer delay holds up no sender and saves a quiet link most of its packets.
+    /// The receiver acknowledges a frame within this time, or as soon as half a window is unacknowledged. A long delay
+    /// therefore blocks no sender, and saves most packets on a quiet link.
     pub ack_delay_max: Duration,
-    /// Time for a connection to come about.
+    /// Timeout for establishing a connection.
     pub connect_timeout: Duration,
-    /// Time for the peer to answer the handshake.
+    /// Timeout for the handshake response.
     pub handshake_timeout: Duration,
-    /// A stream with frames under way and no ack for this long, plus
-    /// [`Self::stall_bytes_per_second`], is given up.
+    /// A stream is closed if it has frames in flight and gets no ack for this long, plus their transfer time at
+    /// [`Self::stall_bytes_per_second`].
     pub stall_limit: Duration,
-    /// Slowest link that is still useful; grants time for large frames under way.
+    /// The lowest usable bandwidth. Extends the stall timeout for large frames in flight.
     pub stall_bytes_per_second: u64,
     /// Pause after the first failed attempt; doubles up to [`Self::backoff_max`], with jitter.
     pub backoff_min: Duration,
     /// Longest pause between attempts.
     pub backoff_max: Duration,
-    /// A control message, or a stream from the peer, ends a pause early, but attempts start no
-    /// closer together than this.
+    /// Minimum interval between connection attempts when a control message, or a stream from the peer, cuts the backoff
+    /// short.
     pub hurried_interval_min: Duration,
 }
 
@@ -122,8 +119,8 @@ impl TransportOptions {
     }
 }
 
-/// Settings that a server should have which carries [`crate::PeerService`]: receive windows that do
-/// not get in the way of the transport's own, and pings that end half-open connections.
+/// Configures a server that hosts [`crate::PeerService`]: receive windows larger than the transport's own, and
+/// keepalive pings that close half-open connections.
 pub fn tune_server(server: Server) -> Server {
     server
         .initial_stream_window_size(HTTP2_STREAM_WINDOW_BYTES)
@@ -133,7 +130,7 @@ pub fn tune_server(server: Server) -> Server {
         .tcp_nodelay(true)
 }
 
-/// The same for the calling side, for every [`crate::Connector`].
+/// The client-side counterpart of [`tune_server`], for every [`crate::Connector`].
 pub fn tune_endpoint(endpoint: tonic::transport::Endpoint) -> tonic::transport::Endpoint {
     endpoint
         .http2_keep_alive_interval(HTTP2_KEEPALIVE_INTERVAL)

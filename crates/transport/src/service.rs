@@ -1,7 +1,7 @@
-//! The receiving side: the gRPC service that takes peers' streams.
+//! The receiving side: the gRPC service that accepts peers' streams.
 //!
-//! The stream of acks drives the stream of frames: there is no task of our own in between, and a
-//! peer that takes no acks is read no further.
+//! Polling the ack stream reads the frame stream. There is no extra task, and a peer that does not read its acks gets
+//! no more frames read.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -21,12 +21,11 @@ use crate::inbound::Slot;
 use crate::lanes::cost;
 use crate::transport::Shared;
 
-/// Where a connection comes from; a server whose connections are not plain TCP gives it as their
-/// connect info.
+/// A connection's remote address. A server that does not use plain TCP connections provides it as connect info.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerAddress(pub SocketAddr);
 
-/// Takes the streams of peers; made by [`crate::Transport::service`].
+/// Accepts peers' streams. Created by [`crate::Transport::service`].
 pub struct PeerService {
     shared: Arc<Shared>,
 }
@@ -97,18 +96,17 @@ struct Receiver {
     shared: Arc<Shared>,
     slot: Arc<Slot>,
     frames: Streaming<Frame>,
-    /// Sequence number of the last frame handed over.
+    /// Sequence number of the last delivered frame.
     received: u64,
     owed_frames: usize,
     owed_bytes: usize,
-    /// Runs while an ack is owed.
+    /// The delayed-ack timer, set while a frame is unacknowledged.
     ack_due: Option<BoxFuture<()>>,
 }
 
 impl Receiver {
-    /// Hands frames over until an ack is due: at half a window, or a little after the first frame
-    /// that is owed one. An ack for each frame would double the packets of a quiet link.
-    /// `None` when the peer ended the stream.
+    /// Delivers frames until an ack is due: at half a window, or shortly after the first unacknowledged frame. One ack
+    /// per frame would double the packets on a quiet link. Returns `None` when the peer has closed the stream.
     async fn next_ack(&mut self) -> Result<Option<Ack>, Status> {
         loop {
             let next = tokio::select! {
@@ -117,7 +115,7 @@ impl Receiver {
                 next = self.frames.message() => next,
                 () = due(&mut self.ack_due) => return Ok(Some(self.ack())),
             };
-            // A broken stream needs no answer: nobody is there to read it.
+            // A closed or broken stream has no reader for an ack.
             let Ok(Some(frame)) = next else {
                 return Ok(None);
             };

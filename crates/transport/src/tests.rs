@@ -30,7 +30,7 @@ use crate::{
 const ONE: StoreId = StoreId(1);
 const TWO: StoreId = StoreId(2);
 
-/// Tries that outlast any test, for connections that a gate holds up.
+/// Options with a connect timeout that outlasts any test, for gated connections.
 fn patient() -> TransportOptions {
     TransportOptions { connect_timeout: Duration::from_secs(60), ..TransportOptions::default() }
 }
@@ -140,7 +140,7 @@ async fn refuses_what_it_cannot_send() {
         send(2, Class::Bulk, BULK_BYTES_MAX + 1),
         Err(too_large(Class::Bulk, BULK_BYTES_MAX))
     );
-    // The largest frame that can come about, over the decoder's and every window's default.
+    // The largest possible frame, which exceeds the default limits of the decoder and of every window.
     send(2, Class::Data, MESSAGE_BYTES_MAX).unwrap();
     send(2, Class::Bulk, BULK_BYTES_MAX).unwrap();
     b.until("the largest arrived", |log| log.messages.len() == 2).await;
@@ -213,7 +213,7 @@ async fn reconnects_to_a_peer_that_restarts() {
     assert_eq!(a.metrics.frames_in_flight.get(), 0);
 }
 
-/// What SIGSTOP and SIGCONT do: connections are accepted by the kernel, and nobody answers.
+/// Like SIGSTOP and SIGCONT: the kernel accepts connections, but the process does not respond.
 #[tokio::test]
 async fn a_peer_that_hangs_is_left_and_found_again_when_it_returns() {
     let book = Arc::new(Book::default());
@@ -347,12 +347,12 @@ async fn a_silent_peer_fills_the_window_and_control_passes_it() {
     }
     a.poll_until("the window is full", || a.metrics.frames_in_flight.get() == 2).await;
     a.transport.send(TWO, Class::Control, message(1, 9, 1)).unwrap();
-    a.poll_until("control is under way", || a.metrics.frames_in_flight.get() == 3).await;
+    a.poll_until("control is in flight", || a.metrics.frames_in_flight.get() == 3).await;
     assert_eq!(a.metrics.queue_depth[Class::Data as usize].get(), 6);
     assert_eq!(a.metrics.queue_depth[Class::Control as usize].get(), 0);
 }
 
-/// Opens a stream by hand and sends `frames`; answers how the stream ended.
+/// Opens a raw stream and sends `frames`. Returns the acks, or the error that ended the stream.
 async fn send_by_hand(address: &str, attempt: u64, frames: Vec<Frame>) -> Result<Vec<u64>, Status> {
     let mut client = PeerClient::new(TcpConnector.connect(address).await.unwrap());
     let mut request = Request::new(stream::iter(frames));
@@ -429,7 +429,7 @@ async fn acknowledges_what_it_handed_over_and_refuses_older_streams() {
     let older = send_by_hand(&address, 4, vec![]).await.unwrap_err();
     assert_eq!(older.code(), Code::Aborted, "{older}");
     assert_eq!(send_by_hand(&address, 6, vec![]).await.unwrap(), [0; 0]);
-    assert_eq!(b.recorder.0.borrow().accepts, 2, "told of each stream that was admitted");
+    assert_eq!(b.recorder.0.borrow().accepts, 2, "one callback per admitted stream");
     let ended = acks.message().await.unwrap_err();
     assert_eq!(ended.code(), Code::Aborted, "{ended}");
 }
@@ -445,7 +445,7 @@ async fn shutdown_ends_every_task_and_stream() {
 
     a.transport.shutdown();
     a.until("told", |log| log.disconnects == 1).await;
-    a.poll_until("no task is left", || *a.runtime.tasks.borrow() == 0).await;
+    a.poll_until("no task is left", || a.runtime.running_tasks() == 0).await;
     let send = a.transport.send(TWO, Class::Data, message(1, 2, 1));
     assert_eq!(send, Err(SendError::Shutdown));
     b.until("the stream to a ended", |log| log.disconnects >= 1).await;
@@ -460,7 +460,7 @@ async fn the_link_to_a_store_that_is_no_longer_known_ends() {
     let a = Node::new(1, &book);
     a.transport.connect(TWO).unwrap();
     book.remove(2);
-    a.poll_until("the task is over", || *a.runtime.tasks.borrow() == 0).await;
+    a.poll_until("the task is over", || a.runtime.running_tasks() == 0).await;
     let send = a.transport.send(TWO, Class::Control, message(1, 2, 1));
     assert_eq!(send, Err(SendError::UnknownStore { store: TWO }));
 }

@@ -1,4 +1,4 @@
-//! The handle: links by destination, and what all of them share.
+//! The public handle, which creates links on demand.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ use crate::{
 /// What links, their tasks and the service share.
 pub(crate) struct Shared {
     pub(crate) identity: PeerIdentity,
-    /// Random for each start: tells this process's streams from those of an earlier one.
+    /// Random for each start. Distinguishes this process's streams from those of an earlier one.
     pub(crate) incarnation: u64,
     pub(crate) resolver: Arc<dyn AddressResolver>,
     pub(crate) handler: Arc<dyn MessageHandler>,
@@ -35,7 +35,7 @@ pub(crate) struct Shared {
     pub(crate) shutdown: watch::Sender<bool>,
     links: RwLock<HashMap<StoreId, Arc<Link>>>,
     attempts: AtomicU64,
-    /// The refusal logged last, so that a peer that keeps calling is logged once.
+    /// The last logged rejection, so that a peer that keeps retrying is logged once.
     refusal_logged: Mutex<Option<Refusal>>,
 }
 
@@ -67,10 +67,10 @@ impl Shared {
     }
 }
 
-/// Sends messages to other stores and takes theirs. Clones share everything.
+/// Sends messages to other stores and receives theirs. Clones share all state.
 ///
-/// Each destination costs one task and one connection from its first message on, until
-/// [`Self::shutdown`] or until its store is no longer known.
+/// Each destination costs one task and one connection, from its first message until [`Self::shutdown`] or until its
+/// store is no longer known.
 #[derive(Clone)]
 pub struct Transport {
     shared: Arc<Shared>,
@@ -114,8 +114,8 @@ impl Transport {
         self
     }
 
-    /// Queues a message for `to` and returns at once. `Ok` promises nothing but order within range
-    /// and class: a broken stream loses what was queued and under way.
+    /// Queues a message for `to` without blocking. `Ok` guarantees only ordering within a range and class: a broken
+    /// stream drops what was queued or in flight.
     ///
     /// # Errors
     /// [`SendError`]; the message was not queued.
@@ -129,7 +129,7 @@ impl Transport {
         result.inspect_err(|error| self.shared.metrics.send_failed(error))
     }
 
-    /// Opens the link to `peer` ahead of its first message, and ends a pause between attempts.
+    /// Opens the link to `peer` before its first message, or cuts its backoff short.
     ///
     /// # Errors
     /// [`SendError::UnknownStore`], [`SendError::Shutdown`].
@@ -137,7 +137,7 @@ impl Transport {
         self.link(peer).map(|link| link.hurry())
     }
 
-    /// The gRPC service that takes peers' streams, with its size limit set.
+    /// The gRPC service that accepts peers' streams, with its size limit set.
     pub fn service(&self) -> PeerServer<PeerService> {
         PeerServer::new(PeerService::new(Arc::clone(&self.shared)))
             .max_decoding_message_size(FRAME_BYTES_MAX)

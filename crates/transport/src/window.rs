@@ -1,4 +1,4 @@
-//! What is under way on one stream: frames sent and not yet acknowledged. Pure.
+//! The send window of one stream: the frames that are not yet acknowledged. No I/O.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,14 +10,14 @@ struct InFlight {
     bulk_bytes: usize,
 }
 
-/// The frames under way. Sequence numbers start at 1 with every stream.
+/// The frames in flight. Sequence numbers start at 1 on every stream.
 #[derive(Default)]
 pub(crate) struct Window {
     frames: VecDeque<InFlight>,
     bytes: usize,
     bulk_bytes: usize,
     acked: u64,
-    /// When the receiver last showed that it is there, or when it was last owed nothing.
+    /// The time of the last ack, or of the last send into an empty window.
     progress_at: Duration,
 }
 
@@ -33,7 +33,7 @@ impl Window {
         allowed
     }
 
-    /// Notes a frame as sent and gives it its sequence number.
+    /// Records a sent frame and returns its sequence number.
     pub(crate) fn sent(&mut self, bytes: usize, bulk_bytes: usize, now: Duration) -> u64 {
         if self.frames.is_empty() {
             self.progress_at = now;
@@ -44,12 +44,12 @@ impl Window {
         self.acked + self.frames.len() as u64
     }
 
-    /// Takes a cumulative ack; answers how many frames it covers.
+    /// Processes a cumulative ack, and returns how many frames it covers.
     pub(crate) fn acked(&mut self, sequence: u64, now: Duration) -> Result<usize, TransportError> {
         let covered = sequence.checked_sub(self.acked).and_then(|n| usize::try_from(n).ok());
         let covered = covered
             .filter(|covered| *covered <= self.frames.len())
-            .ok_or(TransportError::Protocol { why: "an ack for a frame that is not under way" })?;
+            .ok_or(TransportError::Protocol { why: "an ack for a frame that is not in flight" })?;
         for frame in self.frames.drain(..covered) {
             self.bytes -= frame.bytes;
             self.bulk_bytes -= frame.bulk_bytes;
@@ -59,7 +59,7 @@ impl Window {
         Ok(covered)
     }
 
-    /// True if the receiver owes an ack for longer than the link can be blamed for.
+    /// True if an ack is overdue, even allowing for a slow link.
     pub(crate) fn is_stalled(&self, now: Duration, options: &TransportOptions) -> bool {
         let millis =
             (self.bytes as u64).saturating_mul(1000) / options.stall_bytes_per_second.max(1);
@@ -67,7 +67,7 @@ impl Window {
         !self.frames.is_empty() && now.saturating_sub(self.progress_at) > limit
     }
 
-    /// Frames under way.
+    /// Number of frames in flight.
     pub(crate) fn len(&self) -> usize {
         self.frames.len()
     }

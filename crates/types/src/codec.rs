@@ -1,12 +1,11 @@
-//! Little helpers for hand-written binary formats: a bounded reader over [`Bytes`] that shares
-//! instead of copying, and the matching writer functions. Integers are big-endian, byte strings are
-//! preceded by their length as `u32`.
+//! Helpers for binary formats: a bounds-checked, zero-copy reader over [`Bytes`], and the matching writer functions.
+//! Integers are big-endian. Byte strings have a `u32` length prefix.
 
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::CodecError;
 
-/// Reads fields off the front of a buffer; every read is checked.
+/// Reads fields from the front of a buffer. Every read is bounds-checked.
 #[derive(Clone, Debug)]
 pub struct Reader {
     what: &'static str,
@@ -14,7 +13,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Starts reading `bytes`; `what` names the thing in errors.
+    /// Starts reading `bytes`. Errors name the format as `what`.
     pub fn new(what: &'static str, bytes: Bytes) -> Self {
         Self { what, rest: bytes }
     }
@@ -60,8 +59,8 @@ impl Reader {
         }
     }
 
-    /// Four bytes that count elements of at least `element_bytes` each. More than the bytes that are left
-    /// can hold is an error, so that a vector of that capacity takes no more than a few times the input.
+    /// Reads a `u32` count of elements that take at least `element_bytes` each. Fails if the remaining bytes cannot
+    /// hold that many, so a vector of that capacity is at most a few times the size of the input.
     pub fn count(&mut self, element_bytes: usize) -> Result<usize, CodecError> {
         let count = self.u32()? as usize;
         if count > self.rest.len() / element_bytes {
@@ -79,12 +78,12 @@ impl Reader {
         Ok(())
     }
 
-    /// Everything that is left.
+    /// Returns the unread bytes.
     pub fn rest(self) -> Bytes {
         self.rest
     }
 
-    /// Bytes left.
+    /// Number of unread bytes.
     pub fn remaining(&self) -> usize {
         self.rest.len()
     }
@@ -97,7 +96,7 @@ impl Reader {
         Err(CodecError::Malformed { what: self.what, why: "bytes left over" })
     }
 
-    /// An error that names what is being read.
+    /// Builds a [`CodecError::Malformed`] for the format being read.
     pub fn malformed(&self, why: &'static str) -> CodecError {
         CodecError::Malformed { what: self.what, why }
     }

@@ -1,4 +1,4 @@
-//! What a range is: its bounds, its epoch and its replicas.
+//! The range descriptor: a range's bounds, epoch and replicas.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -9,22 +9,22 @@ const VERSION: u8 = 1;
 /// Id, store and role of one replica.
 const REPLICA_BYTES: usize = 17;
 
-/// What a replica does in its group.
+/// A replica's role in its Raft group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum ReplicaRole {
-    /// Votes and counts towards a majority.
+    /// Votes and counts towards a quorum.
     #[default]
     Voter,
     /// Receives the log but has no vote.
     Learner,
-    /// In a joint membership: votes in the new set only.
+    /// During joint consensus: votes only in the new configuration.
     Incoming,
-    /// In a joint membership: votes in the old set only, and leaves with it.
+    /// During joint consensus: votes only in the old configuration, and is removed with it.
     Outgoing,
 }
 
 impl ReplicaRole {
-    /// The word used by the command line: `voter`, `learner`, `incoming` or `outgoing`.
+    /// The name on the command line: `voter`, `learner`, `incoming` or `outgoing`.
     pub const fn name(self) -> &'static str {
         match self {
             ReplicaRole::Voter => "voter",
@@ -34,7 +34,7 @@ impl ReplicaRole {
         }
     }
 
-    /// True for members with a vote, in either set of a joint membership.
+    /// True for voters, in either half of a joint configuration.
     pub const fn votes(self) -> bool {
         !matches!(self, ReplicaRole::Learner)
     }
@@ -54,9 +54,9 @@ impl ReplicaRole {
 pub struct ReplicaDescriptor {
     /// Never reused.
     pub id: ReplicaId,
-    /// Where it lives.
+    /// The store that holds the replica.
     pub store: StoreId,
-    /// What it does there.
+    /// Its role in the Raft group.
     pub role: ReplicaRole,
 }
 
@@ -67,9 +67,9 @@ pub struct RangeDescriptor {
     pub id: RangeId,
     /// Bounds; each is empty or a valid memcomparable encoding ([`crate::key`]).
     pub span: KeyRange,
-    /// Grows with every change of bounds or membership.
+    /// Increases with every split, merge and conf change.
     pub epoch: RangeEpoch,
-    /// Members, at most one a store.
+    /// Members, at most one per store.
     pub replicas: Vec<ReplicaDescriptor>,
 }
 
@@ -84,18 +84,18 @@ impl RangeDescriptor {
         self.replicas.iter().copied().find(|replica| replica.id == id)
     }
 
-    /// Members that vote, in either set of a joint membership.
+    /// The voters, in either half of a joint configuration.
     pub fn voters(&self) -> impl Iterator<Item = ReplicaDescriptor> + '_ {
         self.replicas.iter().copied().filter(|replica| replica.role.votes())
     }
 
-    /// True while the group changes its voters: two sets have to agree.
+    /// True during joint consensus, when a decision needs a quorum of both the old and the new voters.
     pub fn is_joint(&self) -> bool {
         let mixed = |role| matches!(role, ReplicaRole::Incoming | ReplicaRole::Outgoing);
         self.replicas.iter().any(|replica| mixed(replica.role))
     }
 
-    /// The bytes on disk: version, id, epoch, bounds, replicas.
+    /// Encodes the on-disk format: version, id, epoch, bounds, replicas.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(64 + self.span.start.len() + self.span.end.len());
         out.put_u8(VERSION);
@@ -122,7 +122,7 @@ impl RangeDescriptor {
         reader.version(VERSION)?;
         let id = RangeId(reader.u64()?);
         let epoch = RangeEpoch { conf_ver: reader.u64()?, version: reader.u64()? };
-        // Copies: descriptors are kept for long, and what this one came in may be a message of megabytes.
+        // Copy the bounds: a descriptor is long-lived, and a slice would pin a source buffer that may be megabytes.
         let mut bound = || reader.bytes().map(|bound| Bytes::copy_from_slice(&bound));
         let span = KeyRange { start: bound()?, end: bound()? };
         let count = reader.count(REPLICA_BYTES)?;
@@ -172,7 +172,7 @@ mod tests {
     fn what_a_descriptor_came_in_can_go_before_it() {
         let message = sample().encode();
         let range = RangeDescriptor::decode(message.clone()).unwrap();
-        assert!(message.is_unique(), "{range:?} holds on to it");
+        assert!(message.is_unique(), "{range:?} pins its source buffer");
     }
 
     #[test]

@@ -1,18 +1,18 @@
-//! The contract that every error enum of the workspace fulfils.
+//! The trait that every error enum in the workspace implements, and decoding errors.
 
-/// What a script, a log and a person need to know about an error beside its message.
+/// Adds a stable code, a retry flag and a hint to an error.
 ///
-/// Codes are stable: `CW-<CRATE>-<NAME>`, documented in `docs/errors.md`. Messages are not.
+/// Codes have the form `CW-<CRATE>-<NAME>` and are listed in `docs/reference/errors.md`. Messages may change.
 pub trait CodedError: std::error::Error {
     /// Stable identifier, for example `CW-ENGINE-CORRUPT`.
     fn code(&self) -> &'static str;
-    /// True if the same request may succeed later without anybody changing anything.
+    /// True if the same request may succeed later without intervention.
     fn is_retryable(&self) -> bool;
-    /// What the reader should do about it.
+    /// What the user should do about it.
     fn hint(&self) -> &'static str;
 }
 
-/// Bytes that are not what the codec expected.
+/// The input is not a valid encoding.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// The input ended early.
@@ -26,7 +26,7 @@ pub enum CodecError {
     Malformed {
         /// What was being decoded.
         what: &'static str,
-        /// What is wrong with it.
+        /// The reason.
         why: &'static str,
     },
     /// A version byte that this build does not know.
@@ -55,9 +55,9 @@ impl CodedError for CodecError {
     fn hint(&self) -> &'static str {
         match self {
             CodecError::UnknownVersion { .. } => {
-                "the bytes come from a newer build: run that build, or restore from a backup"
+                "the data was written by a newer build: run that build, or restore from a backup"
             }
-            _ => "the bytes are damaged or foreign: check where they come from",
+            _ => "the data is corrupt or in another format: check where it came from",
         }
     }
 }

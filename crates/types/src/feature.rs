@@ -1,52 +1,52 @@
-//! What a build knows that older ones do not, and when it may be used.
+//! Feature gates for rolling upgrades.
 //!
-//! Logs outlive builds, and nodes are upgraded one after the other. An entry that a replica's build does not
-//! know stops that replica: skipped, it would make it differ from the others. So what is new is written only
-//! once every store of the cluster knows it. Each build has a *level*, which counts the features that it knows;
-//! placement agrees on the lowest of all stores, which only ever rises (CockroachDB's cluster version and TiKV's
-//! feature gates do the same).
+//! Raft logs outlive builds, and nodes are upgraded one at a time. A replica stops at an entry that its build does not
+//! support, because skipping it would make the replica inconsistent. A new kind of entry is therefore written only once
+//! every store supports it. Each build has a *feature level*, the number of features that it supports. The placement
+//! driver tracks the minimum level of all stores, which never decreases. CockroachDB's cluster version and TiKV's
+//! feature gates work the same way.
 //!
-//! To add a kind of entry, or of row in placement's tables: add a [`Feature`] at the end, and ask for it before
-//! the first is proposed.
+//! To add a kind of log entry, or a kind of row in the placement driver's tables, append a [`Feature`] and check it
+//! before the first proposal.
 
 use std::fmt;
 
-/// Something that older builds cannot read. In the order in which they came; never removed or moved.
+/// A format that older builds cannot read. Variants are in order of introduction, and are never removed or reordered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    /// The entries by which two ranges become one.
+    /// The log entries of a range merge.
     Merge,
-    /// The entries by which versions that nobody can read any more, and expired values, are deleted.
+    /// The log entries that delete obsolete MVCC versions and expired raw values.
     GarbageCollection,
-    /// The question whether the receiver of a large snapshot keeps up.
+    /// The flow-control request that a sender of a large snapshot makes to the receiver.
     StagedSnapshots,
 }
 
 impl Feature {
-    /// All of them, the newest last.
+    /// All features, oldest first.
     const ALL: [Feature; 3] =
         [Feature::Merge, Feature::GarbageCollection, Feature::StagedSnapshots];
 
-    /// For people: "... needs all nodes to know it".
+    /// The name in user-facing messages.
     pub const fn name(self) -> &'static str {
         match self {
             Feature::Merge => "merging ranges",
             Feature::GarbageCollection => "garbage collection",
-            Feature::StagedSnapshots => "asking whether a snapshot is taken in",
+            Feature::StagedSnapshots => "snapshot flow control",
         }
     }
 }
 
-/// How many features a build knows, or a cluster uses. Builds from before there were levels say nothing, which
-/// is 0 on the wire.
+/// The number of features that a build supports or a cluster has enabled. Builds without feature levels omit the field,
+/// which decodes as 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FeatureLevel(pub u32);
 
 impl FeatureLevel {
-    /// What this build knows.
+    /// The level of this build.
     pub const OWN: FeatureLevel = FeatureLevel(Feature::ALL.len() as u32);
 
-    /// True if `feature` is known, or may be used, at this level.
+    /// True if this level includes `feature`.
     pub const fn has(self, feature: Feature) -> bool {
         self.0 > feature as u32
     }

@@ -1,4 +1,4 @@
-//! Hostile bytes for keys, descriptors and batches.
+//! Fuzz targets for keys, descriptors and write batches.
 
 use bytes::{Bytes, BytesMut};
 use cribwork_fuzz::{Shape, target};

@@ -10,7 +10,7 @@ macro_rules! id {
         pub struct $name(pub u64);
 
         impl $name {
-            /// The number itself.
+            /// The numeric value.
             pub const fn get(self) -> u64 {
                 self.0
             }
@@ -31,20 +31,20 @@ macro_rules! id {
 }
 
 id! {
-    /// Names one cluster. Random, never zero; two clusters never share one in practice.
+    /// Identifies a cluster. Random and non-zero, so unique in practice.
     ClusterId
 }
 id! {
-    /// One store: a data directory with its engine, one per node. Counted from 1.
+    /// Identifies a store: a data directory with its engine, one per node. Starts at 1.
     StoreId
 }
 id! {
-    /// One range, and so one Raft group (`metapb.Region.id` on the wire). Counted from 1.
+    /// Identifies a range and its Raft group (`metapb.Region.id` on the wire). Starts at 1.
     RangeId
 }
 id! {
-    /// One replica of a range on a store; openraft's node id. Never reused, not even when a
-    /// replica is removed from a store and added again: its old vote must be forgotten.
+    /// Identifies a replica; openraft's node id. Never reused, even when a replica is removed from a store and added
+    /// again, because the new replica does not have the old one's vote.
     ReplicaId
 }
 

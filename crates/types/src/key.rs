@@ -94,10 +94,10 @@ pub fn encode_versioned(key: &[u8], ts: Timestamp) -> Vec<u8> {
     out
 }
 
-/// Takes `enc(key) ++ !ts` apart: the encoded key's bytes and the timestamp.
+/// Splits `enc(key) ++ !ts` into the encoded key and the timestamp.
 ///
 /// # Errors
-/// [`CodecError::Truncated`] if there is no room for a timestamp.
+/// [`CodecError::Truncated`] if the input is shorter than a timestamp.
 pub fn split_versioned(bytes: &[u8]) -> Result<(&[u8], Timestamp), CodecError> {
     let at = bytes.len().checked_sub(8).ok_or(CodecError::Truncated { what: WHAT })?;
     let (encoded, inverted) = bytes.split_at(at);
@@ -106,9 +106,8 @@ pub fn split_versioned(bytes: &[u8]) -> Result<(&[u8], Timestamp), CodecError> {
     Ok((encoded, Timestamp(!u64::from_be_bytes(raw))))
 }
 
-/// The bound that lies above every user key from the start: `enc(FF x 9)`. The last user-visible
-/// range ends here, because the Rust TiKV client's raw scan wraps to the first key when the last
-/// range has no end.
+/// The upper bound of the user key space: `enc(FF x 9)`. The last user-visible range ends here, because the Rust TiKV
+/// client's raw scan wraps to the first key when the last range is unbounded.
 pub fn top_bound() -> Bytes {
     Bytes::from(encode(&[0xFF; 9]))
 }

@@ -4,13 +4,13 @@ use std::fmt;
 
 use bytes::Bytes;
 
-/// `[start, end)` over byte strings; an empty `end` means "no upper bound". Whether the bytes are
-/// plain or encoded keys is the user's business.
+/// `[start, end)` over byte strings; an empty `end` means unbounded. The caller decides whether the bytes are plain or
+/// encoded keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KeyRange {
-    /// First key inside.
+    /// Inclusive lower bound.
     pub start: Bytes,
-    /// First key outside; empty for none.
+    /// Exclusive upper bound; empty means unbounded.
     pub end: Bytes,
 }
 

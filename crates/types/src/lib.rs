@@ -1,6 +1,6 @@
-//! The words that every other crate of Cribwork shares: ids, keys and their memcomparable
-//! encoding, timestamps, epochs, range descriptors, mutations, limits, the error contract, and the
-//! [`Runtime`] through which I/O crates reach clock, randomness and tasks.
+//! Types shared by all Cribwork crates: ids, keys and their memcomparable encoding, timestamps, epochs, range
+//! descriptors, mutations, limits, the error trait, and the [`Runtime`] that provides time, randomness and tasks. The
+//! simulator's fault injection points are declared in [`quirk`] (buggify) and [`seeded`] (mutants).
 //!
 //! Nothing here does I/O, reads a clock or starts a task.
 
@@ -19,6 +19,7 @@ mod key_range;
 pub mod limits;
 mod mutation;
 pub mod quirk;
+mod random;
 mod runtime;
 pub mod seeded;
 mod timestamp;
@@ -30,5 +31,6 @@ pub use feature::{Feature, FeatureLevel};
 pub use ids::{ClusterId, RangeId, ReplicaId, StoreId};
 pub use key_range::KeyRange;
 pub use mutation::{Cf, Mutation, WriteBatch};
+pub use random::SplitMix64;
 pub use runtime::{BoxFuture, Runtime, RuntimeExt, TimedOut};
 pub use timestamp::Timestamp;

@@ -1,15 +1,15 @@
-//! Physical writes: what a command carries through the Raft log, already evaluated, so that every
-//! replica that applies it ends with the same bytes.
+//! Physical writes. Commands are evaluated before they are proposed, so the Raft log carries these and every replica
+//! applies the same bytes.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::codec::{Reader, put_bytes};
 use crate::{CodecError, KeyRange};
 
-/// A mutation of an empty key: kind, family and a length.
+/// Encoded size of the smallest mutation: kind, column family and key length.
 const MUTATION_BYTES_MIN: usize = 6;
 
-/// A column family of the one RocksDB of a store.
+/// A column family of a store's RocksDB instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Cf {
@@ -34,7 +34,7 @@ pub enum Cf {
 }
 
 impl Cf {
-    /// All families, in the order of their numbers.
+    /// All column families, in numeric order.
     pub const ALL: [Cf; 9] = [
         Cf::Raft,
         Cf::State,
@@ -47,12 +47,12 @@ impl Cf {
         Cf::RawWrite,
     ];
 
-    /// The families that hold user data: the part of each that lies inside a range's bounds moves,
-    /// splits and is deleted with the range.
+    /// The column families that hold user data. Their rows within a range's bounds move, split and are deleted with the
+    /// range.
     pub const DATA: [Cf; 6] =
         [Cf::Lock, Cf::Write, Cf::Default, Cf::Raw, Cf::RawLock, Cf::RawWrite];
 
-    /// The family's name on disk and in metrics.
+    /// The column family's name on disk and in metrics.
     pub const fn name(self) -> &'static str {
         match self {
             Cf::Raft => "raft",
@@ -67,7 +67,7 @@ impl Cf {
         }
     }
 
-    /// The family with this number on disk and on the wire.
+    /// The column family with this number on disk and on the wire.
     pub fn from_number(number: u8) -> Option<Cf> {
         Cf::ALL.get(usize::from(number)).copied()
     }
@@ -96,7 +96,7 @@ pub enum Mutation {
     DeleteRange {
         /// Column family.
         cf: Cf,
-        /// What to remove; an empty end means "to the end of the family".
+        /// The keys to remove; an empty end extends to the end of the column family.
         range: KeyRange,
     },
 }
@@ -146,7 +146,7 @@ impl Mutation {
     }
 }
 
-/// Mutations that take effect together or not at all, in order.
+/// Mutations that are applied atomically, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteBatch {
     /// The writes, in the order in which they take effect.
@@ -174,7 +174,7 @@ impl WriteBatch {
         self.mutations.push(Mutation::DeleteRange { cf, range });
     }
 
-    /// Moves all of `other` behind what is here.
+    /// Appends all mutations of `other`.
     pub fn append(&mut self, mut other: WriteBatch) {
         self.mutations.append(&mut other.mutations);
     }

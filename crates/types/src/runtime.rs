@@ -1,5 +1,5 @@
-//! What an I/O crate is handed instead of reaching for a clock, a random number or a task itself, so
-//! that the same code runs in production and in a seeded simulator.
+//! The source of time, randomness and tasks. I/O crates take a [`Runtime`] instead of calling the system, so the same
+//! code runs in production and in the deterministic simulator.
 
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -11,14 +11,13 @@ pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send + 'static>>;
 
 /// Clock, randomness and tasks of one node.
 pub trait Runtime: Send + Sync + 'static {
-    /// Monotonic time since an arbitrary start of this runtime. Never goes back; not comparable
-    /// between nodes.
+    /// Monotonic time since an arbitrary origin. Not comparable between nodes.
     fn now(&self) -> Duration;
 
-    /// Unix time in milliseconds. May jump either way.
+    /// Unix time in milliseconds. May jump in either direction.
     fn wall_ms(&self) -> u64;
 
-    /// A random number, seeded in a simulator.
+    /// A random number; seeded in the simulator.
     fn random_u64(&self) -> u64;
 
     /// Starts a task. It ends with the runtime.

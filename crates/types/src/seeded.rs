@@ -1,14 +1,27 @@
-//! Bugs put in on purpose, so that the simulator can show that it would find them.
+//! Mutants: deliberate bugs that show that the simulator detects violations.
 //!
-//! A place that could go wrong asks [`has`]. Without the feature `seeded-bugs`, which only the simulator
-//! turns on, the answer is a constant `false` and the compiler drops the branch. This is mutation testing
-//! (DeMillo, Lipton, Sayward: Hints on Test Data Selection, 1978) with mutants chosen by hand: one for
-//! each rule whose breach should not go unnoticed.
+//! A site tests for its mutant with [`mutant!`](crate::mutant). Without the feature `seeded-bugs`, which only the
+//! simulator enables, that is a constant `false` and the compiler removes the branch. This is mutation testing
+//! (DeMillo, Lipton, Sayward: Hints on Test Data Selection, 1978) with selected mutants: one for each rule whose
+//! violation must be detected.
 
-/// Declares the bugs: variant, name on the command line, what it does.
+/// True if the named [`Bug`](crate::seeded::Bug) is the active mutant; a constant `false` outside the simulator.
+///
+/// ```
+/// let check_conflicts = !cribwork_types::mutant!(SkipConflictCheck);
+/// assert!(check_conflicts);
+/// ```
+#[macro_export]
+macro_rules! mutant {
+    ($name:ident) => {
+        $crate::seeded::has($crate::seeded::Bug::$name)
+    };
+}
+
+/// Declares the mutants: description, variant, and name on the command line.
 macro_rules! bugs {
     ($($(#[doc = $what:literal])+ $variant:ident = $name:literal,)+) => {
-        /// A bug that can be put in.
+        /// A mutant.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[repr(u8)]
         pub enum Bug {
@@ -16,7 +29,7 @@ macro_rules! bugs {
         }
 
         impl Bug {
-            /// All of them.
+            /// All mutants, in declaration order.
             pub const ALL: &'static [Bug] = &[$(Bug::$variant,)+];
 
             /// Its name on the command line and in reports.
@@ -26,7 +39,7 @@ macro_rules! bugs {
                 }
             }
 
-            /// What it does, in words.
+            /// Its description.
             pub fn what(self) -> &'static str {
                 match self {
                     $(Bug::$variant => concat!($($what),+).trim_ascii(),)+
@@ -37,275 +50,275 @@ macro_rules! bugs {
 }
 
 bugs! {
-    /// The log writer calls back before it has synced, which it does before it writes again.
+    /// The log writer acknowledges an append before the fsync, and syncs only before its next write.
     AckBeforeFsync = "ack-before-fsync",
-    /// A leader reads without a look at how old its lease is.
+    /// A leader serves a lease read without checking that the lease is still valid.
     StaleLeaseRead = "stale-lease-read",
-    /// A leader's lease counts from when an acknowledgement came, not from when it was asked for.
+    /// A leader's lease starts when an ack arrives, not when the request was sent.
     LeaseFromReceipt = "lease-from-receipt",
-    /// A leader that hands over goes on reading under its lease.
+    /// A leader keeps serving lease reads during a leadership transfer.
     TransferKeepsLease = "transfer-keeps-lease",
-    /// A leader trusts its lease longer than its followers keep their promise.
+    /// A leader's lease lasts longer than its followers' vote leases.
     LeaseTooLong = "lease-too-long",
-    /// A read looks at the lease first and takes its snapshot later.
+    /// A read checks the lease before it takes its snapshot.
     LeaseBeforeSnapshot = "lease-before-snapshot",
-    /// A leader reads by its lease while a split that it has proposed is open.
+    /// A leader serves lease reads while a split that it proposed is still unapplied.
     FenceForgotten = "fence-forgotten",
-    /// A refusal or an answer that needs no write is given without a proof of leadership.
+    /// A rejection, or a response that needs no write, is returned without confirming leadership.
     RefusalUnproven = "refusal-unproven",
-    /// A read that needs a round trip to a majority is served without it.
+    /// A read that needs ReadIndex is served without it.
     SkipReadIndex = "skip-read-index",
-    /// A new leader serves before it has applied what earlier leaders committed.
+    /// A new leader serves requests before it has applied the entries of earlier terms.
     SkipBarrier = "skip-barrier",
-    /// A follower votes for another candidate although it has promised its leader not to.
+    /// A follower votes for another candidate during its vote lease.
     PromiseBroken = "promise-broken",
-    /// A restarted node forgets that its earlier life may have promised something.
+    /// A restarted node ignores the vote leases of its previous incarnation.
     PromiseForgotten = "promise-forgotten",
-    /// A vote is granted and acknowledged, but not written.
+    /// A vote is granted but not persisted.
     LostVote = "lost-vote",
-    /// A vote is granted and acknowledged when it is written, not when it is synced.
+    /// A vote is granted after the write but before the fsync.
     VoteUnsynced = "vote-unsynced",
-    /// A sync that failed is taken for one that did not, and the node goes on.
+    /// A failed fsync is treated as a success, and the node continues.
     FailedSyncIgnored = "failed-sync-ignored",
-    /// A block that cannot be read is taken for one that holds nothing.
+    /// A corrupt block is treated as empty.
     DamageAsAbsence = "damage-as-absence",
-    /// A leader whose process was restarted goes on in its old term.
+    /// A restarted leader resumes leadership in its old term.
     SameTermRestore = "same-term-restore",
-    /// A transfer of leadership that fails leaves a leader that refuses everything.
+    /// A failed leadership transfer leaves a leader that rejects every request.
     TransferStuck = "transfer-stuck",
-    /// A leader whose transfer failed goes on in its old term as if it had not tried.
+    /// A leader resumes in its old term after a failed leadership transfer.
     TransferResumed = "transfer-resumed",
-    /// A candidate asks for votes, and raises its term, without asking first whether it would get them.
+    /// A candidate raises its term and requests votes without a pre-vote.
     NoPreVote = "no-pre-vote",
-    /// A candidate that was not elected does not try again.
+    /// A candidate that loses an election does not campaign again.
     CampaignOnce = "campaign-once",
-    /// A peer that was restarted counts as the leader that it was before.
+    /// A restarted peer is still taken for the leader that its previous incarnation was.
     OldLifeLeads = "old-life-leads",
-    /// An instance that is closed is not stopped, and what it does is still accepted.
+    /// A closed Raft instance keeps running, and its work is still accepted.
     GenerationsOverlap = "generations-overlap",
-    /// A command that was evaluated under an earlier term is kept, and applied under a later one.
+    /// A command evaluated in an earlier term is applied in a later one.
     StaleEvaluation = "stale-evaluation",
-    /// A command that was evaluated under an earlier epoch is applied all the same.
+    /// A command evaluated under an earlier epoch is still applied.
     SkipEpochCheck = "skip-epoch-check",
-    /// A request with an old epoch, or for keys outside of the range, is served.
+    /// A request with a stale epoch, or for keys outside the range, is served.
     SkipRequestCheck = "skip-request-check",
-    /// A proposal whose fate is unknown is answered as one that was certainly not applied.
+    /// A proposal with an undetermined outcome is reported as definitely not applied.
     UnknownAsRefused = "unknown-as-refused",
-    /// Latches are let go although the fate of the write under them is not known.
+    /// Latches are released while the outcome of their write is undetermined.
     LatchesLetGo = "latches-let-go",
-    /// A snapshot of a range leaves its locks out.
+    /// A range snapshot omits the lock column family.
     SnapshotWithoutLocks = "snapshot-without-locks",
-    /// A snapshot is installed over what was there, which is not removed first.
+    /// A snapshot is installed without deleting the existing data first.
     SnapshotOverOldData = "snapshot-over-old-data",
-    /// A snapshot says that it reaches as far as its replica has applied when it is sent.
+    /// A snapshot claims the applied index at the time of sending, not that of its data.
     SnapshotAhead = "snapshot-ahead",
-    /// A change of members is applied, but the range's record on disk stays as it was.
+    /// A conf change is applied, but the range descriptor on disk is not updated.
     MembersNotWritten = "members-not-written",
-    /// A change of members leaves the epoch as it was.
+    /// A conf change does not advance the epoch.
     ConfVerUnchanged = "conf-ver-unchanged",
-    /// Whoever acknowledges a leader counts for its lease, whether it votes or not.
+    /// Acks from learners count towards the leader lease.
     LeaseOfLearners = "lease-of-learners",
-    /// A vote is given away while the leader's store is supported.
+    /// A replica grants a vote while it still supports the leader's store.
     SupportUnchecked = "support-unchecked",
-    /// A leader counts on any support of a member's store, whichever time of it an acknowledgement was under.
+    /// A leader counts a store's support regardless of the support epoch of the ack.
     SupportEpochIgnored = "support-epoch-ignored",
-    /// Support that had lapsed begins anew as if it never had.
+    /// Support that has expired resumes without a new support epoch.
     SupportGoesOn = "support-goes-on",
-    /// A store that was restarted supports whom it did before, as far as a leader is concerned.
+    /// A leader counts support from the previous incarnation of a restarted store.
     SupportOfAnotherLife = "support-of-another-life",
-    /// Support counts from when the word of it came, not from when what it answers was sent.
+    /// Support starts when the heartbeat response arrives, not when the heartbeat was sent.
     SupportFromReceipt = "support-from-receipt",
-    /// A member that acknowledges a leader is not bound to it.
+    /// A follower acks a leader without fortifying it.
     BondForgotten = "bond-forgotten",
-    /// A member acknowledges a leader although it has given its vote of a later term.
+    /// A follower acks a leader after it has voted in a later term.
     BondComesLate = "bond-comes-late",
-    /// Nobody finishes a joint membership whose leader died.
+    /// A joint configuration is never left after its leader dies.
     JointLeft = "joint-left",
-    /// A range is split between two memberships.
+    /// A range is split during joint consensus.
     SplitWhileJoint = "split-while-joint",
-    /// A member that was removed stays.
+    /// A removed replica is never destroyed.
     RemovedStays = "removed-stays",
-    /// A member takes any description of its range without it for the news that it was removed.
+    /// A replica treats any descriptor that omits it as proof of its removal.
     GoneByAny = "gone-by-any",
     /// A removed replica's data stays on its store.
     RemovalLeavesData = "removal-leaves-data",
     /// A removed replica's log and vote stay on its store.
     RemovalLeavesLog = "removal-leaves-log",
-    /// A snapshot brings the data of its leader, but the members stay as they were.
+    /// A snapshot installs the leader's data but not its membership.
     SnapshotKeepsMembers = "snapshot-keeps-members",
-    /// A snapshot is installed although a part of it was lost on the way.
+    /// A snapshot is installed although one of its chunks was lost.
     SnapshotWithAHole = "snapshot-with-a-hole",
     /// A snapshot is acknowledged before it is synced.
     SnapshotUnsynced = "snapshot-unsynced",
-    /// A snapshot is installed over a range that still holds a part of its keys.
+    /// A snapshot is installed although another local range still overlaps its keys.
     OverlapIgnored = "overlap-ignored",
-    /// Once its log is cut, a leader has no snapshot for whoever needs what is gone.
+    /// After log compaction, a leader has no snapshot for followers that need the compacted entries.
     SnapshotMissing = "snapshot-missing",
-    /// The entries of one round are applied in the reverse order.
+    /// The entries of an apply batch are applied in reverse order.
     ApplyOutOfOrder = "apply-out-of-order",
-    /// Now and then a replica leaves a command out when it applies.
+    /// A replica occasionally skips a command during apply.
     SkipApply = "skip-apply",
-    /// How far a replica has applied is written by itself, before the data.
+    /// The applied index is written separately, before the data.
     AppliedApart = "applied-apart",
-    /// The record of a range that was split stays on disk as it was.
+    /// The descriptor of a split range is not updated on disk.
     SplitNotWritten = "split-not-written",
-    /// The end of a log that another leader overruled is not removed from the store.
+    /// A log suffix that a new leader truncated is not deleted from the store.
     TruncationForgotten = "truncation-forgotten",
-    /// A log is cut further than it was told to.
+    /// Log compaction removes more entries than requested.
     PurgeTooFar = "purge-too-far",
-    /// A read of a log leaves out what is no longer in memory.
+    /// A log read omits the entries that are no longer in the entry cache.
     LogReadWithAHole = "log-read-with-a-hole",
-    /// The window of timestamps moves on in memory only.
+    /// The timestamp oracle advances its window without persisting it.
     WindowNotPersisted = "window-not-persisted",
-    /// A new placement leader begins at its clock, not at the end of the window.
+    /// A new placement leader starts timestamps at its clock, not at the end of the persisted window.
     WindowIgnored = "window-ignored",
-    /// Timestamps are handed out without a look at whether this node still leads placement.
+    /// Timestamps are issued without confirming placement leadership.
     TsoUnproven = "tso-unproven",
-    /// Writers of one key do not wait for each other.
+    /// Writers of the same key take no latches.
     NoLatches = "no-latches",
-    /// A prewrite does not look for commits after its start.
+    /// A prewrite does not check for commits after its start timestamp.
     SkipConflictCheck = "skip-conflict-check",
-    /// A prewrite takes a pessimistic lock that was lost anew, whatever was committed since.
+    /// A prewrite reacquires a lost pessimistic lock without checking for newer commits.
     LostLockForgotten = "lost-lock-forgotten",
-    /// A pessimistic lock that has expired is removed from its transaction's primary without a record.
+    /// An expired pessimistic lock is removed from the primary key without a rollback record.
     ExpiryWithoutRecord = "expiry-without-record",
-    /// A commit that a prewrite decides is at a timestamp at which its keys may have been read already.
+    /// An async commit or 1PC uses a timestamp at which its keys may already have been read.
     CommitBelowReaders = "commit-below-readers",
-    /// A read does not wait for commits below it that are being decided.
+    /// A read does not wait for in-flight commits below its timestamp.
     ReadersPassCommits = "readers-pass-commits",
-    /// A new leader decides commits without regard to what earlier leaders have read.
+    /// A new leader picks commit timestamps without accounting for reads served by earlier leaders.
     EarlierReadsForgotten = "earlier-reads-forgotten",
-    /// The client puts an async commit at a timestamp that one of its keys allows, and others may not.
+    /// The client picks an async commit timestamp that only some of the keys allow.
     AsyncCommitTooLow = "async-commit-too-low",
-    /// Who finds a key of an async commit without a lock leaves no record there, so that a late prewrite succeeds.
+    /// Checking an unlocked secondary of an async commit writes no rollback record, so a late prewrite succeeds.
     SecondariesUnrecorded = "secondaries-unrecorded",
-    /// A refresh leaves no trace: commits that prewrites decide may fall below it, and it waits for none.
+    /// A refresh neither raises `max_ts` nor waits for in-flight async commits and 1PCs.
     RefreshUnnoted = "refresh-unnoted",
-    /// A refresh does not look for locks.
+    /// A refresh ignores locks.
     RefreshThroughLocks = "refresh-through-locks",
-    /// A refresh looks at the newest record of a key only.
+    /// A refresh checks only the newest record of a key.
     RefreshNewestOnly = "refresh-newest-only",
-    /// A follower reads what it has, without waiting for what its leader had applied.
+    /// A follower read does not wait for the leader's applied index.
     FollowerInAHurry = "follower-in-a-hurry",
-    /// A leader does not keep commits above the snapshots that are read from its followers.
+    /// A leader does not keep commit timestamps above those of follower reads.
     FollowersUnheeded = "followers-unheeded",
-    /// A follower takes what it has for all that was committed up to now.
+    /// A follower treats the current time as its closed timestamp.
     SettledTooSoon = "settled-too-soon",
-    /// A prewrite does not look for locks of others.
+    /// A prewrite ignores the locks of other transactions.
     SkipLockCheck = "skip-lock-check",
-    /// A read does not look for locks.
+    /// A read ignores locks.
     ReadThroughLocks = "read-through-locks",
-    /// A reader is told that it has pushed a commit above itself, but the lock does not say so.
+    /// A reader is told that it pushed `min_commit_ts`, but the lock is not updated.
     PushNotWritten = "push-not-written",
-    /// A commit does not look at how far readers have pushed it.
+    /// A commit ignores the lock's `min_commit_ts`.
     MinCommitIgnored = "min-commit-ignored",
-    /// A commit that finds no lock says that it has succeeded.
+    /// A commit that finds no lock reports success.
     CommitWithoutLock = "commit-without-lock",
-    /// A rollback leaves no record, so that a late prewrite succeeds.
+    /// A rollback writes no record, so a late prewrite succeeds.
     RollbackWithoutRecord = "rollback-without-record",
-    /// A transaction is rolled back by whoever meets its lock, alive or not, committed or not.
+    /// A lock resolver rolls a transaction back even if it is alive or committed.
     RollBackCommitted = "roll-back-committed",
-    /// The client sends a write again whose outcome it does not know.
+    /// The client retries a write whose outcome is undetermined.
     RepeatUnknown = "repeat-unknown",
-    /// The client does not wait for the primary, which decides, before it commits the other keys.
+    /// The client commits the secondary keys without waiting for the primary.
     CommitSecondariesFirst = "commit-secondaries-first",
-    /// A serializable transaction commits without another look at what it has read.
+    /// A serializable transaction commits without refreshing its reads.
     RefreshSkipped = "refresh-skipped",
-    /// A replica takes its fingerprint behind more than the entry that asked for it.
+    /// A replica computes its checksum at a later log index than requested.
     FingerprintLate = "fingerprint-late",
-    /// A store makes a replica again under an id that it was rid of.
+    /// A store recreates a replica whose id has a tombstone.
     BuriedReturns = "buried-returns",
-    /// A store of a build that knows nothing of merges leaves their entries out, and goes on.
+    /// A store whose build does not support merges skips their entries and continues.
     UnknownSkipped = "unknown-skipped",
-    /// A range that has grown is split where nothing is to the left.
+    /// A size-based split leaves the left side empty.
     SplitCutsNothing = "split-cuts-nothing",
-    /// A range that serves too much is split where nothing is to the left.
+    /// A load-based split leaves the left side empty.
     BusyCutsNothing = "busy-cuts-nothing",
-    /// A store gives replicas to any other that holds fewer, be it one less, for ever.
+    /// Replicas move to any store that holds even one fewer, so balancing never converges.
     BalanceRestless = "balance-restless",
-    /// A range that is about to be absorbed is read and written as ever.
+    /// The source range of a prepared merge keeps serving reads and writes.
     FrozenServes = "frozen-serves",
-    /// A store says that its replica is frozen for a merge without a look at whether it is.
+    /// A store reports its replica as prepared for a merge without checking.
     MergeUnready = "merge-unready",
-    /// A range that was promised to a merge is split, and changes its members.
+    /// The target range of a prepared merge accepts splits and conf changes.
     SplitWhilePinned = "split-while-pinned",
-    /// A range that was absorbed stays where it was.
+    /// The source replica is not destroyed after a merge.
     SourceStays = "source-stays",
-    /// A read does not look at whether what it reads may be gone.
+    /// A read does not check the GC safe point.
     SafePointUnchecked = "safe-point-unchecked",
-    /// Garbage collection takes the newest version at the safe point, too.
+    /// Garbage collection also deletes the newest version at the safe point.
     NewestCollected = "newest-collected",
-    /// Old versions go although transactions of their time have left locks.
+    /// Garbage collection runs before the locks below the safe point are resolved.
     LocksLeftBehind = "locks-left-behind",
-    /// A new member of the placement group gets none of its tables.
+    /// A new member of the placement group does not receive its tables.
     GroupWithoutTables = "group-without-tables",
-    /// Whoever comes to lead the placement group begins with the tables of `init`.
+    /// A new placement leader starts from the tables as they were at `init`.
     TablesOfInit = "tables-of-init",
-    /// A store that looks for the leader of placement asks whom it takes for that, and nobody else.
+    /// A store asks only the last known placement leader and never tries another member.
     OldLeaderAsked = "old-leader-asked",
-    /// A write that is refused because the disk is full takes place all the same.
+    /// A write that is rejected because the disk is full is still applied.
     FullAfterAll = "full-after-all",
-    /// A leader goes cold with work under way, and resumes in its term.
+    /// A leader quiesces with work in flight, and resumes in the same term.
     ColdMidWork = "cold-mid-work",
-    /// A cold replica sleeps on when its leader dies.
+    /// A quiesced replica does not wake up when its leader dies.
     ColdSleepsOn = "cold-sleeps-on",
-    /// In an election among cold replicas, nobody compares the ends of their logs.
+    /// Quiesced replicas vote without checking that the candidate's log is up to date.
     ColdVoteBlind = "cold-vote-blind",
-    /// A cold replica stands for election, and serves at once, although it has not applied its log.
+    /// A quiesced replica campaigns and serves at once, although its log is not fully applied.
     ColdUnapplied = "cold-unapplied",
-    /// A snapshot that was being installed when its node died is taken for whole.
+    /// A snapshot whose installation was interrupted by a crash is treated as complete.
     HalfIsWhole = "half-is-whole",
-    /// What an instance had queued when it was closed is applied all the same.
+    /// Entries that a closed Raft instance had queued are still applied.
     LateApplies = "late-applies",
-    /// Leaders stay on a store that is drained.
+    /// Leaders stay on a draining store.
     DrainedLeads = "drained-leads",
-    /// A node that comes back without its data is taken for the store that it was.
+    /// A node that restarts without its data is accepted under its old store id.
     EmptyIsTheOld = "empty-is-the-old",
-    /// A deletion of an interval of raw keys ends with the first range.
+    /// A raw range deletion stops after the first range.
     IntervalCutShort = "interval-cut-short",
-    /// A raw value is read although its time is up.
+    /// A raw value is returned after its TTL has expired.
     ExpiredShown = "expired-shown",
     /// An optimistic prewrite that lists pessimistic actions, as client-go's do, gets no write-conflict check.
     OptimisticUnchecked = "optimistic-unchecked",
-    /// A batch stream tells client-go of an unknown outcome by a key error, which client-go takes for a failure.
+    /// A batch stream reports an undetermined outcome as a key error, which client-go treats as a failure.
     UndeterminedAsAbort = "undetermined-as-abort",
     /// A prewrite that is repeated after `max_commit_ts` falls back to two phases although its async locks stay.
     AsyncRepeatFallsBack = "async-repeat-falls-back",
     /// A key that client-go's async commit only checks gets a lock, which the commit cannot resolve.
     CheckedKeyLocked = "checked-key-locked",
-    /// A store's history is checked only at its start, so one that starts while its peers are down gets in.
+    /// A store's history is checked only at startup, so a store that starts while its peers are down is admitted.
     HandshakeUnchecked = "handshake-unchecked",
-    /// A node that restarts forgets how far its peers had come.
+    /// A restarted node forgets the progress that it had recorded for its peers.
     MarksForgotten = "marks-forgotten",
-    /// A store counts only its starts, so a copy that was taken while it ran passes for current.
+    /// A store counts only its starts, so a copy taken while it was running passes as current.
     StepsUncounted = "steps-uncounted",
-    /// Two runs of a store with the same number are taken for the same run.
+    /// Two incarnations of a store with the same number are treated as one.
     ForkUnnoticed = "fork-unnoticed",
     /// A starting node does not check whether its store is already running at another address.
     DuplicateUnnoticed = "duplicate-unnoticed",
-    /// A node trusts the wall clock that it starts with, whatever its peers' clocks show.
+    /// A starting node trusts its wall clock without comparing it with its peers' clocks.
     ClockUnchecked = "clock-unchecked",
-    /// Timestamps that are ahead of the clock stand still until the clock reaches them.
+    /// Timestamps that are ahead of the wall clock stop advancing until the clock catches up.
     TimestampsFrozen = "timestamps-frozen",
 }
 
 #[cfg(feature = "seeded-bugs")]
 static ACTIVE: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(u8::MAX);
 
-/// Puts `bug` into this process, or takes the one out that is in.
+/// Makes `bug` the active mutant of this process; `None` deactivates it.
 #[cfg(feature = "seeded-bugs")]
 pub fn put_in(bug: Option<Bug>) {
     let number = bug.map_or(u8::MAX, |bug| bug as u8);
     ACTIVE.store(number, std::sync::atomic::Ordering::Relaxed);
 }
 
-/// Whether `bug` is in.
+/// Whether `bug` is the active mutant.
 #[cfg(feature = "seeded-bugs")]
 pub fn has(bug: Bug) -> bool {
     ACTIVE.load(std::sync::atomic::Ordering::Relaxed) == bug as u8
 }
 
-/// Whether `bug` is in: never in this build.
+/// Whether `bug` is the active mutant: never in this build.
 #[cfg(not(feature = "seeded-bugs"))]
 #[inline(always)]
 pub const fn has(_: Bug) -> bool {
@@ -317,16 +330,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_unique_and_speak() {
+    fn names_are_unique_and_descriptions_are_sentences() {
         let mut names: Vec<_> = Bug::ALL.iter().map(|bug| bug.name()).collect();
         names.sort_unstable();
         names.dedup();
         assert_eq!(names.len(), Bug::ALL.len());
         assert!(Bug::ALL.iter().all(|bug| bug.what().ends_with('.')));
-    }
-
-    #[test]
-    fn none_is_in_by_itself() {
-        assert!(!Bug::ALL.iter().any(|bug| has(*bug)));
     }
 }

@@ -1,20 +1,20 @@
-//! Transaction timestamps, as TiKV's placement driver hands them out.
+//! Transaction timestamps, in the format of TiKV's timestamp oracle.
 
 use std::fmt;
 
-/// A hybrid timestamp: `physical_ms << 18 | logical`. Physical is Unix time in milliseconds,
-/// logical counts within one millisecond. Strictly rising over the life of a cluster.
+/// A hybrid timestamp: `physical_ms << 18 | logical`. The physical part is Unix time in milliseconds; the logical part
+/// counts within one millisecond. A cluster issues strictly increasing timestamps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
     /// Bits of the logical part.
     pub const LOGICAL_BITS: u32 = 18;
-    /// First logical value that no longer fits.
+    /// Exclusive upper bound of the logical part.
     pub const LOGICAL_LIMIT: u64 = 1 << Self::LOGICAL_BITS;
-    /// Before every timestamp handed out.
+    /// Lower than every issued timestamp.
     pub const ZERO: Timestamp = Timestamp(0);
-    /// After every timestamp handed out. A read at `MAX` means "newest committed".
+    /// Higher than every issued timestamp. A read at `MAX` returns the newest committed version.
     pub const MAX: Timestamp = Timestamp(u64::MAX);
 
     /// Builds a timestamp; `logical` must be below [`Self::LOGICAL_LIMIT`].

@@ -1,4 +1,4 @@
-//! Hostile bytes for the look at RocksDB's logs.
+//! Fuzz target for the check of RocksDB's log files.
 
 use cribwork_fuzz::{Shape, measure, target};
 
@@ -23,7 +23,7 @@ fn rocksdb_logs() {
         assert!(held <= 2 * BLOCK_BYTES, "{held} bytes held: more than a block");
         let found = found.expect("bytes in memory can be read");
         if let Some((at, kind)) = found {
-            assert_eq!(bytes[at + HEADER_BYTES - 1], kind, "it says where");
+            assert_eq!(bytes[at + HEADER_BYTES - 1], kind, "the offset is that of the record");
             assert!(RECYCLED.contains(&kind));
         }
         Shape::of(&found.map(|(at, kind)| (at / BLOCK_BYTES, kind)))

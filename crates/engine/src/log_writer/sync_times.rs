@@ -1,10 +1,10 @@
-//! How long the log's syncs take lately: what tells a disk that is slow from one that was slow for a moment.
+//! Recent fsync latency, which distinguishes a slow disk from a brief spike.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// Over how many seconds.
+/// Length of the window, in seconds.
 const SECONDS: usize = 10;
 
 /// The longest sync of each of the last seconds.
@@ -15,14 +15,14 @@ pub(super) struct SyncTimes {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Seen {
-    /// By the number of the second, modulo how many are kept: that number, and the longest sync in it.
+    /// A ring indexed by second: the second's number and its longest sync.
     seconds: [Option<(u64, Duration)>; SECONDS],
-    /// When the sync began that is under way.
+    /// Start of the sync in progress.
     begun: Option<Duration>,
 }
 
 impl Seen {
-    /// A sync counts in every second that it took: one that hangs is not forgotten.
+    /// Records a finished sync in every second that it spanned, so that a hung sync counts in all of them.
     fn end(&mut self, now: Duration) {
         let Some(begun) = self.begun.take() else { return };
         let (took, last) = (now.saturating_sub(begun), now.as_secs());
@@ -44,17 +44,18 @@ impl SyncTimes {
         self.seen.lock().end(now);
     }
 
-    /// What the longest sync of a second took at least in half of them; `None` if fewer had any.
+    /// The duration that the longest sync of a second reached in half of the window; `None` if fewer seconds had a
+    /// sync.
     pub(super) fn lately(&self, now: Duration) -> Option<Duration> {
         self.reached(now, SECONDS, SECONDS / 2)
     }
 
-    /// The same for three of the last five seconds: it follows a change sooner.
+    /// The same for three of the last five seconds, which reacts faster.
     pub(super) fn just_now(&self, now: Duration) -> Option<Duration> {
         self.reached(now, 5, 3)
     }
 
-    /// What the longest sync of a second took at least in `times` of the last `seconds`.
+    /// The duration that the longest sync of a second reached in `times` of the last `seconds`.
     fn reached(&self, now: Duration, seconds: usize, times: usize) -> Option<Duration> {
         let mut seen = *self.seen.lock();
         seen.end(now);
@@ -74,7 +75,7 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    /// Syncs that begin at these times and take so long, all in milliseconds.
+    /// Records syncs given as (start, duration), in milliseconds.
     fn seen(syncs: &[(u64, u64)]) -> SyncTimes {
         let times = SyncTimes::default();
         for (begun, took) in syncs {

@@ -1,130 +1,32 @@
-//! Group commit against a memory engine whose syncs can be held up and made to fail.
+//! Group commit over an in-memory engine whose syncs can be blocked and failed.
 
 use std::future::Future;
-use std::sync::mpsc;
 use std::task::{Context, Waker};
 
-use bytes::Bytes;
-use cribwork_types::{Cf, KeyRange};
-use parking_lot::{Condvar, Mutex};
+use cribwork_testkit::{TestRuntime, TestRuntimeOptions, wait_until, wait_until_blocking};
+use cribwork_types::Cf;
+use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 
 use super::*;
-use crate::test_runtime::TestRuntime;
-use crate::{DiskSpace, EngineSnapshot, MemoryEngine};
-
-#[derive(Default)]
-struct Gate {
-    held: bool,
-    syncs_waiting: usize,
-    failure: Option<EngineError>,
-    writes: usize,
-    syncs: usize,
-}
-
-/// A memory engine behind a gate, which says when it is dropped.
-struct GatedEngine {
-    inner: Arc<MemoryEngine>,
-    gate: Mutex<Gate>,
-    changed: Condvar,
-    dropped: mpsc::SyncSender<()>,
-}
-
-impl GatedEngine {
-    fn hold(&self) {
-        self.gate.lock().held = true;
-    }
-
-    fn release(&self) {
-        self.gate.lock().held = false;
-        self.changed.notify_all();
-    }
-
-    fn release_with(&self, failure: EngineError) {
-        self.gate.lock().failure = Some(failure);
-        self.release();
-    }
-
-    /// Completes when the worker hangs in a sync.
-    async fn wait_until_stuck(&self) {
-        while self.gate.lock().syncs_waiting == 0 {
-            tokio::task::yield_now().await;
-        }
-    }
-
-    fn counts(&self) -> (usize, usize) {
-        let gate = self.gate.lock();
-        (gate.writes, gate.syncs)
-    }
-}
-
-impl Drop for GatedEngine {
-    fn drop(&mut self) {
-        let _ = self.dropped.try_send(());
-    }
-}
-
-impl Engine for GatedEngine {
-    fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
-        self.gate.lock().writes += 1;
-        self.inner.write(batch)
-    }
-
-    fn sync(&self) -> Result<(), EngineError> {
-        let mut gate = self.gate.lock();
-        gate.syncs += 1;
-        gate.syncs_waiting += 1;
-        self.changed.wait_while(&mut gate, |gate| gate.held);
-        gate.syncs_waiting -= 1;
-        gate.failure.clone().map_or(Ok(()), Err)?;
-        self.inner.sync()
-    }
-
-    fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.inner.get(cf, key)
-    }
-
-    fn snapshot(&self) -> Arc<dyn EngineSnapshot> {
-        self.inner.snapshot()
-    }
-
-    fn approximate_size_bytes(&self, cf: Cf, range: &KeyRange) -> u64 {
-        self.inner.approximate_size_bytes(cf, range)
-    }
-
-    fn used_bytes(&self) -> u64 {
-        self.inner.used_bytes()
-    }
-
-    fn disk_space(&self) -> DiskSpace {
-        self.inner.disk_space()
-    }
-
-    fn flush(&self) -> Result<(), EngineError> {
-        self.inner.flush()
-    }
-}
+use crate::MemoryEngine;
+use crate::testing::{HookedEngine, Operation};
 
 type Heard = Arc<Mutex<Vec<(u32, Result<(), EngineError>)>>>;
 
 struct Fixture {
-    engine: Arc<GatedEngine>,
+    engine: Arc<HookedEngine>,
+    memory: Arc<MemoryEngine>,
     writer: LogWriter,
     metrics: LogWriterMetrics,
     registry: Registry,
     fatal: Arc<Mutex<Vec<EngineError>>>,
     heard: Heard,
-    engine_dropped: mpsc::Receiver<()>,
 }
 
 fn start(options: LogWriterOptions) -> Fixture {
-    let (dropped, engine_dropped) = mpsc::sync_channel(1);
-    let engine = Arc::new(GatedEngine {
-        inner: MemoryEngine::new(),
-        gate: Mutex::default(),
-        changed: Condvar::new(),
-        dropped,
-    });
+    let memory = MemoryEngine::new();
+    let engine = HookedEngine::new(memory.clone());
     let mut registry = Registry::default();
     let metrics = LogWriterMetrics::register(&mut registry);
     let fatal: Arc<Mutex<Vec<EngineError>>> = Arc::default();
@@ -132,11 +34,14 @@ fn start(options: LogWriterOptions) -> Fixture {
         let fatal = Arc::clone(&fatal);
         Arc::new(move |error| fatal.lock().push(error))
     };
-    let runtime = Arc::new(TestRuntime::new());
+    let runtime = TestRuntime::with_options(TestRuntimeOptions {
+        worker_threads: true,
+        ..Default::default()
+    });
     let writer =
         LogWriter::start(Arc::clone(&engine) as _, runtime, options, metrics.clone(), on_fatal);
     let heard = Arc::default();
-    Fixture { engine, writer, metrics, registry, fatal, heard, engine_dropped }
+    Fixture { engine, writer, metrics, registry, fatal, heard, memory }
 }
 
 impl Fixture {
@@ -152,15 +57,19 @@ impl Fixture {
         self.writer.append(self.write(number, true)).await.unwrap();
     }
 
-    /// Holds the gate, with append 0 stuck in its sync.
+    /// Blocks syncs, and waits until append 0 is blocked in its sync.
     async fn stick(&self) {
-        self.engine.hold();
+        self.engine.block_syncs();
         self.append(0).await;
-        self.engine.wait_until_stuck().await;
+        wait_until("the sync is blocked", || self.engine.blocked_syncs() > 0).await;
+    }
+
+    fn writes_and_syncs(&self) -> (usize, usize) {
+        (self.engine.writes(), self.engine.syncs())
     }
 
     fn is_durable(&self, number: u32) -> bool {
-        let crashed = self.engine.inner.crash();
+        let crashed = self.memory.crash();
         crashed.get(Cf::Raft, &number.to_be_bytes()).unwrap().is_some()
     }
 }
@@ -180,13 +89,13 @@ async fn what_gathers_during_a_sync_shares_the_next() {
         fixture.append(number).await;
     }
     assert!(fixture.heard.lock().is_empty() && !fixture.is_durable(0), "nothing before the fsync");
-    fixture.engine.release();
+    fixture.engine.unblock_syncs();
     fixture.writer.barrier().await.unwrap();
 
     let expected: Vec<_> = (0..=100).map(|number| (number, Ok(()))).collect();
     assert_eq!(*fixture.heard.lock(), expected, "each once, in order");
     assert!((0..=100).all(|number| fixture.is_durable(number)));
-    let (writes, syncs) = fixture.engine.counts();
+    let (writes, syncs) = fixture.writes_and_syncs();
     // The barrier may or may not have been in time for the second group.
     assert!(writes == 2 && syncs <= 3, "{writes} writes, {syncs} syncs");
 
@@ -207,7 +116,12 @@ async fn a_failed_sync_is_fatal_once_and_never_retried() {
     fixture.append(1).await;
     fixture.append(2).await;
     let failure = EngineError::Io { what: "sync", detail: "EIO".into() };
-    fixture.engine.release_with(failure.clone());
+    let injected = failure.clone();
+    fixture.engine.set_hook(move |operation| match operation {
+        Operation::Sync => Err(injected.clone()),
+        _ => Ok(()),
+    });
+    fixture.engine.unblock_syncs();
     let late = fixture.writer.barrier().await.unwrap_err();
     fixture.writer.close().await;
 
@@ -219,7 +133,7 @@ async fn a_failed_sync_is_fatal_once_and_never_retried() {
     let error = fixture.writer.append(fixture.write(3, true)).await.unwrap_err();
     assert_eq!(error, stopped);
     assert_eq!(fixture.heard.lock().last(), Some(&(3, Err(stopped))));
-    assert_eq!(fixture.engine.counts(), (1, 1), "neither the batch nor a later one was tried");
+    assert_eq!(fixture.writes_and_syncs(), (1, 1), "neither the batch nor a later one was tried");
 }
 
 #[tokio::test]
@@ -229,7 +143,7 @@ async fn a_sync_that_does_not_end_is_known_to_be_slow() {
     let later = Duration::from_secs(3600);
     let took = fixture.writer.sync_time(later);
     assert!(took > Some(later / 2), "{took:?}");
-    fixture.engine.release();
+    fixture.engine.unblock_syncs();
     fixture.writer.barrier().await.unwrap();
     assert_eq!(fixture.writer.sync_time(later), None, "nothing was synced lately");
 }
@@ -245,7 +159,7 @@ async fn appends_wait_while_the_queue_is_full() {
         fixture.append(2).await;
         let mut third = pin!(fixture.writer.append(fixture.write(3, true)));
         assert!(poll_once(third.as_mut()).is_none(), "two wait already");
-        fixture.engine.release();
+        fixture.engine.unblock_syncs();
         third.await.unwrap();
         fixture.writer.barrier().await.unwrap();
         assert_eq!(fixture.heard.lock().len(), 4);
@@ -260,7 +174,7 @@ async fn one_append_may_pass_the_byte_bounds() {
     fixture.append(2).await;
     fixture.writer.barrier().await.unwrap();
     assert!(fixture.is_durable(2));
-    assert_eq!(fixture.engine.counts().0, 2, "each filled a batch alone");
+    assert_eq!(fixture.writes_and_syncs().0, 2, "each filled a batch alone");
 }
 
 #[tokio::test]
@@ -271,10 +185,10 @@ async fn unsynced_appends_cost_no_fsync_and_a_barrier_makes_them_durable() {
     write.done = Box::new(move |result| sender.send(result).unwrap());
     fixture.writer.append(write).await.unwrap();
     receiver.await.unwrap().unwrap();
-    assert_eq!(fixture.engine.counts(), (1, 0));
+    assert_eq!(fixture.writes_and_syncs(), (1, 0));
     assert!(!fixture.is_durable(1));
     fixture.writer.barrier().await.unwrap();
-    assert_eq!(fixture.engine.counts(), (1, 1));
+    assert_eq!(fixture.writes_and_syncs(), (1, 1));
     assert!(fixture.is_durable(1));
 }
 
@@ -287,7 +201,7 @@ async fn close_finishes_what_was_queued_and_refuses_the_rest() {
     assert!(poll_once(close.as_mut()).is_none());
     let refused = fixture.writer.append(fixture.write(2, true)).await.unwrap_err();
     assert_eq!(refused, EngineError::Closed);
-    fixture.engine.release();
+    fixture.engine.unblock_syncs();
     close.await;
     let expected = [(2, Err(EngineError::Closed)), (0, Ok(())), (1, Ok(()))];
     assert_eq!(*fixture.heard.lock(), expected);
@@ -296,16 +210,15 @@ async fn close_finishes_what_was_queued_and_refuses_the_rest() {
 
 #[tokio::test]
 async fn the_last_handle_takes_the_worker_with_it() {
-    let Fixture { engine, writer, engine_dropped, .. } = start(LogWriterOptions::default());
-    drop(engine);
+    let Fixture { engine, writer, .. } = start(LogWriterOptions::default());
     let clone = writer.clone();
     drop(writer);
     clone.barrier().await.unwrap();
     drop(clone);
-    engine_dropped.recv().unwrap();
+    wait_until_blocking("the worker releases the engine", || Arc::strong_count(&engine) == 1);
 }
 
-/// Else each callback that wakes a task costs a system call.
+/// Otherwise each callback that wakes a task would cost a system call.
 #[tokio::test]
 async fn callbacks_run_where_the_tasks_run_that_they_wake() {
     let fixture = start(LogWriterOptions::default());

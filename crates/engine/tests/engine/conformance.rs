@@ -1,4 +1,4 @@
-//! What every engine must do, run against RocksDB and against its twin in memory.
+//! The engine contract, tested against both RocksDB and the in-memory engine.
 
 use std::sync::Arc;
 
@@ -58,7 +58,7 @@ fn a_batch_takes_effect_in_its_order() {
     });
 }
 
-/// RocksDB writes batches of several threads together, and then by another way than the batch of one.
+/// RocksDB uses a different code path when it writes the batches of several threads together.
 #[test]
 fn a_range_delete_among_puts_holds_beside_other_writers() {
     on_each(|engine| {
@@ -93,7 +93,7 @@ fn a_range_delete_among_puts_holds_beside_other_writers() {
     });
 }
 
-/// RocksDB is not asked for locks that were written just now.
+/// Recently written locks are served from a cache, which must agree with the snapshot.
 #[test]
 fn a_snapshot_holds_a_batch_whole_or_not_at_all_while_others_write() {
     on_each(|engine| {
@@ -152,7 +152,7 @@ fn a_range_delete_without_end_reaches_the_longest_key() {
     });
 }
 
-/// RocksDB puts a range's row beside its last one without a search, unless it writes several batches at once.
+/// RocksDB uses insert hints for a range's rows, except when it writes several batches at once.
 #[test]
 fn rows_of_many_ranges_are_in_order_whoever_writes_beside() {
     on_each(|engine| {
@@ -218,7 +218,10 @@ fn cursors_keep_their_bounds_in_both_directions() {
         let snapshot = engine.snapshot();
         let mut cursor = snapshot.cursor(Cf::Write, &KeyRange::new("b", "g"));
         assert_eq!(keys(&mut *cursor), ["b", "d", "e"]);
-        assert!(!cursor.next().unwrap() && !cursor.prev().unwrap(), "nowhere stays nowhere");
+        assert!(
+            !cursor.next().unwrap() && !cursor.prev().unwrap(),
+            "an invalid cursor stays invalid"
+        );
 
         assert!(cursor.seek_to_last().unwrap());
         assert_eq!((cursor.key(), cursor.value()), (&b"e"[..], &b"e"[..]));
@@ -298,5 +301,5 @@ fn a_crash_in_memory_leaves_a_prefix() {
     assert_eq!(held(1), ["a", "b"]);
     assert_eq!(held(2), ["b"]);
     assert_eq!(held(9), ["b"]);
-    assert_eq!(rows(&*engine, Cf::Raw).len(), 1, "the engine itself goes on");
+    assert_eq!(rows(&*engine, Cf::Raw).len(), 1, "the original engine is unchanged");
 }

@@ -1,4 +1,4 @@
-//! Random operations on both engines at once: whatever one answers, the other must.
+//! Differential test: both engines must return the same results for random operations.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-/// Two families, so that mixing them up shows; each case uses few keys, so that they meet.
+/// Two column families, to detect mix-ups. Each case uses few keys, so that operations collide.
 const FAMILIES: [Cf; 2] = [Cf::Raw, Cf::Lock];
 const SNAPSHOTS_MAX: usize = 4;
 

@@ -1,4 +1,4 @@
-//! What a RocksDB engine finds when it is opened again: data, a torn tail, damage, somebody else.
+//! Reopening a RocksDB engine: intact data, a torn tail, corruption, and a locked directory.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -37,7 +37,7 @@ fn cut(path: &Path, bytes: u64) {
     file.set_len(length - bytes).unwrap();
 }
 
-/// The log that holds data: RocksDB may keep an empty one beside it.
+/// The log file that holds data. RocksDB may keep an empty one too.
 fn log(dir: &RocksDir) -> std::path::PathBuf {
     let length = |path: &std::path::PathBuf| fs::metadata(path).unwrap().len();
     dir.files(".log").into_iter().max_by_key(length).unwrap()
@@ -79,7 +79,7 @@ fn a_torn_tail_costs_only_the_record_it_tore() {
     }
 }
 
-/// What the kernel has when a process is killed: all that was synced, and of the rest a beginning.
+/// A killed process leaves all synced writes and a prefix of the rest.
 #[test]
 fn a_process_that_dies_keeps_what_was_synced() {
     let (dir, killed) = (RocksDir::new(), RocksDir::new());
@@ -98,7 +98,7 @@ fn a_process_that_dies_keeps_what_was_synced() {
     assert!(kept.len() >= 10, "{kept:?}");
     assert_eq!(kept, (0..kept.len() as u32).collect::<Vec<_>>());
     drop(engine);
-    assert_eq!(numbers(&dir.open()).len(), 20, "a process that ends in order keeps everything");
+    assert_eq!(numbers(&dir.open()).len(), 20, "a clean shutdown keeps everything");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn damage_in_the_middle_of_the_log_is_refused() {
     assert_eq!(error.code(), "CW-ENGINE-CORRUPTION");
 }
 
-/// Two live log files, the older without its end: each is readable, together they are no prefix.
+/// Two live log files, the older one truncated: each is readable, but together they are not a prefix.
 #[test]
 fn a_hole_between_log_files_is_refused() {
     let dir = RocksDir::new();

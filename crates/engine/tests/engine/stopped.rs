@@ -1,4 +1,4 @@
-//! Looking at a store that nobody runs: what is seen, what is refused, and that nothing is changed.
+//! Read-only access to a stopped store: what it returns, what it rejects, and that it modifies nothing.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,7 +23,7 @@ fn stopped() -> RocksDir {
         if number == ROWS / 2 {
             engine.flush().unwrap();
         }
-        // Not to be compressed away: a flipped bit in padding would prove nothing.
+        // Incompressible values: a flipped bit in padding would prove nothing.
         let mut state = u64::from(number) + 1;
         let value: Vec<u8> = (0..1000)
             .map(|_| {
@@ -46,7 +46,7 @@ fn rows(store: &StoppedStore) -> Result<Vec<(Bytes, Bytes)>, EngineError> {
     view_rows(&*store.view(), Cf::Raw)
 }
 
-/// Everything below a directory: contents and times of change.
+/// The contents and modification times of everything under `dir`.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, (Vec<u8>, SystemTime)> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap() {
@@ -75,7 +75,7 @@ fn looking_sees_everything_and_changes_nothing() {
     assert!(families.contains(&Cf::Raw) && families.contains(&Cf::State), "{families:?}");
     assert!(store.log_bytes() > 50_000, "half of the rows are in the log only");
     drop(store);
-    assert!(contents(dir.path()) == before, "looking has changed the directory");
+    assert!(contents(dir.path()) == before, "the directory was modified");
 
     let engine = dir.open();
     assert_eq!(crate::support::rows(&*engine, Cf::Raw), found, "a node sees the same");
@@ -90,7 +90,7 @@ fn a_torn_tail_is_looked_past_and_left_there() {
     file.set_len(file.metadata().unwrap().len() - 300).unwrap();
     let before = contents(dir.path());
     assert_eq!(rows(&open(&dir).unwrap()).unwrap().len(), ROWS as usize - 1);
-    assert!(contents(dir.path()) == before, "looking has changed the directory");
+    assert!(contents(dir.path()) == before, "the directory was modified");
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn what_is_no_store_is_refused_and_left_alone() {
     assert!(matches!(open(&dir), Err(EngineError::UnknownFormat { .. })));
 }
 
-/// Flips one bit and back again around `look`.
+/// Runs `look` with one bit flipped, then restores the bit.
 fn flipped<T>(path: &Path, at: u64, bit: u32, look: impl FnOnce() -> T) -> T {
     let file = fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
     let mut byte = [0];
@@ -139,8 +139,8 @@ fn flipped<T>(path: &Path, at: u64, bit: u32, look: impl FnOnce() -> T) -> T {
     seen
 }
 
-/// What every start does, on a log that was synced. RocksDB alone loops for ever on one of these bits, and
-/// takes the log for empty on another.
+/// The startup check, on a synced log. Without it, RocksDB loops forever on one of these bits and treats the log as
+/// empty on another.
 #[test]
 fn any_bit_of_a_record_in_the_log_matters() {
     let dir = stopped();
@@ -183,6 +183,6 @@ fn a_bit_of_a_table_file_is_an_error_or_makes_no_difference() {
             Err(other) => panic!("byte {at}: {other}"),
         }
     }
-    // The rest are in what this reader has no use for, such as the filter.
+    // The other bits are in blocks that a scan does not read, such as the filter.
     assert!(noticed > tried * 9 / 10, "{noticed} of {tried} were noticed");
 }

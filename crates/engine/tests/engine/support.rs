@@ -27,7 +27,7 @@ impl RocksDir {
         self.try_open().unwrap()
     }
 
-    /// Files of the database whose name ends so, oldest first.
+    /// The database files whose names end in `suffix`, oldest first.
     pub(crate) fn files(&self, suffix: &str) -> Vec<std::path::PathBuf> {
         let entries = std::fs::read_dir(self.path().join("db")).unwrap();
         let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
@@ -43,12 +43,12 @@ pub(crate) fn batch_of(fill: impl FnOnce(&mut WriteBatch)) -> WriteBatch {
     batch
 }
 
-/// Every key and value of a family.
+/// All rows of a column family.
 pub(crate) fn rows(engine: &dyn Engine, cf: Cf) -> Vec<(Bytes, Bytes)> {
     view_rows(&*engine.snapshot(), cf).unwrap()
 }
 
-/// Every key and value of a family in a view, or what is wrong with one.
+/// All rows of a column family in a snapshot.
 pub(crate) fn view_rows(
     view: &dyn EngineSnapshot,
     cf: Cf,

@@ -1,17 +1,16 @@
-//! A checksum over raw pairs that does not depend on how they are spread over ranges.
+//! A checksum over raw pairs that is independent of range boundaries.
 
 use cribwork_types::{Cf, KeyRange};
 
 use super::RawValue;
-use super::crc64::crc64;
 use crate::{MvccError, ReadView};
 
-/// Sums over a set of pairs; merge two disjoint sets with [`RawChecksum::merge`].
+/// The checksum and totals of a set of pairs. Combine disjoint sets with [`RawChecksum::merge`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RawChecksum {
-    /// Exclusive or, over all pairs, of the CRC-64 of key then value.
+    /// XOR, over all pairs, of the CRC-64/XZ of key followed by value, as in TiKV.
     pub checksum: u64,
-    /// Pairs.
+    /// Number of pairs.
     pub total_kvs: u64,
     /// Bytes of keys and values.
     pub total_bytes: u64,
@@ -20,7 +19,10 @@ pub struct RawChecksum {
 impl RawChecksum {
     /// Adds one pair.
     pub fn add(&mut self, key: &[u8], value: &[u8]) {
-        self.checksum ^= crc64(&[key, value]);
+        let mut digest = crc64fast::Digest::new();
+        digest.write(key);
+        digest.write(value);
+        self.checksum ^= digest.sum64();
         self.total_kvs += 1;
         self.total_bytes += (key.len() + value.len()) as u64;
     }
@@ -57,4 +59,25 @@ pub fn raw_checksum(
         more = cursor.next()?;
     }
     Ok(sum)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn checksum(key: &[u8], value: &[u8]) -> u64 {
+        let mut sum = RawChecksum::default();
+        sum.add(key, value);
+        sum.checksum
+    }
+
+    #[test]
+    fn matches_known_crc64_xz_values() {
+        assert_eq!(checksum(b"", b""), 0);
+        assert_eq!(checksum(b"123456789", b""), 0x995D_C9BB_DF19_39FA);
+        assert_eq!(checksum(b"1234", b"56789"), 0x995D_C9BB_DF19_39FA);
+        // Long enough for the SIMD code path.
+        let long: Vec<u8> = (0..1000_u32).map(|byte| byte as u8).collect();
+        assert_eq!(checksum(b"key", &long), 0xDE0E_4D7A_6B04_4859);
+    }
 }

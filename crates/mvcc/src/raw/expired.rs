@@ -1,4 +1,4 @@
-//! Finding values whose time is up, so that somebody deletes them.
+//! Finds expired raw values for garbage collection.
 
 use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange};
@@ -6,12 +6,12 @@ use cribwork_types::{Cf, KeyRange};
 use super::RawValue;
 use crate::{MvccError, ReadView};
 
-/// A value whose time is up.
+/// An expired raw value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpiredRow {
     /// Plain key.
     pub key: Bytes,
-    /// With what the stored value begins, its expiry included: whatever begins so has expired.
+    /// The header of the stored value, including its expiry. Any value with this prefix has expired.
     pub head: Bytes,
 }
 
@@ -20,16 +20,16 @@ pub struct ExpiredRow {
 pub struct ExpiredRows {
     /// In key order.
     pub rows: Vec<ExpiredRow>,
-    /// When the first of the others that were looked at ends, Unix milliseconds.
+    /// The earliest expiry among the scanned values that have not expired, in Unix milliseconds.
     pub next_end_ms: Option<u64>,
-    /// The key to go on at; none when done.
+    /// The key at which to resume; `None` when done.
     pub resume: Option<Bytes>,
 }
 
-/// Bytes of keys found after which a look ends.
+/// A scan stops after it has found this many bytes of keys.
 const KEYS_BYTES: usize = 256 << 10;
 
-/// Looks at up to `rows_max` pairs of `range` for values that are absent at `now_ms`.
+/// Scans up to `rows_max` pairs of `range` for values that have expired at `now_ms`.
 ///
 /// # Errors
 /// [`MvccError`] if the store failed.

@@ -1,10 +1,14 @@
-//! The raw API's data: plain keys, values with an optional expiry, no versions.
+//! The raw API's data: plain keys and unversioned values with an optional expiry.
 //!
-//! Time comes in as `now_ms` (Unix milliseconds by the leader's clock): an expired value is absent to
-//! every function here, long before anybody deletes it.
+//! The caller passes the time as `now_ms`, in Unix milliseconds on the leader's clock. Every function treats an expired
+//! value as absent, even before garbage collection deletes it.
+//!
+//! - `value`: the stored format.
+//! - `ops`: get, scan and compare-and-swap.
+//! - `checksum`: checksums over spans.
+//! - `expired`: the scan for expired values.
 
 mod checksum;
-mod crc64;
 mod expired;
 mod ops;
 mod value;

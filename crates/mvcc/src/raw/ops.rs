@@ -2,13 +2,12 @@
 //! writes [`RawValue::encode`] or a delete.
 
 use bytes::Bytes;
-use cribwork_types::seeded::{Bug, has};
-use cribwork_types::{Cf, KeyRange, WriteBatch};
+use cribwork_types::{Cf, KeyRange, WriteBatch, mutant};
 
 use super::RawValue;
 use crate::{MvccError, ReadView};
 
-/// The family behind a `cf` name of the raw API; none for an unknown name.
+/// The column family for a raw request's `cf` name; `None` if the name is unknown.
 pub fn raw_cf(name: &str) -> Option<Cf> {
     match name {
         "" | "default" => Some(Cf::Raw),
@@ -28,7 +27,7 @@ fn load(
         return Ok(None);
     };
     let value = RawValue::decode(&stored)?;
-    Ok((!value.is_expired(now_ms) || has(Bug::ExpiredShown)).then_some(value))
+    Ok((!value.is_expired(now_ms) || mutant!(ExpiredShown)).then_some(value))
 }
 
 /// The value of `key`.
@@ -44,7 +43,7 @@ pub fn raw_get(
     Ok(load(view, cf, key, now_ms)?.map(|stored| stored.value))
 }
 
-/// Seconds that `key` has left: none if it is absent, zero if it has no TTL.
+/// The remaining TTL of `key` in seconds: `None` if it is absent, zero if it has no TTL.
 ///
 /// # Errors
 /// [`MvccError`] if the store failed.
@@ -115,15 +114,15 @@ pub fn raw_scan_within(
 /// A compare-and-swap of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CasParams {
-    /// Family.
+    /// Column family.
     pub cf: Cf,
     /// Plain key.
     pub key: Bytes,
-    /// What must be there; none: nothing.
+    /// The expected value; `None` if the key must be absent.
     pub expected: Option<Bytes>,
-    /// What to put; none: delete.
+    /// The new value; `None` deletes the key.
     pub value: Option<Bytes>,
-    /// When the new value ends ([`super::expiry_ms`]).
+    /// When the new value expires ([`super::expiry_ms`]).
     pub expires_at_ms: Option<u64>,
     /// Unix milliseconds.
     pub now_ms: u64,
@@ -134,13 +133,13 @@ pub struct CasParams {
 pub struct CasOutcome {
     /// Empty if the comparison failed.
     pub batch: WriteBatch,
-    /// True if what was there was what was expected.
+    /// True if the current value matched the expected one.
     pub succeeded: bool,
-    /// What was there before, in either case.
+    /// The previous value, whether or not it matched.
     pub previous: Option<Bytes>,
 }
 
-/// Evaluates a compare-and-swap. The caller keeps other writers off the key until it is applied.
+/// Evaluates a compare-and-swap. The caller must hold the key's latch until the batch is applied.
 ///
 /// # Errors
 /// [`MvccError`] if the store failed.
@@ -167,7 +166,7 @@ mod tests {
     use super::*;
     use crate::memory_view::MemoryView;
 
-    /// `a` and `c` stay, `b` ends at 1000, `d` at 3000.
+    /// `a` and `c` have no TTL, `b` expires at 1000 and `d` at 3000.
     fn view() -> MemoryView {
         let mut batch = WriteBatch::new();
         for (key, expires_at_ms) in [("a", None), ("b", Some(1000)), ("c", None), ("d", Some(3000))]

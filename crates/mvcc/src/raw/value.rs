@@ -1,7 +1,7 @@
-//! What a raw key holds on disk.
+//! The stored format of a raw value.
 //!
-//! Bytes: one byte whose high half is the format version (1) and whose lowest bit says that an expiry
-//! follows (Unix milliseconds, 8 bytes, big-endian); the rest is the value.
+//! The first byte holds the format version (1) in its high four bits. Its lowest bit is set if an expiry follows (Unix
+//! milliseconds, 8 bytes, big-endian). The rest is the value.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_types::CodecError;
@@ -11,16 +11,16 @@ const VERSION_MASK: u8 = 0xF0;
 const HAS_EXPIRY: u8 = 1;
 const WHAT: &str = "raw value";
 
-/// A value and when it ends; `V` is `Bytes` or a borrowed slice.
+/// A value and its expiry. `V` is `Bytes` or a borrowed slice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RawValue<V = Bytes> {
-    /// Unix milliseconds from which on the value is absent; none: it stays.
+    /// The expiry, in Unix milliseconds; `None` if the value has no TTL.
     pub expires_at_ms: Option<u64>,
-    /// What the user wrote.
+    /// The user's value.
     pub value: V,
 }
 
-/// When something written at `now_ms` with a TTL of `ttl_s` seconds ends; a TTL of zero means never.
+/// The expiry of a value written at `now_ms` with a TTL of `ttl_s` seconds. A TTL of zero means no expiry.
 pub fn expiry_ms(now_ms: u64, ttl_s: u64) -> Option<u64> {
     (ttl_s > 0).then(|| now_ms.saturating_add(ttl_s.saturating_mul(1000)))
 }
@@ -31,8 +31,7 @@ impl<V> RawValue<V> {
         self.expires_at_ms.is_some_and(|end_ms| end_ms <= now_ms)
     }
 
-    /// Seconds left at `now_ms`, rounded up so that a living value never shows the zero that means "no
-    /// TTL".
+    /// The remaining TTL at `now_ms`, in seconds. Rounded up, because zero means "no TTL".
     pub fn ttl_left_s(&self, now_ms: u64) -> u64 {
         self.expires_at_ms.map_or(0, |end_ms| end_ms.saturating_sub(now_ms).div_ceil(1000))
     }

@@ -1,5 +1,5 @@
-//! Garbage collection against the definition: whoever reads at the safe point or later sees no difference,
-//! whenever the walk is stopped, and in the end nothing is left that such a reader could do without.
+//! Garbage collection against its definition: reads at or above the safe point see no difference wherever it stops, and
+//! in the end no garbage remains.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,8 +70,8 @@ fn store(history: &History) -> MemoryView {
     view
 }
 
-/// What the rule says, read off the history: of what is at or below the safe point, the newest version if it
-/// is no deletion; and all that is above.
+/// The expected survivors: everything above the safe point, and the newest version at or below it unless that is a
+/// delete.
 fn survivors(history: &History, safe_point: u64) -> BTreeSet<(usize, u64)> {
     let newest = |number: usize| {
         let below = history.range((number, 0)..=(number, safe_point));
@@ -144,7 +144,7 @@ proptest! {
         prop_assert_eq!(view.entries(Cf::Default).count(), long, "values go with their records");
     }
 
-    /// A span is done for good, until something is written, if its last walk says so.
+    /// If the last pass reports no `more_later`, the span has no garbage until the next write.
     #[test]
     fn what_will_be_garbage_later_is_told(history in history(), safe_point in 0..TS_MAX) {
         let mut view = store(&history);

@@ -1,4 +1,4 @@
-//! Reads do not walk all versions: cursor moves are counted.
+//! Counts cursor moves to check that reads do not iterate over all versions.
 
 use std::cell::Cell;
 
@@ -96,7 +96,7 @@ fn a_scan_seeks_past_versions() {
     }
 }
 
-/// The read of `b` walks off its end, among the versions of `c`, and has to find its way back.
+/// The read of `b` overshoots into the versions of `c`, and the scan has to reposition.
 #[test]
 fn a_scan_gets_past_a_key_that_was_only_locked() {
     let mut view = many_versions();

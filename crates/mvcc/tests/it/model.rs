@@ -1,16 +1,16 @@
-//! Random histories against snapshot isolation as the definition says it: a committed transaction's
-//! writes appear at its commit timestamp, all at once; a read at `ts` sees what is at or below it, no
-//! matter when it ran; two transactions that overlap in time do not both write one key. For a pessimistic one, time
-//! begins on each key when it locks it, and it learns the newest value there.
+//! Random histories checked against the definition of snapshot isolation. A committed transaction's writes appear
+//! atomically at its commit timestamp. A read at `ts` sees the commits at or below `ts`, whenever it runs. Two
+//! concurrent transactions never both write one key; a pessimistic transaction starts on each key when it locks it, and
+//! reads the newest value there.
 //!
-//! Some commit by themselves: once all keys are locked, or with their only prewrite. Commands run one after the
-//! other here; what keeps readers away from commits that are under way is the server's.
+//! Some transactions use async commit or 1PC. Commands run serially here; keeping readers away from in-flight commits
+//! is the server's job.
 //!
-//! Meanwhile some ask whether what they have read is unchanged. It is, exactly if nobody else ever commits a put or a
-//! deletion of it in between, whoever was under way when they asked.
+//! Some transactions refresh their reads. A refresh must succeed exactly if no other transaction, including those
+//! running at the time, ever commits a put or delete in the interval.
 //!
-//! Transactions stop anywhere (a crashed client), readers resolve what they left, and old requests are
-//! delivered again at any later time.
+//! Transactions may stop at any step (a crashed client), readers resolve their locks, and old requests may be
+//! redelivered at any time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -31,7 +31,7 @@ use proptest::prelude::*;
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 const LONG_VALUE_BYTES: usize = 300;
 
-/// One thing that happens; the first `usize` picks a transaction, see [`World::pick`].
+/// One event. The first `usize` selects a transaction; see [`World::pick`].
 #[derive(Clone, Debug)]
 enum Step {
     Begin {
@@ -40,12 +40,12 @@ enum Step {
         pessimistic: bool,
         ending: Ending,
     },
-    /// A pessimistic lock on a key that the transaction will write; the first one is on its primary. It kills
-    /// who is in the way, or gives up.
+    /// Takes a pessimistic lock on a key that the transaction will write, starting with its primary. On a conflict it
+    /// rolls back the lock's owner or gives up.
     Lock(usize, usize, bool),
-    /// It lets a lock go, and means to write the key all the same.
+    /// Releases a pessimistic lock on a key that the transaction still intends to write.
     LetGo(usize, usize),
-    /// Somebody who met a lock long ago comes to resolve it.
+    /// Resolves a lock that was encountered earlier.
     ResolveLate(usize),
     PrewriteKey(usize, usize),
     Prewrite(usize),
@@ -53,14 +53,14 @@ enum Step {
     CommitPrimary(usize),
     CommitSecondary(usize, usize),
     Rollback(usize),
-    /// All that is left to do for a commit, at once.
+    /// Runs all remaining steps of a commit.
     Finish(usize),
-    /// A reader who waits for nobody: what it meets alive and cannot push, it kills.
+    /// A reader that never waits: it rolls back any live transaction that it cannot push.
     Read {
         kill: bool,
         back: u64,
     },
-    /// A transaction asks about the keys from one to another, as such a reader. It read them so long before.
+    /// Refreshes a span that the transaction read some time ago, handling locks like that reader.
     Refresh {
         txn: usize,
         keys: (usize, usize),
@@ -78,7 +78,7 @@ enum Op {
     Lock,
 }
 
-/// Who decides when the transaction is committed.
+/// The commit protocol.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Ending {
     Client,
@@ -93,9 +93,9 @@ struct Txn {
     pushable: bool,
     pessimistic: bool,
     ending: Ending,
-    /// Where it will be committed at the earliest, as its prewrites said.
+    /// The lowest commit timestamp that its prewrites allow.
     min_commit_ts: Timestamp,
-    /// Since when nobody else may have written the keys that it has locked.
+    /// For each locked key, the timestamp after which no other transaction may have written it.
     held: BTreeMap<usize, Timestamp>,
     let_go: BTreeSet<usize>,
     prewritten: BTreeSet<usize>,
@@ -120,7 +120,7 @@ impl Txn {
         }
     }
 
-    /// Since when the transaction counts on nobody else writing the key.
+    /// The timestamp after which the transaction assumes that no other has written the key.
     fn since(&self, key: usize) -> Timestamp {
         self.held.get(&key).map_or(self.start_ts, |as_of| as_of.next())
     }
@@ -140,7 +140,7 @@ impl Txn {
         }
     }
 
-    /// `read`: the newest snapshot that anybody has read.
+    /// `read` is the highest timestamp read so far.
     fn prewrite_params(&self, keys: &[usize], read: Timestamp) -> PrewriteParams {
         let mutation = |key: &usize| PrewriteMutation {
             op: match self.writes[key] {
@@ -181,7 +181,7 @@ impl Txn {
     }
 }
 
-/// The answer to a question about keys.
+/// The result of a refresh.
 #[derive(Debug)]
 struct Refreshed {
     start_ts: Timestamp,
@@ -199,7 +199,7 @@ struct World {
     /// Snapshot, and what was seen of every key.
     reads: Vec<(Timestamp, BTreeMap<Bytes, Bytes>)>,
     refreshes: Vec<Refreshed>,
-    /// Locks that were in the way of somebody.
+    /// Locks that blocked some operation.
     met: Vec<LockInfo>,
     /// The newest snapshot that was read.
     max_ts: Timestamp,
@@ -229,7 +229,7 @@ impl World {
         Ok(answer)
     }
 
-    /// Mostly one of the latest transactions: they are under way together.
+    /// Usually picks one of the latest transactions, so that they run concurrently.
     fn pick(&self, number: usize) -> usize {
         let count = self.txns.len();
         match number {
@@ -345,7 +345,7 @@ impl World {
         txn.min_commit_ts = txn.min_commit_ts.max(min_commit_ts);
         match (committed, txn.ending) {
             (Some(commit_ts), Ending::OnlyPrewrite) if txn.committed.is_none() => {
-                assert!(commit_ts > self.max_ts, "somebody has read past it");
+                assert!(commit_ts > self.max_ts, "committed below an earlier read");
                 txn.committed = Some(commit_ts);
             }
             (Some(commit_ts), _) => assert_eq!(txn.committed, Some(commit_ts)),
@@ -396,7 +396,7 @@ impl World {
         else {
             return;
         };
-        // The primary stands for the transaction.
+        // The primary's lock represents the transaction, so it is kept.
         if Some(key) != state.writes.keys().next() {
             let keys = [Bytes::from(KEYS[*key])];
             self.run(|view| {
@@ -407,7 +407,7 @@ impl World {
         }
     }
 
-    /// A prewrite may be refused only for a reason that is true.
+    /// Checks that the reason for a rejected prewrite is true.
     fn justify(&self, txn: &Txn, error: &KeyError) {
         match error {
             KeyError::Locked(info) => assert_ne!(info.lock_version, txn.start_ts),
@@ -560,7 +560,7 @@ impl World {
         Reader::new(&self.view).scan(&span, &scan, options).unwrap()
     }
 
-    /// Settles a lock through its primary. True: it may be passed over; none: it is alive.
+    /// Resolves a lock through its primary. `Some(true)` if the reader may ignore it, `None` if it is alive.
     fn resolve(&mut self, info: &LockInfo, caller: Timestamp, kill: bool) -> Option<bool> {
         let params = CheckTxnStatusParams {
             primary: info.primary.clone(),
@@ -598,7 +598,7 @@ impl World {
         Some(false)
     }
 
-    /// Decides a transaction that nobody drives any more by its secondaries.
+    /// Decides an abandoned async commit from its secondaries.
     fn decide(&mut self, primary: &LockInfo) -> Option<Timestamp> {
         let (keys, start_ts) = (primary.secondaries.clone(), primary.lock_version);
         let status = self.run(|view| {
@@ -614,7 +614,7 @@ impl World {
                 Some(primary.min_commit_ts.max(of_others.unwrap_or_default()))
             }
         };
-        assert_eq!(owner.committed, fate, "everybody decides alike");
+        assert_eq!(owner.committed, fate, "the resolver and the owner agree");
         owner.rolled_back |= fate.is_none();
         fate
     }

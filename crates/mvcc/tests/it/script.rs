@@ -1,6 +1,5 @@
-//! Runs `testdata/*.txt`: commands, `----`, what they answered, a blank line. With `UPDATE_EXPECT=1` the
-//! answers are rewritten. Every command is evaluated and applied a second time and must change nothing
-//! (but for a resolve with a limit).
+//! Runs `testdata/*.txt`. Each block is commands, `----`, their output and a blank line. `UPDATE_EXPECT=1` rewrites the
+//! output. Every command is evaluated and applied a second time and must change nothing, except a resolve with a limit.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -65,7 +64,7 @@ fn run_line(view: &mut MemoryView, line: &str) -> String {
         Ok((batch, answer)) => {
             view.apply(&batch);
             let once = view.clone();
-            // A limited call goes on where it stopped instead of repeating itself.
+            // A call with a limit resumes where it stopped, so it is not idempotent.
             if let Ok((again, _)) = evaluate(view, &args)
                 && args.text("max").is_none()
             {
@@ -275,7 +274,7 @@ fn run_read(view: &MemoryView, args: &Args) -> Result<String, MvccError> {
     })
 }
 
-/// `refresh start=10 to=20 a@10 b..d@12`, in steps of `max` keys; the answer tells of each stop.
+/// `refresh start=10 to=20 a@10 b..d@12`, in pages of `max` keys. The output shows each page break.
 fn run_refresh(view: &MemoryView, args: &Args, options: &ReadOptions) -> Result<String, MvccError> {
     let mut params = RefreshParams {
         reads: &args.read_spans(),
@@ -298,7 +297,7 @@ fn run_refresh(view: &MemoryView, args: &Args, options: &ReadOptions) -> Result<
     Ok(if lines.is_empty() { "unchanged".into() } else { lines.join("\n") })
 }
 
-/// `traces start=10 ..`, in steps of `max` rows; the answer tells of each stop.
+/// `traces start=10 ..`, in pages of `max` rows. The output shows each page break.
 fn run_traces(view: &MemoryView, args: &Args) -> Result<String, MvccError> {
     let mut stored = KeySpan::of(&args.range()).encoded().clone();
     let mut lines = Vec::new();

@@ -1,4 +1,4 @@
-//! The words of the scripts: parsing arguments, printing timestamps, values, errors and stores.
+//! The script syntax: parsing arguments, and printing timestamps, values, errors and stores.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -55,7 +55,7 @@ fn a_child_displaces_its_parent_and_the_parent_comes_back_smaller() {
     let mut map = map_of(&[range(1, "", "", 1)]);
     let parent = map.get_by_id(RangeId(1)).unwrap().clone();
     assert_eq!(map.insert(range(2, "m", "", 2)), Inserted::Applied { replaced: vec![parent] });
-    assert!(map.get(&enc("a")).is_none(), "nobody has told who holds it");
+    assert!(map.get(&enc("a")).is_none(), "its new range is not known yet");
     assert_eq!(map.insert(range(1, "", "", 1)), Inserted::Stale { current: range(2, "m", "", 2) });
     assert_eq!(map.insert(range(1, "", "m", 2)), Inserted::Applied { replaced: Vec::new() });
     assert_eq!(map.insert(range(1, "", "m", 2)), Inserted::Unchanged);
@@ -123,7 +123,7 @@ fn removal_leaves_a_gap() {
     );
 }
 
-/// What `RangeMap` promises, by looking at everything.
+/// A linear search, as the reference for `RangeMap`.
 fn naive_get<'a>(now: &'a [Arc<RangeDescriptor>], key: &[u8]) -> Option<&'a RangeDescriptor> {
     now.iter().map(|range| &**range).find(|range| range.span.contains(key))
 }
@@ -161,8 +161,8 @@ proptest! {
         }
     }
 
-    /// Reports come late, twice and out of order; in the end only the newest count, and while they
-    /// come, nothing that holds now is ever displaced.
+    /// Reports arrive late, duplicated and out of order. The newest ones win, and a current descriptor is never
+    /// replaced.
     #[test]
     fn stale_descriptors_never_win(
         changes in changes(),
@@ -180,11 +180,11 @@ proptest! {
             let outcome = map.insert(report.clone());
             if history.now.contains(report) {
                 let refused = matches!(outcome, Inserted::Stale { .. } | Inserted::Empty);
-                prop_assert!(!refused, "what holds now was refused");
+                prop_assert!(!refused, "a current descriptor was rejected");
             }
             let after = descriptors(&map);
             for descriptor in held.iter().filter(|held| history.now.contains(held)) {
-                prop_assert!(after.contains(descriptor), "what holds now was displaced");
+                prop_assert!(after.contains(descriptor), "a current descriptor was replaced");
             }
             prop_assert!(after.windows(2).all(|pair| !pair[0].span.overlaps(&pair[1].span)));
             prop_assert_eq!(map.starts.len(), map.by_start.len());

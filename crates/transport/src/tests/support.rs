@@ -1,11 +1,11 @@
-//! A runtime on tokio, a handler that records, and nodes that listen on loopback.
+//! Test fixtures: a recording handler, and nodes that listen on loopback.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use cribwork_testkit::{TestRuntime, wait_until_within};
 use cribwork_types::{BoxFuture, ClusterId, Runtime, RuntimeExt, StoreId};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -19,55 +19,10 @@ use crate::{
     TransportError, TransportMetrics, TransportOptions, tune_server,
 };
 
-/// No test waits longer for anything.
+/// Timeout of every wait.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(77);
-
-/// Clock and tasks of tokio; counts the tasks that it runs.
-pub(crate) struct TestRuntime {
-    start: Instant,
-    random: AtomicU64,
-    pub(crate) tasks: watch::Sender<usize>,
-}
-
-impl TestRuntime {
-    pub(crate) fn new() -> Arc<Self> {
-        let (random, tasks) = (AtomicU64::new(1), watch::Sender::new(0));
-        Arc::new(Self { start: Instant::now(), random, tasks })
-    }
-}
-
-impl Runtime for TestRuntime {
-    fn now(&self) -> Duration {
-        self.start.elapsed()
-    }
-
-    fn wall_ms(&self) -> u64 {
-        0
-    }
-
-    fn random_u64(&self) -> u64 {
-        self.random.fetch_add(0x9E37_79B9_7F4A_7C15, Ordering::Relaxed)
-    }
-
-    fn spawn(&self, task: BoxFuture<()>) {
-        self.tasks.send_modify(|tasks| *tasks += 1);
-        let tasks = self.tasks.clone();
-        tokio::spawn(async move {
-            task.await;
-            tasks.send_modify(|tasks| *tasks -= 1);
-        });
-    }
-
-    fn spawn_worker(&self, _name: &str, worker: BoxFuture<()>) {
-        self.spawn(worker);
-    }
-
-    fn sleep(&self, duration: Duration) -> BoxFuture<()> {
-        Box::pin(tokio::time::sleep(duration))
-    }
-}
 
 /// What a handler saw.
 #[derive(Default)]
@@ -169,7 +124,7 @@ impl Node {
         Self { transport, recorder, runtime, metrics, registry }
     }
 
-    /// A node that listens, entered in the book.
+    /// A listening node, registered in the address book.
     pub(crate) async fn listening(store: u64, book: &Arc<Book>) -> Self {
         let node = Self::new(store, book);
         book.set(store, node.listen("127.0.0.1:0".parse().unwrap()).await);
@@ -178,7 +133,7 @@ impl Node {
 
     /// Serves until the tokio runtime of the caller ends.
     pub(crate) async fn listen(&self, address: SocketAddr) -> SocketAddr {
-        // The process before on this address may take a moment to let go of it.
+        // The previous process on this address may take a moment to release it.
         let mut listener = None;
         let mut bind = || {
             listener = std::net::TcpListener::bind(address).ok();
@@ -202,20 +157,14 @@ impl Node {
     ) -> watch::Ref<'_, Log> {
         let mut log = self.recorder.0.subscribe();
         let seen = self.runtime.timeout(PATIENCE, log.wait_for(enough)).await;
-        assert!(seen.is_ok(), "waited in vain until {what}");
+        assert!(seen.is_ok(), "timed out waiting until {what}");
         drop(seen);
         self.recorder.0.borrow()
     }
 
-    /// Waits until something that tells nobody is true.
-    pub(crate) async fn poll_until(&self, what: &str, mut condition: impl FnMut() -> bool + Send) {
-        let poll = async {
-            while !condition() {
-                self.runtime.sleep(Duration::from_millis(1)).await;
-            }
-        };
-        let seen = self.runtime.timeout(PATIENCE, poll).await;
-        assert!(seen.is_ok(), "waited in vain until {what}");
+    /// Polls a condition that has no notification.
+    pub(crate) async fn poll_until(&self, what: &str, condition: impl FnMut() -> bool + Send) {
+        wait_until_within(PATIENCE, what, condition).await;
     }
 }
 

@@ -1,0 +1,18 @@
+//! The mutants of this crate that have their own logic. Outside the simulator they do nothing.
+
+use cribwork_types::mutant;
+
+use crate::{Engine, EngineError};
+
+/// `DamageAsAbsence`: turns corruption into an empty result.
+pub(crate) fn hide_corruption<T: Default>(read: Result<T, EngineError>) -> Result<T, EngineError> {
+    match read {
+        Err(EngineError::Corruption { .. }) if mutant!(DamageAsAbsence) => Ok(T::default()),
+        read => read,
+    }
+}
+
+/// `AckBeforeFsync`: syncs the previous batch, whose callbacks have already run.
+pub(crate) fn sync_previous_batch(engine: &dyn Engine) -> Result<(), EngineError> {
+    if mutant!(AckBeforeFsync) { engine.sync() } else { Ok(()) }
+}

@@ -1,0 +1,30 @@
+//! Test doubles shared by the workspace. A dev-dependency only.
+//!
+//! | A test needs | Use |
+//! |---|---|
+//! | tokio's tasks and clock, real or paused | [`TestRuntime`] |
+//! | a clock that moves only when the test sets it | [`ManualRuntime`] |
+//! | a real node whose wall clock jumps, or whose timers fire early | [`ClockOverride`] |
+//! | seeded random numbers | [`SplitMix64`] |
+//! | to wait for a condition | [`wait_until`], [`wait_for`], [`wait_until_blocking`] |
+//! | an engine that fails, blocks or counts | `cribwork_engine::testing::HookedEngine` |
+//!
+//! The engine wrapper is in the engine crate, so that this crate does not link RocksDB.
+
+#![forbid(unsafe_code)]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "this crate implements the clocks and tasks of tests"
+)]
+
+mod clock_override;
+mod manual_runtime;
+mod random;
+mod test_runtime;
+mod wait;
+
+pub use clock_override::ClockOverride;
+pub use cribwork_types::SplitMix64;
+pub use manual_runtime::ManualRuntime;
+pub use test_runtime::{TestRuntime, TestRuntimeOptions};
+pub use wait::{WAIT_TIMEOUT, wait_for, wait_until, wait_until_blocking, wait_until_within};
