@@ -23,38 +23,29 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests unwrap and run on real time"))]
 
 mod api;
-mod damage;
-mod deletions;
+mod data_dir;
 mod error;
-mod format;
 #[cfg(test)]
 mod fuzz;
 mod identity;
-mod log_check;
 mod log_writer;
 mod memory;
-mod memory_state;
 mod metrics;
 mod mutants;
 mod options;
-mod recent_locks;
-mod reclaim;
 mod rocks;
-mod rocks_cursor;
-mod rocks_options;
-mod stopped;
 pub mod testing;
 mod watched;
 
 pub use api::{Cursor, DiskSpace, Engine, EngineSnapshot, KEY_STORED_BYTES_MAX, check_keys};
-pub use damage::{finish_set_aside, has_database, note_damage, noted_damage, set_aside};
+pub use data_dir::damage::{finish_set_aside, has_database, note_damage, noted_damage, set_aside};
+pub use data_dir::format::FORMAT_VERSION;
 pub use error::EngineError;
-pub use format::FORMAT_VERSION;
 pub use identity::{IDENTITY_KEY, StoreIdentity, identity, save_identity};
 pub use log_writer::{LogCallback, LogWrite, LogWriter, LogWriterOptions};
 pub use memory::MemoryEngine;
 pub use metrics::LogWriterMetrics;
 pub use options::EngineOptions;
 pub use rocks::RocksEngine;
-pub use stopped::{StoppedStore, TableFile};
+pub use rocks::stopped::{StoppedStore, TableFile};
 pub use watched::Watched;

@@ -29,52 +29,43 @@
 
 #![forbid(unsafe_code)]
 
-mod check_status;
-mod collect;
-mod commit;
+mod assertion;
 mod error;
 #[cfg(test)]
 mod fuzz;
+mod gc;
 mod key_span;
-mod lock;
 pub mod memory_view;
-mod pessimistic;
-mod prewrite;
 pub mod raw;
-mod read;
-mod refresh;
-mod resolve;
-mod rollback;
-mod scan;
-mod secondaries;
-mod traces;
-mod versions;
+mod reader;
+mod record;
+mod txn;
 mod view;
-mod write;
 
-pub use check_status::{
+pub use assertion::{Assertion, AssertionLevel};
+pub use error::{Conflict, ConflictReason, KeyError, MvccError};
+pub use gc::{CollectOutcome, CollectParams, CollectPlace, collect};
+pub use key_span::{KeySpan, destroy_range};
+pub use reader::get::{ReadItem, Reader};
+pub use reader::scan::ScanOptions;
+pub use record::lock::{Lock, LockInfo, LockKind, LockVerdict, ReadOptions};
+pub use record::write::{WriteKind, WriteRecord, WriteRef};
+pub use txn::check_status::{
     CheckTxnStatusParams, HeartbeatOutcome, StatusAction, StatusOutcome, TxnStatus,
     check_final_primary, check_txn_status, heartbeat,
 };
-pub use collect::{CollectOutcome, CollectParams, CollectPlace, collect};
-pub use commit::{CommitOutcome, commit};
-pub use error::{Conflict, ConflictReason, KeyError, MvccError};
-pub use key_span::{KeySpan, destroy_range};
-pub use lock::{Lock, LockInfo, LockKind, LockVerdict};
-pub use pessimistic::{
+pub use txn::commit::{CommitOutcome, commit};
+pub use txn::pessimistic::{
     Find, LockedKey, PessimisticLockOutcome, PessimisticLockParams, pessimistic_lock,
     pessimistic_rollback, release_pessimistic_locks,
 };
-pub use prewrite::{
-    Assertion, AssertionLevel, CommitMode, KeyCheck, PrewriteMutation, PrewriteOp, PrewriteOutcome,
-    PrewriteParams, prewrite, prewrite_bounded,
+pub use txn::prewrite::{
+    CommitMode, KeyCheck, PrewriteMutation, PrewriteOp, PrewriteOutcome, PrewriteParams, prewrite,
+    prewrite_bounded,
 };
-pub use read::{ReadItem, ReadOptions, Reader};
-pub use refresh::{ReadSpan, RefreshOutcome, RefreshParams, RefreshPlace, refresh};
-pub use resolve::{ResolveOutcome, ResolveParams, resolve_locks, scan_locks};
-pub use rollback::{CleanupOutcome, cleanup, rollback};
-pub use scan::ScanOptions;
-pub use secondaries::{SecondariesOutcome, SecondariesStatus, check_secondary_locks};
-pub use traces::{Trace, TracesOutcome, TracesParams, traces};
+pub use txn::records::{Trace, TracesOutcome, TracesParams, traces};
+pub use txn::refresh::{ReadSpan, RefreshOutcome, RefreshParams, RefreshPlace, refresh};
+pub use txn::resolve::{ResolveOutcome, ResolveParams, resolve_locks, scan_locks};
+pub use txn::rollback::{CleanupOutcome, cleanup, rollback};
+pub use txn::secondaries::{SecondariesOutcome, SecondariesStatus, check_secondary_locks};
 pub use view::{ReadView, ViewCursor, ViewError};
-pub use write::{WriteKind, WriteRecord, WriteRef};

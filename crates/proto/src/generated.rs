@@ -69,6 +69,3 @@ pub mod cribwork {
         tonic::include_proto!("cribwork.txn");
     }
 }
-
-/// Every proto file, encoded as a `FileDescriptorSet`: what gRPC reflection serves.
-pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -13,6 +13,7 @@
 mod boxed;
 mod codec;
 mod convert;
+mod descriptors;
 #[cfg(test)]
 mod fuzz;
 mod generated;
@@ -22,8 +23,8 @@ mod weight;
 
 pub use codec::decode_bounded;
 pub use convert::ConvertError;
+pub use descriptors::FILE_DESCRIPTOR_SET;
 pub use generated::{
-    FILE_DESCRIPTOR_SET, cribwork, deadlock, errorpb, etcdserverpb, kvrpcpb, metapb, mvccpb, pdpb,
-    tikvpb,
+    cribwork, deadlock, errorpb, etcdserverpb, kvrpcpb, metapb, mvccpb, pdpb, tikvpb,
 };
 pub use weight::DECODED_BYTES_MAX;

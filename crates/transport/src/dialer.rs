@@ -12,8 +12,8 @@ use tonic::{Code, Request, Status, Streaming};
 
 use crate::backoff::Backoff;
 use crate::handshake::{Hello, write_greeting};
-use crate::link::Link;
-use crate::transport::Shared;
+use crate::link::{Link, Links};
+use crate::shared::Shared;
 use crate::{PROTOCOL_VERSION, TransportError};
 
 /// How often an open stream is checked for a stall.
@@ -32,7 +32,7 @@ struct Dialer {
 }
 
 /// Keeps the link connected until the transport shuts down or the store is no longer known.
-pub(crate) async fn run(shared: Arc<Shared>, link: Arc<Link>) {
+pub(crate) async fn run(shared: Arc<Shared>, links: Arc<Links>, link: Arc<Link>) {
     let options = &shared.options;
     let mut dialer = Dialer {
         backoff: Backoff::new(options.backoff_min, options.backoff_max),
@@ -48,7 +48,7 @@ pub(crate) async fn run(shared: Arc<Shared>, link: Arc<Link>) {
         _ = shutdown.wait_for(|shutdown| *shutdown) => {}
         () = dialer.stay_connected() => {}
     }
-    shared.forget(&link);
+    links.remove(&link);
     link.end_session(&shared, true);
     if dialer.opened {
         shared.handler.on_disconnected(link.peer);

@@ -44,6 +44,7 @@ mod link;
 mod metrics;
 mod options;
 mod service;
+mod shared;
 mod transport;
 mod window;
 

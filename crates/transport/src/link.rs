@@ -4,16 +4,17 @@
 //! capacity, and it takes what the window allows. The dialer feeds acks back. There is no extra task between the queue
 //! and the network, and HTTP/2 never buffers more than the window.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use cribwork_proto::cribwork::peer::Frame;
 use cribwork_types::StoreId;
 use futures::Stream;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
 use crate::lanes::Lanes;
-use crate::transport::Shared;
+use crate::shared::Shared;
 use crate::window::Window;
 use crate::{Class, Message, SendError, TransportError, frame};
 
@@ -180,6 +181,29 @@ impl Link {
             metrics.queue_depth[class].dec_by(count as i64);
         }
         Some(frame::encode(sequence, batch.messages))
+    }
+}
+
+/// The links of a transport.
+#[derive(Default)]
+pub(crate) struct Links {
+    pub(crate) by_store: RwLock<HashMap<StoreId, Arc<Link>>>,
+}
+
+impl Links {
+    /// Removes a link whose task is exiting, unless it has been replaced.
+    pub(crate) fn remove(&self, link: &Arc<Link>) {
+        let mut links = self.by_store.write();
+        if links.get(&link.peer).is_some_and(|current| Arc::ptr_eq(current, link)) {
+            links.remove(&link.peer);
+        }
+    }
+
+    /// Cuts short the backoff of the link to `peer`, which is known to be up.
+    pub(crate) fn hurry(&self, peer: StoreId) {
+        if let Some(link) = self.by_store.read().get(&peer) {
+            link.hurry();
+        }
     }
 }
 

@@ -19,7 +19,8 @@ use crate::frame;
 use crate::handshake::{Hello, Refusal, read_greeting};
 use crate::inbound::Slot;
 use crate::lanes::cost;
-use crate::transport::Shared;
+use crate::link::Links;
+use crate::shared::Shared;
 
 /// A connection's remote address. A server that does not use plain TCP connections provides it as connect info.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,12 +28,13 @@ pub struct PeerAddress(pub SocketAddr);
 
 /// Accepts peers' streams. Created by [`crate::Transport::service`].
 pub struct PeerService {
+    links: Arc<Links>,
     shared: Arc<Shared>,
 }
 
 impl PeerService {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared }
+    pub(crate) fn new(shared: Arc<Shared>, links: Arc<Links>) -> Self {
+        Self { links, shared }
     }
 
     async fn admit(
@@ -71,7 +73,7 @@ impl Peer for PeerService {
         let (metadata, _, frames) = request.into_parts();
         let slot = self.admit(&metadata, address).await?;
         self.shared.handler.on_accepted(slot.from);
-        self.shared.hurry(slot.from);
+        self.links.hurry(slot.from);
         let receiver = Receiver {
             shared: Arc::clone(&self.shared),
             slot,

@@ -1,71 +1,20 @@
 //! The public handle, which creates links on demand.
 
-use std::collections::HashMap;
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use cribwork_proto::cribwork::peer::peer_server::PeerServer;
 use cribwork_types::{Runtime, StoreId};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::handshake::Refusal;
 use crate::inbound::Inbound;
-use crate::link::Link;
+use crate::link::{Link, Links};
+use crate::shared::Shared;
 use crate::{
     AddressResolver, Admission, Class, Connector, FRAME_BYTES_MAX, Message, MessageHandler,
     PeerIdentity, PeerService, SendError, TransportMetrics, TransportOptions, dialer,
 };
-
-/// What links, their tasks and the service share.
-pub(crate) struct Shared {
-    pub(crate) identity: PeerIdentity,
-    /// Random for each start. Distinguishes this process's streams from those of an earlier one.
-    pub(crate) incarnation: u64,
-    pub(crate) resolver: Arc<dyn AddressResolver>,
-    pub(crate) handler: Arc<dyn MessageHandler>,
-    pub(crate) admission: OnceLock<Arc<dyn Admission>>,
-    pub(crate) connector: Arc<dyn Connector>,
-    pub(crate) runtime: Arc<dyn Runtime>,
-    pub(crate) options: TransportOptions,
-    pub(crate) metrics: TransportMetrics,
-    pub(crate) inbound: Inbound,
-    /// True from [`Transport::shutdown`] on.
-    pub(crate) shutdown: watch::Sender<bool>,
-    links: RwLock<HashMap<StoreId, Arc<Link>>>,
-    attempts: AtomicU64,
-    /// The last logged rejection, so that a peer that keeps retrying is logged once.
-    refusal_logged: Mutex<Option<Refusal>>,
-}
-
-impl Shared {
-    pub(crate) fn next_attempt(&self) -> u64 {
-        self.attempts.fetch_add(1, Ordering::Relaxed)
-    }
-
-    /// Removes a link whose task ends.
-    pub(crate) fn forget(&self, link: &Arc<Link>) {
-        let mut links = self.links.write();
-        if links.get(&link.peer).is_some_and(|current| Arc::ptr_eq(current, link)) {
-            links.remove(&link.peer);
-        }
-    }
-
-    /// `peer` is there: if a link to it pauses, it should try again.
-    pub(crate) fn hurry(&self, peer: StoreId) {
-        if let Some(link) = self.links.read().get(&peer) {
-            link.hurry();
-        }
-    }
-
-    pub(crate) fn note_refusal(&self, refusal: Refusal, address: Option<SocketAddr>) {
-        self.metrics.handshake_refused(refusal.reason());
-        if self.refusal_logged.lock().replace(refusal) != Some(refusal) {
-            tracing::warn!(?address, %refusal, "refused a peer's stream");
-        }
-    }
-}
 
 /// Sends messages to other stores and receives theirs. Clones share all state.
 ///
@@ -74,6 +23,7 @@ impl Shared {
 #[derive(Clone)]
 pub struct Transport {
     shared: Arc<Shared>,
+    links: Arc<Links>,
 }
 
 impl Transport {
@@ -99,11 +49,10 @@ impl Transport {
             metrics,
             inbound: Inbound::default(),
             shutdown: watch::Sender::new(false),
-            links: RwLock::default(),
             attempts: AtomicU64::new(1),
             refusal_logged: Mutex::default(),
         };
-        Self { shared: Arc::new(shared) }
+        Self { shared: Arc::new(shared), links: Arc::default() }
     }
 
     /// Adds a check to every handshake. Call this before the first message is sent and before the service is mounted.
@@ -139,27 +88,27 @@ impl Transport {
 
     /// The gRPC service that accepts peers' streams, with its size limit set.
     pub fn service(&self) -> PeerServer<PeerService> {
-        PeerServer::new(PeerService::new(Arc::clone(&self.shared)))
+        PeerServer::new(PeerService::new(Arc::clone(&self.shared), Arc::clone(&self.links)))
             .max_decoding_message_size(FRAME_BYTES_MAX)
     }
 
     /// Ends all streams, both ways, and all tasks; what is queued is dropped. Later sends fail.
     pub fn shutdown(&self) {
         // Under the lock, so that no link starts after it.
-        let links = self.shared.links.write();
+        let links = self.links.by_store.write();
         self.shared.shutdown.send_replace(true);
         drop(links);
         self.shared.inbound.close();
     }
 
     fn link(&self, to: StoreId) -> Result<Arc<Link>, SendError> {
-        if let Some(link) = self.shared.links.read().get(&to) {
+        if let Some(link) = self.links.by_store.read().get(&to) {
             return Ok(Arc::clone(link));
         }
         if to == self.shared.identity.store || self.shared.resolver.address(to).is_none() {
             return Err(SendError::UnknownStore { store: to });
         }
-        let mut links = self.shared.links.write();
+        let mut links = self.links.by_store.write();
         if *self.shared.shutdown.borrow() {
             return Err(SendError::Shutdown);
         }
@@ -169,7 +118,8 @@ impl Transport {
         let link = Link::new(to);
         links.insert(to, Arc::clone(&link));
         drop(links);
-        let task = dialer::run(Arc::clone(&self.shared), Arc::clone(&link));
+        let task =
+            dialer::run(Arc::clone(&self.shared), Arc::clone(&self.links), Arc::clone(&link));
         self.shared.runtime.spawn(Box::pin(task));
         Ok(link)
     }

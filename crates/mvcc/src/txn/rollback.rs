@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
-use crate::versions::{TxnRecord, Versions, load_lock, load_record_at, versioned};
+use crate::reader::versions::{TxnRecord, Versions, load_lock, load_record_at, versioned};
 use crate::{KeyError, Lock, LockKind, MvccError, ReadView, WriteKind, WriteRecord};
 
 /// Rolls `start_ts` back on `keys` (plain): deletes its locks and values, and writes rollback records. The batch is

@@ -4,9 +4,12 @@ use bytes::Bytes;
 use cribwork_types::limits::SHORT_VALUE_BYTES_MAX;
 use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
-use crate::commit::put_commit;
-use crate::versions::{KeyHistory, TxnRecord, Versions, load_lock, versioned};
-use crate::{Conflict, ConflictReason, KeyError, Lock, LockKind, MvccError, ReadView};
+use super::commit::put_commit;
+use crate::reader::versions::{KeyHistory, TxnRecord, Versions, load_lock, versioned};
+use crate::{
+    Assertion, AssertionLevel, Conflict, ConflictReason, KeyError, Lock, LockKind, MvccError,
+    ReadView,
+};
 
 /// The operation on a key; `kvrpcpb.Op` on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,31 +25,6 @@ pub enum PrewriteOp {
     /// The key must not exist. Leaves no lock, except in an async commit without a `max_commit_ts`
     /// ([`prewrite_bounded`]).
     CheckNotExists,
-}
-
-/// The client's assertion about a key's state before the write.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Assertion {
-    /// Nothing.
-    #[default]
-    None,
-    /// It has a value.
-    Exist,
-    /// It has no value.
-    NotExist,
-}
-
-/// How strictly assertions are checked.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum AssertionLevel {
-    /// Not at all.
-    #[default]
-    Off,
-    /// Only if the check is free. A prewrite reads the newest record anyway, so this is the same as
-    /// [`AssertionLevel::Strict`].
-    Fast,
-    /// Always.
-    Strict,
 }
 
 /// How a prewrite checks a key for write conflicts.

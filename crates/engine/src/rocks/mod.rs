@@ -10,27 +10,31 @@
 //! - `stopped`: read-only access to the store of a stopped node.
 //! - `mod.rs`: the engine.
 
+mod cursor;
+mod database;
+mod deletions;
+mod log_check;
+mod options;
+mod recent_locks;
+mod reclaim;
+pub(crate) mod stopped;
+
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch};
-use rocksdb::{
-    ColumnFamily, CompactOptions, DB, FlushOptions, Range, ReadOptions, ReadTier, WriteOptions,
-};
+use rocksdb::{CompactOptions, DB, FlushOptions, Range, ReadOptions, ReadTier, WriteOptions};
 
+use self::cursor::{RocksSnapshot, bound};
+use self::database::Database;
+use self::deletions::Deletions;
+use self::log_check::check_logs;
+use self::reclaim::Reclaimer;
 use crate::api::check_keys;
-use crate::deletions::Deletions;
-use crate::format::DataDir;
-use crate::log_check::check_logs;
-use crate::recent_locks::RecentLocks;
-use crate::reclaim::Reclaimer;
-use crate::rocks_cursor::{RocksSnapshot, bound};
-use crate::{
-    DiskSpace, Engine, EngineError, EngineOptions, EngineSnapshot, KEY_STORED_BYTES_MAX,
-    rocks_options,
-};
+use crate::data_dir::format::DataDir;
+use crate::{DiskSpace, Engine, EngineError, EngineOptions, EngineSnapshot, KEY_STORED_BYTES_MAX};
 
 /// Bytes that RocksDB adds to each record of a batch: tag, column family and two lengths.
 const RECORD_OVERHEAD_BYTES: usize = 12;
@@ -40,29 +44,6 @@ const BEHIND_ALL_KEYS: &[u8] = &[0xFF; KEY_STORED_BYTES_MAX + 1];
 const GARBAGE_BYTES_MIN: u64 = 1 << 20;
 /// Garbage below 1/N of a span's size is not worth a compaction either.
 const GARBAGE_PART: u64 = 4;
-
-/// The open database and its directory. Shared by the engine and its snapshots; the last owner closes it.
-pub(crate) struct Database {
-    // Declared before `dir`, so that the database closes before the lock is released.
-    pub(crate) db: DB,
-    pub(crate) dir: DataDir,
-    pub(crate) recent_locks: RecentLocks,
-}
-
-impl Database {
-    pub(crate) fn new(db: DB, dir: DataDir) -> Self {
-        Self { db, dir, recent_locks: RecentLocks::new() }
-    }
-
-    pub(crate) fn family(&self, cf: Cf) -> &ColumnFamily {
-        self.db.cf_handle(cf.name()).expect("every column family was opened with the database")
-    }
-
-    /// The RocksDB directory.
-    pub(crate) fn directory(&self) -> PathBuf {
-        self.dir.database()
-    }
-}
 
 /// A RocksDB store in a data directory.
 ///
@@ -91,8 +72,8 @@ impl RocksEngine {
         if !dir.is_new() {
             check_logs(&dir.database())?;
         }
-        let db_options = rocks_options::database(&options, dir.is_new())?;
-        let families = rocks_options::families(&options)?;
+        let db_options = options::database(&options, dir.is_new())?;
+        let families = options::families(&options)?;
         let db = DB::open_cf_descriptors(&db_options, dir.database(), families)
             .map_err(|error| EngineError::from_rocks("open database", error))?;
         if dir.is_new() {

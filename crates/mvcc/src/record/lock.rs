@@ -9,8 +9,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_types::codec::{Reader, put_bytes};
 use cribwork_types::{CodecError, Timestamp, mutant};
 
-use crate::ReadOptions;
-
 const VERSION: u8 = 1;
 const WHAT: &str = "lock";
 const FIXED_BYTES: usize = 3 + 5 * 8 + 2 * 4;
@@ -74,6 +72,17 @@ pub struct Lock {
     pub use_async_commit: bool,
     /// On the primary of an async commit: all other keys, plain.
     pub secondaries: Vec<Bytes>,
+}
+
+/// What a reader knows about other transactions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReadOptions {
+    /// Start timestamps of transactions that were rolled back or will commit above the read timestamp. Their locks are
+    /// ignored.
+    pub resolved_locks: Vec<Timestamp>,
+    /// Start timestamps of transactions that committed at or below the read's timestamp: the value of
+    /// their locks is read as if it were committed.
+    pub committed_locks: Vec<Timestamp>,
 }
 
 /// How a lock affects a reader.

@@ -7,8 +7,8 @@
 use bytes::Bytes;
 use cribwork_types::{Cf, Timestamp, WriteBatch, key};
 
-use crate::rollback::rollback_lock;
-use crate::versions::{KeyHistory, TxnRecord, Versions, load_lock, load_value};
+use super::rollback::rollback_lock;
+use crate::reader::versions::{KeyHistory, TxnRecord, Versions, load_lock, load_value};
 use crate::{Conflict, ConflictReason, KeyError, Lock, LockInfo, LockKind, MvccError, ReadView};
 
 /// At most this much of a lock's TTL is counted from the time of locking. Some clients measure the TTL from there,

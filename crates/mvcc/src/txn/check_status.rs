@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
-use crate::rollback::{put_rollback, rollback_lock};
-use crate::versions::{TxnRecord, Versions, load_lock};
+use super::rollback::{put_rollback, rollback_lock};
+use crate::reader::versions::{TxnRecord, Versions, load_lock};
 use crate::{KeyError, Lock, LockInfo, LockKind, MvccError, ReadView};
 
 /// Parameters of [`check_txn_status`].

@@ -10,13 +10,12 @@ use std::sync::Arc;
 use cribwork_types::Cf;
 use rocksdb::DB;
 
-use crate::format::DataDir;
-use crate::log_check::check_logs;
-use crate::rocks::Database;
-use crate::rocks_cursor::RocksSnapshot;
-use crate::{
-    EngineError, EngineOptions, EngineSnapshot, IDENTITY_KEY, StoreIdentity, rocks_options,
-};
+use super::cursor::RocksSnapshot;
+use super::database::Database;
+use super::log_check::check_logs;
+use super::options;
+use crate::data_dir::format::DataDir;
+use crate::{EngineError, EngineOptions, EngineSnapshot, IDENTITY_KEY, StoreIdentity};
 
 /// A store opened read-only. While it is open, no node can start on its directory, but other readers can open it.
 pub struct StoppedStore {
@@ -46,8 +45,8 @@ impl StoppedStore {
         let dir = DataDir::open_existing(dir)?;
         check_logs(&dir.database())?;
         let options = EngineOptions::default();
-        let db_options = rocks_options::database(&options, false)?;
-        let families = rocks_options::families(&options)?;
+        let db_options = options::database(&options, false)?;
+        let families = options::families(&options)?;
         let db = DB::open_cf_descriptors_read_only(&db_options, dir.database(), families, false)
             .map_err(|error| EngineError::from_rocks("open database", error))?;
         Ok(StoppedStore { database: Arc::new(Database::new(db, dir)) })

@@ -9,9 +9,9 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use cribwork_types::{Cf, Timestamp, key};
 
+use super::get::lock_value;
+use super::versions::{is_version_of, load_value, versioned};
 use crate::key_span::after_versions;
-use crate::read::lock_value;
-use crate::versions::{is_version_of, load_value, versioned};
 use crate::{
     KeySpan, Lock, LockVerdict, MvccError, ReadItem, ReadOptions, ReadView, Reader, ViewCursor,
     WriteKind, WriteRef,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange};
 use rocksdb::{DB, DBRawIterator, ReadOptions, Snapshot};
 
-use crate::rocks::Database;
+use super::database::Database;
 use crate::{Cursor, EngineError, EngineSnapshot};
 
 /// Converts a range's end to RocksDB's form: `None` if unbounded.

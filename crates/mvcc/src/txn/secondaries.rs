@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use cribwork_types::{Timestamp, WriteBatch, key, mutant};
 
-use crate::rollback::{put_rollback, rollback_lock};
-use crate::versions::{TxnRecord, Versions, load_lock};
+use super::rollback::{put_rollback, rollback_lock};
+use crate::reader::versions::{TxnRecord, Versions, load_lock};
 use crate::{LockInfo, LockKind, MvccError, ReadView};
 
 /// A transaction's status according to some of its secondary keys, once the outcome's batch is applied.

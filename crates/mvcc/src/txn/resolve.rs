@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use cribwork_types::{Cf, Timestamp, WriteBatch, key};
 
-use crate::commit::commit_lock;
-use crate::rollback::rollback_lock;
-use crate::versions::load_lock;
+use super::commit::commit_lock;
+use super::rollback::rollback_lock;
+use crate::reader::versions::load_lock;
 use crate::{KeySpan, Lock, LockInfo, MvccError, ReadView};
 
 /// Maximum locks, of any transaction, that one call of [`resolve_locks`] examines.

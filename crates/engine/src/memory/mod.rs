@@ -3,6 +3,8 @@
 //! - `mod.rs`: the engine, its snapshots and cursors.
 //! - `state`: the multi-version data and its durable copy.
 
+mod state;
+
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -10,8 +12,8 @@ use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange, WriteBatch};
 use parking_lot::RwLock;
 
+use self::state::{State, bounds};
 use crate::api::check_keys;
-use crate::memory_state::{State, bounds};
 use crate::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot};
 
 /// An in-memory engine that behaves like [`crate::RocksEngine`] and can simulate a crash.

@@ -14,8 +14,8 @@ use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+use super::format::{self, DATABASE, FORMAT, FORMAT_NEW, exists, sync_dir};
 use crate::EngineError;
-use crate::format::{self, DATABASE, FORMAT, FORMAT_NEW, exists, sync_dir};
 
 const DAMAGED: &str = "DAMAGED";
 const SET_ASIDE: &str = "damaged";

@@ -3,19 +3,10 @@
 use bytes::Bytes;
 use cribwork_types::{Timestamp, key};
 
-use crate::versions::{Versions, load_lock, load_value};
-use crate::{KeyError, Lock, LockInfo, LockKind, LockVerdict, MvccError, ReadView, WriteKind};
-
-/// What a reader knows about other transactions.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReadOptions {
-    /// Start timestamps of transactions that were rolled back or will commit above the read timestamp. Their locks are
-    /// ignored.
-    pub resolved_locks: Vec<Timestamp>,
-    /// Start timestamps of transactions that committed at or below the read's timestamp: the value of
-    /// their locks is read as if it were committed.
-    pub committed_locks: Vec<Timestamp>,
-}
+use super::versions::{Versions, load_lock, load_value};
+use crate::{
+    KeyError, Lock, LockInfo, LockKind, LockVerdict, MvccError, ReadOptions, ReadView, WriteKind,
+};
 
 /// The result for one key of a batch get or scan.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -14,7 +14,7 @@
 use bytes::Bytes;
 use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
-use crate::versions::{is_version_of, versioned};
+use crate::reader::versions::{is_version_of, versioned};
 use crate::{KeySpan, MvccError, ReadView, WriteKind, WriteRef};
 
 /// Parameters of [`collect`].

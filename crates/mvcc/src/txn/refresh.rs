@@ -14,8 +14,8 @@
 use bytes::Bytes;
 use cribwork_types::{KeyRange, Timestamp, key, mutant};
 
-use crate::scan::Scanner;
-use crate::versions::{Versions, load_lock};
+use crate::reader::scan::Scanner;
+use crate::reader::versions::{Versions, load_lock};
 use crate::{
     Conflict, ConflictReason, KeyError, KeySpan, Lock, LockInfo, LockVerdict, MvccError,
     ReadOptions, ReadView, ScanOptions, WriteKind, WriteRef,

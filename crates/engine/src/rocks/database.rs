@@ -1,0 +1,32 @@
+//! The open RocksDB database.
+
+use std::path::PathBuf;
+
+use cribwork_types::Cf;
+use rocksdb::{ColumnFamily, DB};
+
+use super::recent_locks::RecentLocks;
+use crate::data_dir::format::DataDir;
+
+/// The open database and its directory. Shared by the engine and its snapshots; the last owner closes it.
+pub(crate) struct Database {
+    // Declared before `dir`, so that the database closes before the lock is released.
+    pub(crate) db: DB,
+    pub(crate) dir: DataDir,
+    pub(crate) recent_locks: RecentLocks,
+}
+
+impl Database {
+    pub(crate) fn new(db: DB, dir: DataDir) -> Self {
+        Self { db, dir, recent_locks: RecentLocks::new() }
+    }
+
+    pub(crate) fn family(&self, cf: Cf) -> &ColumnFamily {
+        self.db.cf_handle(cf.name()).expect("every column family was opened with the database")
+    }
+
+    /// The RocksDB directory.
+    pub(crate) fn directory(&self) -> PathBuf {
+        self.dir.database()
+    }
+}
