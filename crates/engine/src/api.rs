@@ -78,7 +78,7 @@ pub trait Engine: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Spans of `cf`, a family of user data, in which large values or intervals may have been deleted since the
+    /// Spans of the data column family `cf` in which large values or ranges may have been deleted since the
     /// last call. The first call also covers what earlier processes deleted and did not compact. Empty for an
     /// engine that frees space at once.
     fn take_deleted_spans(&self, _cf: Cf) -> Vec<KeyRange> {

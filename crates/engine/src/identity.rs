@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn survives_a_crash_and_names_a_mix_up() {
+    fn survives_a_crash_and_detects_a_wrong_store_id() {
         let engine = MemoryEngine::new();
         assert_eq!(identity(&*engine).unwrap(), None);
         save_identity(&*engine, &SAMPLE).unwrap();

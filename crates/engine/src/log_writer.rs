@@ -137,13 +137,18 @@ impl LogWriter {
             work: Notify::new(),
             progress: Notify::new(),
         });
-        let ending = Arc::new(Ending { shared: Arc::clone(&shared), on_fatal });
+        let lifecycle = Arc::new(Lifecycle { shared: Arc::clone(&shared), on_fatal });
         let (done, batches) = mpsc::channel(BATCHES_DONE_MAX);
-        let caller = Half(Arc::clone(&ending));
-        runtime.spawn(Box::pin(call_back(caller, batches)));
+        let callback_guard = CloseGuard(Arc::clone(&lifecycle));
+        runtime.spawn(Box::pin(run_callbacks(callback_guard, batches)));
         runtime.spawn(Box::pin(wake_worker(Arc::clone(&shared))));
-        let worker =
-            Worker { engine, runtime: Arc::clone(&runtime), metrics, done, half: Half(ending) };
+        let worker = Worker {
+            engine,
+            runtime: Arc::clone(&runtime),
+            metrics,
+            done,
+            guard: CloseGuard(lifecycle),
+        };
         runtime.spawn_worker(WORKER_NAME, Box::pin(worker.run()));
         LogWriter { handle: Arc::new(Handle { shared }) }
     }
@@ -189,12 +194,12 @@ impl LogWriter {
     /// seconds, including an fsync in progress. `None` if fewer seconds had an fsync. `now` is from the writer's
     /// runtime.
     pub fn sync_time(&self, now: Duration) -> Option<Duration> {
-        self.handle.shared.syncs.lately(now)
+        self.handle.shared.syncs.sustained(now)
     }
 
-    /// As [`Self::sync_time`], for three of the last five seconds. For health checks, which should notice a change soon.
+    /// Like [`Self::sync_time`], for three of the last five seconds. For health checks, which must react quickly.
     pub fn recent_sync_time(&self, now: Duration) -> Option<Duration> {
-        self.handle.shared.syncs.just_now(now)
+        self.handle.shared.syncs.recent(now)
     }
 
     /// Rejects further appends, and completes when all earlier ones are written and their callbacks have run.
@@ -265,7 +270,7 @@ impl Shared {
         // `ended`.
         fence(Ordering::SeqCst);
         if self.ended.load(Ordering::SeqCst) {
-            self.refuse_queued();
+            self.reject_queued();
         }
         Some(Ok(()))
     }
@@ -283,7 +288,7 @@ impl Shared {
         self.progress.notify_waiters();
     }
 
-    fn refuse_queued(&self) {
+    fn reject_queued(&self) {
         while let Some(write) = self.pop() {
             let error = self.failure.get().map_or(EngineError::Closed, EngineError::stopped);
             (write.done)(Err(error));
@@ -292,12 +297,12 @@ impl Shared {
 }
 
 /// Marks the writer as ended when both the worker and the callback task have exited.
-struct Ending {
+struct Lifecycle {
     shared: Arc<Shared>,
     on_fatal: Arc<dyn Fn(EngineError) + Send + Sync>,
 }
 
-impl Ending {
+impl Lifecycle {
     /// Stops all further writes and reports the failure. Call it before any callback sees the error.
     fn fail(&self, error: &EngineError) {
         self.shared.failure.get_or_init(|| error.clone());
@@ -305,30 +310,30 @@ impl Ending {
     }
 }
 
-impl Drop for Ending {
+impl Drop for Lifecycle {
     fn drop(&mut self) {
         let shared = &self.shared;
         shared.ended.store(true, Ordering::SeqCst);
         fence(Ordering::SeqCst);
-        shared.refuse_queued();
+        shared.reject_queued();
         shared.progress.notify_waiters();
     }
 }
 
 /// Held by the worker and by the callback task, and closes the writer when either exits: after a close, when its
 /// runtime is dropped, or when a callback panics.
-struct Half(Arc<Ending>);
+struct CloseGuard(Arc<Lifecycle>);
 
-impl Drop for Half {
+impl Drop for CloseGuard {
     fn drop(&mut self) {
         self.0.shared.begin_close();
     }
 }
 
 /// Fails the writer on a panic during a write or a callback, because the store's state is then unknown.
-struct AtWork<'e>(&'e Ending);
+struct PanicGuard<'e>(&'e Lifecycle);
 
-impl Drop for AtWork<'_> {
+impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.0.fail(&EngineError::Stopped { first: "the log writer panicked".to_owned() });
@@ -343,8 +348,8 @@ struct Batch {
 }
 
 impl Batch {
-    fn call_back(self, ending: &Ending) {
-        let _at_work = AtWork(ending);
+    fn run_callbacks(self, lifecycle: &Lifecycle) {
+        let _panic_guard = PanicGuard(lifecycle);
         let Self { outcome, callbacks } = self;
         callbacks.into_iter().for_each(|done| done(outcome.clone()));
     }
@@ -352,9 +357,9 @@ impl Batch {
 
 /// Runs the callbacks of each batch until the worker exits. `batches` is dropped before `guard`, so the worker cannot
 /// send another batch after it has seen the close.
-async fn call_back(half: Half, mut batches: mpsc::Receiver<Batch>) {
+async fn run_callbacks(guard: CloseGuard, mut batches: mpsc::Receiver<Batch>) {
     while let Some(batch) = batches.recv().await {
-        batch.call_back(&half.0);
+        batch.run_callbacks(&guard.0);
     }
 }
 
@@ -374,12 +379,12 @@ struct Worker {
     runtime: Arc<dyn Runtime>,
     metrics: LogWriterMetrics,
     done: mpsc::Sender<Batch>,
-    half: Half,
+    guard: CloseGuard,
 }
 
 impl Worker {
     async fn run(self) {
-        let shared = Arc::clone(&self.half.0.shared);
+        let shared = Arc::clone(&self.guard.0.shared);
         while shared.failure.get().is_none() {
             let closing = shared.closing.load(Ordering::SeqCst);
             if shared.queue.is_empty() {
@@ -395,17 +400,17 @@ impl Worker {
             }
             let Some(first) = shared.pop() else { continue };
             let batch = self.commit(first);
-            if let Err(unheard) = self.done.send(batch).await {
+            if let Err(unsent) = self.done.send(batch).await {
                 // The node's runtime is gone, or a callback has panicked.
-                return unheard.0.call_back(&self.half.0);
+                return unsent.0.run_callbacks(&self.guard.0);
             }
         }
     }
 
     /// Writes `first` and the appends queued after it as one batch, and syncs if any of them requested it.
     fn commit(&self, first: LogWrite) -> Batch {
-        let _at_work = AtWork(&self.half.0);
-        let shared = &self.half.0.shared;
+        let _panic_guard = PanicGuard(&self.guard.0);
+        let shared = &self.guard.0.shared;
         let others = shared.queue.len();
         self.metrics.queue_depth.set(others as i64 + 1);
         let LogWrite { mut batch, mut sync, done } = first;
@@ -434,7 +439,7 @@ impl Worker {
             }
             Err(error) => {
                 tracing::error!(%error, "cannot write the Raft log");
-                self.half.0.fail(error);
+                self.guard.0.fail(error);
             }
         }
         Batch { outcome, callbacks }
@@ -447,7 +452,7 @@ impl Worker {
             self.metrics.batches.inc();
         }
         if sync && !mutant!(AckBeforeFsync) {
-            let (start, syncs) = (self.runtime.now(), &self.half.0.shared.syncs);
+            let (start, syncs) = (self.runtime.now(), &self.guard.0.shared.syncs);
             syncs.begin(start);
             self.engine.sync()?;
             let now = self.runtime.now();

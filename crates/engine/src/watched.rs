@@ -16,20 +16,20 @@ use crate::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot};
 type Hook = Arc<dyn Fn(EngineError) + Send + Sync>;
 
 /// Shared by the engine and its snapshots and cursors.
-struct Alarm {
-    rung: AtomicBool,
+struct FailureReporter {
+    reported: AtomicBool,
     hook: Hook,
 }
 
-impl Alarm {
+impl FailureReporter {
     /// Returns `result` unchanged, and calls the hook if it is the store's first failure.
-    fn hear<T>(&self, result: Result<T, EngineError>) -> Result<T, EngineError> {
+    fn check<T>(&self, result: Result<T, EngineError>) -> Result<T, EngineError> {
         if let Err(
             error @ (EngineError::Corruption { .. }
             | EngineError::Io { .. }
             | EngineError::DiskFull { .. }),
         ) = &result
-            && !self.rung.swap(true, Ordering::AcqRel)
+            && !self.reported.swap(true, Ordering::AcqRel)
         {
             (self.hook)(error.clone());
         }
@@ -40,7 +40,7 @@ impl Alarm {
 /// Wraps an engine and reports its first I/O error, full disk or corruption. The caller still gets the error.
 pub struct Watched {
     engine: Arc<dyn Engine>,
-    alarm: Arc<Alarm>,
+    reporter: Arc<FailureReporter>,
 }
 
 impl Watched {
@@ -49,14 +49,14 @@ impl Watched {
         engine: Arc<dyn Engine>,
         on_failure: Arc<dyn Fn(EngineError) + Send + Sync>,
     ) -> Arc<Watched> {
-        let alarm = Alarm { rung: AtomicBool::new(false), hook: on_failure };
-        Arc::new(Watched { engine, alarm: Arc::new(alarm) })
+        let reporter = FailureReporter { reported: AtomicBool::new(false), hook: on_failure };
+        Arc::new(Watched { engine, reporter: Arc::new(reporter) })
     }
 }
 
 impl Engine for Watched {
     fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
-        self.alarm.hear(self.engine.write(batch))
+        self.reporter.check(self.engine.write(batch))
     }
 
     fn sync(&self) -> Result<(), EngineError> {
@@ -64,16 +64,16 @@ impl Engine for Watched {
         if mutant!(FailedSyncIgnored) {
             return Ok(());
         }
-        self.alarm.hear(synced)
+        self.reporter.check(synced)
     }
 
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.alarm.hear(hide_corruption(self.engine.get(cf, key)))
+        self.reporter.check(hide_corruption(self.engine.get(cf, key)))
     }
 
     fn snapshot(&self) -> Arc<dyn EngineSnapshot> {
         let snapshot = self.engine.snapshot();
-        Arc::new(WatchedSnapshot { snapshot, alarm: self.alarm.clone() })
+        Arc::new(WatchedSnapshot { snapshot, reporter: self.reporter.clone() })
     }
 
     fn approximate_size_bytes(&self, cf: Cf, range: &KeyRange) -> u64 {
@@ -89,7 +89,7 @@ impl Engine for Watched {
     }
 
     fn compact(&self, cf: Cf, range: &KeyRange) -> Result<(), EngineError> {
-        self.alarm.hear(self.engine.compact(cf, range))
+        self.reporter.check(self.engine.compact(cf, range))
     }
 
     fn take_deleted_spans(&self, cf: Cf) -> Vec<KeyRange> {
@@ -97,57 +97,60 @@ impl Engine for Watched {
     }
 
     fn is_worth_compacting(&self, cf: Cf, range: &KeyRange) -> Result<bool, EngineError> {
-        self.alarm.hear(self.engine.is_worth_compacting(cf, range))
+        self.reporter.check(self.engine.is_worth_compacting(cf, range))
     }
 
     fn flush(&self) -> Result<(), EngineError> {
-        self.alarm.hear(self.engine.flush())
+        self.reporter.check(self.engine.flush())
     }
 }
 
 struct WatchedSnapshot {
     snapshot: Arc<dyn EngineSnapshot>,
-    alarm: Arc<Alarm>,
+    reporter: Arc<FailureReporter>,
 }
 
 impl EngineSnapshot for WatchedSnapshot {
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.alarm.hear(hide_corruption(self.snapshot.get(cf, key)))
+        self.reporter.check(hide_corruption(self.snapshot.get(cf, key)))
     }
 
     fn cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
-        Box::new(WatchedCursor { cursor: self.snapshot.cursor(cf, range), alarm: &self.alarm })
+        Box::new(WatchedCursor {
+            cursor: self.snapshot.cursor(cf, range),
+            reporter: &self.reporter,
+        })
     }
 }
 
 struct WatchedCursor<'a> {
     cursor: Box<dyn Cursor + Send + 'a>,
-    alarm: &'a Alarm,
+    reporter: &'a FailureReporter,
 }
 
 impl Cursor for WatchedCursor<'_> {
     fn seek_to_first(&mut self) -> Result<bool, EngineError> {
-        self.alarm.hear(hide_corruption(self.cursor.seek_to_first()))
+        self.reporter.check(hide_corruption(self.cursor.seek_to_first()))
     }
 
     fn seek_to_last(&mut self) -> Result<bool, EngineError> {
-        self.alarm.hear(hide_corruption(self.cursor.seek_to_last()))
+        self.reporter.check(hide_corruption(self.cursor.seek_to_last()))
     }
 
     fn seek(&mut self, key: &[u8]) -> Result<bool, EngineError> {
-        self.alarm.hear(hide_corruption(self.cursor.seek(key)))
+        self.reporter.check(hide_corruption(self.cursor.seek(key)))
     }
 
     fn seek_for_prev(&mut self, key: &[u8]) -> Result<bool, EngineError> {
-        self.alarm.hear(hide_corruption(self.cursor.seek_for_prev(key)))
+        self.reporter.check(hide_corruption(self.cursor.seek_for_prev(key)))
     }
 
     fn next(&mut self) -> Result<bool, EngineError> {
-        self.alarm.hear(hide_corruption(self.cursor.next()))
+        self.reporter.check(hide_corruption(self.cursor.next()))
     }
 
     fn prev(&mut self) -> Result<bool, EngineError> {
-        self.alarm.hear(hide_corruption(self.cursor.prev()))
+        self.reporter.check(hide_corruption(self.cursor.prev()))
     }
 
     fn key(&self) -> &[u8] {

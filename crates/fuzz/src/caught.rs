@@ -30,7 +30,7 @@ fn watch_panics() {
     });
 }
 
-fn words(panic: &(dyn Any + Send)) -> String {
+fn message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message").to_owned()
 }
@@ -46,7 +46,7 @@ pub(crate) fn catch<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     match (WATCHED.take().flatten(), result) {
         (None, Ok(value)) => Ok(value),
         (Some(first), _) => Err(first),
-        (None, Err(panic)) => Err(words(&*panic)),
+        (None, Err(panic)) => Err(message(&*panic)),
     }
 }
 
@@ -55,11 +55,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_that_somebody_caught_is_told_all_the_same() {
+    fn a_caught_panic_is_still_reported() {
         assert_eq!(catch(|| 7), Ok(7));
-        assert!(catch(|| panic!("loud")).is_err_and(|words: String| words.contains("loud")));
+        assert!(catch(|| panic!("loud")).is_err_and(|message: String| message.contains("loud")));
         let quiet = catch(|| drop(panic::catch_unwind(|| panic!("quiet"))));
-        assert!(quiet.is_err_and(|words| words.contains("quiet")));
+        assert!(quiet.is_err_and(|message| message.contains("quiet")));
         assert_eq!(catch(|| 8), Ok(8), "the one before is forgotten");
     }
 }

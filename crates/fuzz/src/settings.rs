@@ -42,7 +42,7 @@ impl Settings {
     }
 
     /// Whether to continue after `tried` inputs and `elapsed` time.
-    pub(crate) fn goes_on(&self, tried: usize, elapsed: Duration) -> bool {
+    pub(crate) fn should_continue(&self, tried: usize, elapsed: Duration) -> bool {
         match self.duration {
             Some(duration) => elapsed < duration,
             None => tried < INPUTS,

@@ -15,7 +15,7 @@ const MEMORY_BASE: usize = 16 * 1024;
 /// Default memory that a check may use per input byte: enough for the decoded value twice and its encoding.
 const MEMORY_PER_BYTE: usize = 32;
 /// Maximum attempts to minimise an input.
-const SHORTENINGS: usize = 2_000;
+const MINIMISE_ATTEMPTS_MAX: usize = 2_000;
 
 /// Creates a target. Its test should have the same name, in a module named `fuzz`.
 pub fn target(name: &'static str) -> Target {
@@ -108,7 +108,7 @@ impl Target {
         }
         let (mut random, started) = (Random::new(settings.seed), Instant::now());
         let mut elapsed = Duration::ZERO;
-        while settings.goes_on(tried, elapsed) {
+        while settings.should_continue(tried, elapsed) {
             let mut input = mutate::input(&mut random, &self.corpus, &self.words, self.length_max);
             if let Some(repair) = self.repair.filter(|_| !random.once_in(4)) {
                 repair(&mut input);
@@ -120,7 +120,7 @@ impl Target {
                 }
                 Ok(_) => {}
                 Err(why) => {
-                    let (input, why) = self.shorten(input, why, &mut check);
+                    let (input, why) = self.minimise(input, why, &mut check);
                     self.report(&input, &why);
                 }
             }
@@ -148,16 +148,16 @@ impl Target {
     }
 
     /// Minimises an input by removing chunks while the check still fails.
-    fn shorten(
+    fn minimise(
         &self,
         mut input: Vec<u8>,
         mut why: String,
         check: &mut impl FnMut(&[u8]) -> Shape,
     ) -> (Vec<u8>, String) {
         let (mut piece, mut attempts) = (input.len() / 2, 0);
-        while piece > 0 && attempts < SHORTENINGS {
+        while piece > 0 && attempts < MINIMISE_ATTEMPTS_MAX {
             let mut at = 0;
-            while at < input.len() && attempts < SHORTENINGS {
+            while at < input.len() && attempts < MINIMISE_ATTEMPTS_MAX {
                 let mut shorter = input.clone();
                 shorter.drain(at..(at + piece).min(input.len()));
                 if let Some(repair) = self.repair {
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rare_panic_is_found_by_way_of_new_shapes_and_made_short() {
+    fn a_rare_panic_is_found_through_new_shapes_and_minimised() {
         let ladder = target("ladder").seed(b"word").words(["f", "u", "z"]);
         let finding = found(ladder, |input| {
             let prefix = b"fuzz".iter().zip(input).take_while(|(want, has)| want == has).count();

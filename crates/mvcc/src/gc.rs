@@ -25,7 +25,7 @@ pub struct CollectParams<'a> {
     /// The GC safe point. No read is below it, and no transaction that started at or below it can still write.
     pub safe_point: Timestamp,
     /// Where the last call stopped.
-    pub resume: Option<CollectPlace>,
+    pub resume: Option<CollectPosition>,
     /// Maximum records to examine; at least one.
     pub records_max: usize,
     /// The call stops when the batch reaches this size, in bytes.
@@ -34,7 +34,7 @@ pub struct CollectParams<'a> {
 
 /// The position at which garbage collection of a span resumes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CollectPlace {
+pub struct CollectPosition {
     /// The next record, as stored.
     record: Bytes,
     /// A newer version of the same key hides it from all reads.
@@ -51,7 +51,7 @@ pub struct CollectOutcome {
     /// Records that it deletes.
     pub records: usize,
     /// Pass as [`CollectParams::resume`] once the batch is applied; `None` when done.
-    pub resume: Option<CollectPlace>,
+    pub resume: Option<CollectPosition>,
     /// Some of the kept records will be garbage at a later safe point, even without further writes.
     pub more_later: bool,
 }
@@ -64,46 +64,46 @@ pub fn collect(
     view: &dyn ReadView,
     params: &CollectParams<'_>,
 ) -> Result<CollectOutcome, MvccError> {
-    let mut walk = Walk { safe_point: params.safe_point, ..Walk::default() };
+    let mut scan = GcScan { safe_point: params.safe_point, ..GcScan::default() };
     if params.span.is_empty() {
-        return Ok(walk.outcome);
+        return Ok(scan.outcome);
     }
     let mut cursor = view.cursor(Cf::Write, params.span.encoded());
     let mut more = match &params.resume {
-        Some(place) => {
-            walk.begin(key::split_versioned(&place.record)?.0);
-            walk.hidden = place.hidden;
-            cursor.seek(&place.record)?
+        Some(position) => {
+            scan.begin(key::split_versioned(&position.record)?.0);
+            scan.hidden = position.hidden;
+            cursor.seek(&position.record)?
         }
         None => cursor.seek_to_first()?,
     };
-    let mut looked_at = 0;
+    let mut examined = 0;
     while more {
         let (encoded, commit_ts) = key::split_versioned(cursor.key())?;
-        if !is_version_of(cursor.key(), &walk.key) {
-            walk.end_of_key()?;
-            walk.begin(encoded);
+        if !is_version_of(cursor.key(), &scan.key) {
+            scan.end_of_key()?;
+            scan.begin(encoded);
         }
-        if looked_at >= params.records_max.max(1)
-            || walk.outcome.batch.size_bytes() >= params.batch_bytes
+        if examined >= params.records_max.max(1)
+            || scan.outcome.batch.size_bytes() >= params.batch_bytes
         {
             let record = Bytes::copy_from_slice(cursor.key());
             // The key is unfinished, so its delete record is left for a later pass.
-            walk.outcome.more_later |= walk.deletion.is_some();
-            walk.outcome.resume = Some(CollectPlace { record, hidden: walk.hidden });
-            return Ok(walk.outcome);
+            scan.outcome.more_later |= scan.deletion.is_some();
+            scan.outcome.resume = Some(CollectPosition { record, hidden: scan.hidden });
+            return Ok(scan.outcome);
         }
-        looked_at += 1;
-        walk.record(cursor.key(), commit_ts, &WriteRef::decode(cursor.value())?)?;
+        examined += 1;
+        scan.record(cursor.key(), commit_ts, &WriteRef::decode(cursor.value())?)?;
         more = cursor.next()?;
     }
-    walk.end_of_key()?;
-    Ok(walk.outcome)
+    scan.end_of_key()?;
+    Ok(scan.outcome)
 }
 
 /// State of the scan over one key's versions, newest first.
 #[derive(Default)]
-struct Walk {
+struct GcScan {
     safe_point: Timestamp,
     /// The encoded key; empty before the first one.
     key: Vec<u8>,
@@ -116,7 +116,7 @@ struct Walk {
     outcome: CollectOutcome,
 }
 
-impl Walk {
+impl GcScan {
     fn begin(&mut self, encoded: &[u8]) {
         self.key.clear();
         self.key.extend_from_slice(encoded);

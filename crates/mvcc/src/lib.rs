@@ -30,6 +30,7 @@
 #![forbid(unsafe_code)]
 
 mod assertion;
+mod compat;
 mod error;
 #[cfg(test)]
 mod fuzz;
@@ -43,8 +44,9 @@ mod txn;
 mod view;
 
 pub use assertion::{Assertion, AssertionLevel};
+pub use compat::*;
 pub use error::{Conflict, ConflictReason, KeyError, MvccError};
-pub use gc::{CollectOutcome, CollectParams, CollectPlace, collect};
+pub use gc::{CollectOutcome, CollectParams, CollectPosition, collect};
 pub use key_span::{KeySpan, destroy_range};
 pub use reader::get::{ReadItem, Reader};
 pub use reader::scan::ScanOptions;
@@ -63,8 +65,8 @@ pub use txn::prewrite::{
     CommitMode, KeyCheck, PrewriteMutation, PrewriteOp, PrewriteOutcome, PrewriteParams, prewrite,
     prewrite_bounded,
 };
-pub use txn::records::{Trace, TracesOutcome, TracesParams, traces};
-pub use txn::refresh::{ReadSpan, RefreshOutcome, RefreshParams, RefreshPlace, refresh};
+pub use txn::records::{TxnRecordsOutcome, TxnRecordsParams, TxnWrite, txn_records};
+pub use txn::refresh::{ReadSpan, RefreshOutcome, RefreshParams, RefreshPosition, refresh};
 pub use txn::resolve::{ResolveOutcome, ResolveParams, resolve_locks, scan_locks};
 pub use txn::rollback::{CleanupOutcome, cleanup, rollback};
 pub use txn::secondaries::{SecondariesOutcome, SecondariesStatus, check_secondary_locks};

@@ -213,7 +213,7 @@ fn ranges_round_trip() {
 }
 
 #[test]
-fn ranges_that_nobody_may_send_are_refused() {
+fn invalid_ranges_are_rejected() {
     let good = metapb::Region::from(&sample());
     let fails = |change: &dyn Fn(&mut metapb::Region)| {
         let mut region = good.clone();

@@ -261,12 +261,12 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_has_no_room_for_errors_that_it_does_not_have() {
+    fn error_fields_of_responses_are_boxed() {
         assert!(size_of::<crate::tikvpb::batch_commands_response::Response>() <= 256);
     }
 
     #[test]
-    fn what_limits_allow_is_light_enough() {
+    fn requests_within_the_limits_are_accepted() {
         let names = ["kvrpcpb.KvPair", "kvrpcpb.Mutation", "kvrpcpb.KeyRange"];
         let sizes = names.map(|name| SCHEMA.kinds[SCHEMA.names[name]].bytes);
         assert!(sizes.iter().all(|size| *size <= 128), "{sizes:?}");
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_elements_without_end_are_refused() {
+    fn a_flood_of_empty_elements_is_rejected() {
         // The repeated field's tag and a zero length, repeated many times.
         let flood = |tag: u8| [tag, 0].repeat(MESSAGE_BYTES_MAX / 2);
         assert!(check::<BatchCommandsRequest>(&flood(0x0A)).is_err());

@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_is_behind_does_not_set_us_back() {
+    fn descriptors_from_a_lagging_replica_are_ignored() {
         let mut cache = cache();
         cache.insert(range(1, "", "f", 2), None);
         cache.on_epoch_changed(RangeId(1), vec![(*range(1, "", "m", 1)).clone()]);

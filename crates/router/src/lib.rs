@@ -15,6 +15,7 @@
 
 mod bounds;
 mod client_cache;
+mod compat;
 mod epoch;
 mod error;
 mod load_key;
@@ -28,9 +29,10 @@ mod tiling;
 
 pub use bounds::{BoundsError, RANGES_MAX, evenly_split_bounds, tagged_bounds};
 pub use client_cache::{ClientCache, ROUTES_MAX, Route};
+pub use compat::*;
 pub use epoch::{EpochNeed, Stale, check_epoch};
 pub use error::RouterError;
-pub use load_key::{LOAD_SAMPLES_MIN, LoadKeptWhole, LoadSample, load_bounds};
+pub use load_key::{LOAD_SAMPLES_MIN, LoadSample, LoadUnsplittable, load_bounds};
 pub use merge::{MergeError, merge};
 pub use range_map::{Inserted, LeaderUpdate, RangeEntry, RangeMap};
 pub use split::{SplitError, split};

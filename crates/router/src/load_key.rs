@@ -55,21 +55,21 @@ impl LoadSample {
 
 /// Why no split key divides a range's load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LoadKeptWhole {
+pub enum LoadUnsplittable {
     /// Most requests go to one key, go to keys that no bound can separate, or span many keys.
     OnePlace,
     /// The load moves through the key space, as with sequential writes.
     Moves,
 }
 
-impl LoadKeptWhole {
+impl LoadUnsplittable {
     /// The reason, for users.
     pub const fn why(self) -> &'static str {
         match self {
-            LoadKeptWhole::OnePlace => {
+            LoadUnsplittable::OnePlace => {
                 "most requests are for one key, for keys that no split can separate, or for many keys at once"
             }
-            LoadKeptWhole::Moves => {
+            LoadUnsplittable::Moves => {
                 "requests move through the keys, so one side of a split would soon be idle"
             }
         }
@@ -113,8 +113,11 @@ impl<'s> Edges<'s> {
 /// that there is data on both sides.
 ///
 /// # Errors
-/// [`LoadKeptWhole`] if there is none.
-pub fn load_bounds(samples: &[LoadSample], span: &KeyRange) -> Result<Vec<Bytes>, LoadKeptWhole> {
+/// [`LoadUnsplittable`] if there is none.
+pub fn load_bounds(
+    samples: &[LoadSample],
+    span: &KeyRange,
+) -> Result<Vec<Bytes>, LoadUnsplittable> {
     let all = Edges::of(samples);
     let (earlier, later) = samples.split_at(samples.len() / 2);
     let halves = [Edges::of(earlier), Edges::of(later)];
@@ -128,13 +131,13 @@ pub fn load_bounds(samples: &[LoadSample], span: &KeyRange) -> Result<Vec<Bytes>
         span.contains(bound) && *bound != span.start && all.are_divided(bound, SHARE_ONE_IN)
     });
     if bounds.is_empty() {
-        return Err(LoadKeptWhole::OnePlace);
+        return Err(LoadUnsplittable::OnePlace);
     }
     bounds.retain(|bound| halves.iter().all(|half| half.are_divided(bound, SHARE_OF_HALF_ONE_IN)));
     bounds.sort_by_cached_key(|bound| (all.off_balance(bound), bound.clone()));
     bounds.dedup();
     bounds.truncate(PROPOSED_MAX);
-    if bounds.is_empty() { Err(LoadKeptWhole::Moves) } else { Ok(bounds) }
+    if bounds.is_empty() { Err(LoadUnsplittable::Moves) } else { Ok(bounds) }
 }
 
 #[cfg(test)]
@@ -174,9 +177,9 @@ mod tests {
     #[test]
     fn one_hot_key_is_not_divided_but_cut_off() {
         let mut samples = vec![plain(b"hot"); 100];
-        assert_eq!(load_bounds(&samples, &KeyRange::all()), Err(LoadKeptWhole::OnePlace));
+        assert_eq!(load_bounds(&samples, &KeyRange::all()), Err(LoadUnsplittable::OnePlace));
         samples.extend((0..20).map(|n| plain(format!("warm{n}").as_bytes())));
-        assert_eq!(load_bounds(&samples, &KeyRange::all()), Err(LoadKeptWhole::OnePlace));
+        assert_eq!(load_bounds(&samples, &KeyRange::all()), Err(LoadUnsplittable::OnePlace));
         // Two hot keys can be separated.
         let two: Vec<_> = (0..100).map(|n| plain([&b"hot"[..], b"warm"][n % 2])).collect();
         assert_eq!(sides(&two, &load_bounds(&two, &KeyRange::all()).unwrap()[0]), (50, 50));
@@ -185,7 +188,7 @@ mod tests {
     #[test]
     fn keys_in_order_are_not_divided() {
         let samples: Vec<_> = (0..300).map(|n| txn(format!("{n:03}").as_bytes())).collect();
-        assert_eq!(load_bounds(&samples, &KeyRange::all()), Err(LoadKeptWhole::Moves));
+        assert_eq!(load_bounds(&samples, &KeyRange::all()), Err(LoadUnsplittable::Moves));
         // With as many requests spread over other keys, a split is worthwhile.
         let both = samples
             .into_iter()
@@ -199,7 +202,7 @@ mod tests {
         let all = [(&b"000"[..], KeyForm::Plain), (&b"999"[..], KeyForm::Plain)];
         let mut samples = vec![LoadSample::new(all).unwrap(); 200];
         samples.extend(anywhere(100).map(|key| plain(key.as_bytes())));
-        assert_eq!(load_bounds(&samples, &KeyRange::all()), Err(LoadKeptWhole::OnePlace));
+        assert_eq!(load_bounds(&samples, &KeyRange::all()), Err(LoadUnsplittable::OnePlace));
     }
 
     #[test]
@@ -217,7 +220,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_proposed_divides(
+        fn proposed_keys_divide_the_load(
             keys in prop::collection::vec((prop::collection::vec(0u8..5, 1..11), any::<bool>()), 0..200),
             from in 0u8..3,
         ) {

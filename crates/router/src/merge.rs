@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_map_forgets_what_was_absorbed() {
+    fn a_map_drops_the_merged_source() {
         let mut map = RangeMap::new();
         for range in [left(), right()] {
             map.insert(range.into());

@@ -129,9 +129,9 @@ impl SplitSampler {
 /// Candidate split keys near a row.
 pub(crate) fn bounds_near(stored: &[u8], form: KeyForm) -> Vec<Bytes> {
     match form {
-        KeyForm::Encoded => before_and_behind(stored),
+        KeyForm::Encoded => before_and_after(stored),
         KeyForm::Versioned => key::split_versioned(stored)
-            .map(|(encoded, _)| before_and_behind(encoded))
+            .map(|(encoded, _)| before_and_after(encoded))
             .unwrap_or_default(),
         KeyForm::Plain => (1..=stored.len().min(PLAIN_PREFIXES_MAX))
             .map(|length| Bytes::from(key::encode(&stored[..length])))
@@ -140,7 +140,7 @@ pub(crate) fn bounds_near(stored: &[u8], form: KeyForm) -> Vec<Bytes> {
 }
 
 /// The split keys at an encoded user key and just after it. Both keep all versions of the key together.
-fn before_and_behind(encoded: &[u8]) -> Vec<Bytes> {
+fn before_and_after(encoded: &[u8]) -> Vec<Bytes> {
     let mut bounds = vec![Bytes::copy_from_slice(encoded)];
     if let Ok(mut user) = key::decode(encoded) {
         user.push(0);
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_cut_where_nothing_is() {
+    fn empty_spans_are_not_split() {
         assert_eq!(choose(&[], &KeyRange::all()), None);
         assert_eq!(choose(&plain(["one"]), &KeyRange::all()), None);
     }

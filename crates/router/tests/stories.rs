@@ -41,20 +41,20 @@ fn stories() {
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         let text = std::fs::read_to_string(&path).unwrap();
-        let told = tell(&text);
+        let actual = run_file(&text);
         if rewrite {
-            std::fs::write(&path, &told).unwrap();
+            std::fs::write(&path, &actual).unwrap();
         } else {
-            assert_eq!(text, told, "{} (CRIBWORK_REWRITE=1 rewrites it)", path.display());
+            assert_eq!(text, actual, "{} (CRIBWORK_REWRITE=1 rewrites it)", path.display());
         }
         count += 1;
     }
     assert!(count >= 4, "{count} stories found");
 }
 
-fn tell(text: &str) -> String {
+fn run_file(text: &str) -> String {
     let mut world = World::default();
-    let mut told = Vec::new();
+    let mut actual = Vec::new();
     for block in text.trim_end().split("\n\n") {
         let commands = block.split_once("----").map_or(block, |(commands, _)| commands).trim_end();
         let mut out = String::new();
@@ -62,11 +62,11 @@ fn tell(text: &str) -> String {
             world.run(line, &mut out);
         }
         match out.is_empty() {
-            true => told.push(commands.to_owned()),
-            false => told.push(format!("{commands}\n----\n{}", out.trim_end())),
+            true => actual.push(commands.to_owned()),
+            false => actual.push(format!("{commands}\n----\n{}", out.trim_end())),
         }
     }
-    told.join("\n\n") + "\n"
+    actual.join("\n\n") + "\n"
 }
 
 fn number(word: &str) -> u64 {
@@ -208,8 +208,8 @@ impl World {
 
     fn hear(&mut self, range: RangeId, version: u64, out: &mut String) {
         let was = |it: &&Arc<RangeDescriptor>| it.id == range && it.epoch.version == version;
-        let told = self.history.iter().find(was).expect("a version that there was").clone();
-        let outcome = match self.client.insert(told, None) {
+        let actual = self.history.iter().find(was).expect("a version that there was").clone();
+        let outcome = match self.client.insert(actual, None) {
             Inserted::Applied { replaced } if replaced.is_empty() => "learnt".to_owned(),
             Inserted::Applied { replaced } => {
                 let ids = replaced.iter().map(|entry| entry.descriptor.id.to_string());

@@ -69,6 +69,11 @@ impl TestRuntime {
         self.stopped.send_replace(true);
     }
 
+    /// True after [`Self::stop`].
+    pub fn is_stopped(&self) -> bool {
+        *self.stopped.borrow()
+    }
+
     /// Number of tasks and workers that have not ended.
     pub fn running_tasks(&self) -> usize {
         self.stopped.receiver_count()
@@ -141,7 +146,9 @@ mod tests {
         runtime.spawn_worker("worker", Box::pin(std::future::pending()));
         tokio::task::yield_now().await;
         assert_eq!(runtime.running_tasks(), 2);
+        assert!(!runtime.is_stopped());
         runtime.stop();
+        assert!(runtime.is_stopped());
         let (ran, has_run) = oneshot::channel();
         runtime.spawn(Box::pin(async { ran.send(()).unwrap() }));
         assert!(has_run.await.is_err());

@@ -160,7 +160,7 @@ impl Dialer {
         tokio::select! {
             biased;
             () = pause => {}
-            () = self.link.hurried() => {
+            () = self.link.retry_requested() => {
                 let since = runtime.now().saturating_sub(started);
                 runtime.sleep(options.hurried_interval_min.saturating_sub(since)).await;
             }

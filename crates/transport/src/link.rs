@@ -46,7 +46,7 @@ pub(crate) struct Link {
     pub(crate) peer: StoreId,
     state: Mutex<State>,
     /// Cuts the dialer's backoff short.
-    hurry: Notify,
+    retry: Notify,
 }
 
 enum Readiness {
@@ -57,7 +57,7 @@ enum Readiness {
 
 impl Link {
     pub(crate) fn new(peer: StoreId) -> Arc<Self> {
-        Arc::new(Self { peer, state: Mutex::default(), hurry: Notify::new() })
+        Arc::new(Self { peer, state: Mutex::default(), retry: Notify::new() })
     }
 
     /// Queues a message.
@@ -83,20 +83,20 @@ impl Link {
             // If the lane was not empty, the source is already awake or is waiting for an ack.
             Some(session) if session.open && was_empty => session.work.notify_one(),
             Some(session) if session.open => {}
-            _ if class == Class::Control => self.hurry.notify_one(),
+            _ if class == Class::Control => self.retry.notify_one(),
             _ => {}
         }
         Ok(())
     }
 
     /// Asks a dialer that is backing off to retry soon.
-    pub(crate) fn hurry(&self) {
-        self.hurry.notify_one();
+    pub(crate) fn retry_now(&self) {
+        self.retry.notify_one();
     }
 
     /// Completes when an early retry is requested; at once if one was requested since the last call.
-    pub(crate) async fn hurried(&self) {
-        self.hurry.notified().await;
+    pub(crate) async fn retry_requested(&self) {
+        self.retry.notified().await;
     }
 
     /// Starts a session; its frames flow once it is [`Self::open`]ed.
@@ -200,9 +200,9 @@ impl Links {
     }
 
     /// Cuts short the backoff of the link to `peer`, which is known to be up.
-    pub(crate) fn hurry(&self, peer: StoreId) {
+    pub(crate) fn retry_now(&self, peer: StoreId) {
         if let Some(link) = self.by_store.read().get(&peer) {
-            link.hurry();
+            link.retry_now();
         }
     }
 }

@@ -43,7 +43,7 @@ impl PeerService {
         address: Option<SocketAddr>,
     ) -> Result<Arc<Slot>, Status> {
         let refuse = |refusal: Refusal| {
-            self.shared.note_refusal(refusal, address);
+            self.shared.record_refusal(refusal, address);
             refusal.status()
         };
         let hello = Hello::read(metadata).map_err(refuse)?;
@@ -73,14 +73,14 @@ impl Peer for PeerService {
         let (metadata, _, frames) = request.into_parts();
         let slot = self.admit(&metadata, address).await?;
         self.shared.handler.on_accepted(slot.from);
-        self.links.hurry(slot.from);
+        self.links.retry_now(slot.from);
         let receiver = Receiver {
             shared: Arc::clone(&self.shared),
             slot,
             frames,
             received: 0,
-            owed_frames: 0,
-            owed_bytes: 0,
+            unacked_frames: 0,
+            unacked_bytes: 0,
             ack_due: None,
         };
         Ok(Response::new(Box::pin(futures::stream::unfold(Some(receiver), |receiver| async {
@@ -100,8 +100,8 @@ struct Receiver {
     frames: Streaming<Frame>,
     /// Sequence number of the last delivered frame.
     received: u64,
-    owed_frames: usize,
-    owed_bytes: usize,
+    unacked_frames: usize,
+    unacked_bytes: usize,
     /// The delayed-ack timer, set while a frame is unacknowledged.
     ack_due: Option<BoxFuture<()>>,
 }
@@ -124,7 +124,8 @@ impl Receiver {
             self.take(frame)?;
             let options = &self.shared.options;
             let bytes_max = options.window_bytes_max.min(options.window_bulk_bytes_max);
-            if self.owed_frames * 2 >= options.window_frames_max || self.owed_bytes * 2 >= bytes_max
+            if self.unacked_frames * 2 >= options.window_frames_max
+                || self.unacked_bytes * 2 >= bytes_max
             {
                 return Ok(Some(self.ack()));
             }
@@ -135,8 +136,8 @@ impl Receiver {
     }
 
     fn ack(&mut self) -> Ack {
-        self.owed_frames = 0;
-        self.owed_bytes = 0;
+        self.unacked_frames = 0;
+        self.unacked_bytes = 0;
         self.ack_due = None;
         Ack { sequence: self.received }
     }
@@ -160,8 +161,8 @@ impl Receiver {
         let deliver = || messages.into_iter().for_each(|message| handler.on_message(from, message));
         self.slot.if_live(deliver).ok_or_else(superseded)?;
         self.received += 1;
-        self.owed_frames += 1;
-        self.owed_bytes += bytes;
+        self.unacked_frames += 1;
+        self.unacked_bytes += bytes;
         Ok(())
     }
 }

@@ -40,7 +40,7 @@ impl Shared {
         self.attempts.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub(crate) fn note_refusal(&self, refusal: Refusal, address: Option<SocketAddr>) {
+    pub(crate) fn record_refusal(&self, refusal: Refusal, address: Option<SocketAddr>) {
         self.metrics.handshake_refused(refusal.reason());
         if self.refusal_logged.lock().replace(refusal) != Some(refusal) {
             tracing::warn!(?address, %refusal, "refused a peer's stream");

@@ -20,7 +20,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use self::support::{Book, CLUSTER, Gate, Node, message};
+use self::support::{AddressBook, CLUSTER, Gate, Node, message};
 use crate::handshake::Hello;
 use crate::{
     BULK_BYTES_MAX, Class, Connector, LaneLimit, SendError, TcpConnector, TransportError,
@@ -35,7 +35,7 @@ fn patient() -> TransportOptions {
     TransportOptions { connect_timeout: Duration::from_secs(60), ..TransportOptions::default() }
 }
 
-fn gated(book: &Arc<Book>, options: TransportOptions) -> (Node, Arc<Semaphore>) {
+fn gated(book: &Arc<AddressBook>, options: TransportOptions) -> (Node, Arc<Semaphore>) {
     let gate = Arc::new(Semaphore::new(0));
     let connector = Arc::new(Gate(Arc::clone(&gate)));
     (Node::with(1, CLUSTER, book, connector, options), gate)
@@ -49,7 +49,7 @@ fn calls(log: &support::Log) -> Vec<u64> {
 async fn keeps_order_per_range_and_class_under_load() {
     const RANGES: u64 = 8;
     const EACH: u64 = 2000;
-    let book = Arc::new(Book::default());
+    let book = Arc::new(AddressBook::default());
     let (a, b) = (Node::new(1, &book), Node::listening(2, &book).await);
     for call in 0..EACH {
         for range in 0..RANGES {
@@ -75,7 +75,7 @@ async fn keeps_order_per_range_and_class_under_load() {
 
 #[tokio::test]
 async fn a_burst_shares_frames() {
-    let book = Arc::new(Book::default());
+    let book = Arc::new(AddressBook::default());
     let (a, b) = (Node::new(1, &book), Node::listening(2, &book).await);
     a.transport.connect(TWO).unwrap();
     a.until("connected", |log| log.connects == 1).await;
@@ -94,7 +94,7 @@ async fn a_burst_shares_frames() {
 
 #[tokio::test]
 async fn control_overtakes_data_and_bulk_that_wait() {
-    let book = Arc::new(Book::default());
+    let book = Arc::new(AddressBook::default());
     let ((a, gate), b) = (gated(&book, patient()), Node::listening(2, &book).await);
     for call in 100..108 {
         a.transport.send(TWO, Class::Bulk, message(1, call, BULK_BYTES_MAX)).unwrap();
@@ -108,7 +108,7 @@ async fn control_overtakes_data_and_bulk_that_wait() {
 
 #[tokio::test]
 async fn a_full_lane_is_a_typed_error_and_other_lanes_stay_open() {
-    let book = Arc::new(Book::default());
+    let book = Arc::new(AddressBook::default());
     let mut options = patient();
     options.lanes[Class::Data as usize] = LaneLimit { messages_max: 2, bytes_max: 1000 };
     let ((a, gate), b) = (gated(&book, options), Node::listening(2, &book).await);
@@ -125,7 +125,7 @@ async fn a_full_lane_is_a_typed_error_and_other_lanes_stay_open() {
 
 #[tokio::test]
 async fn refuses_what_it_cannot_send() {
-    let book = Arc::new(Book::default());
+    let book = Arc::new(AddressBook::default());
     let (a, b) = (Node::listening(1, &book).await, Node::listening(2, &book).await);
     let send = |to, class, bytes| a.transport.send(StoreId(to), class, message(1, 1, bytes));
     let too_large =
@@ -149,7 +149,7 @@ async fn refuses_what_it_cannot_send() {
 
 #[tokio::test]
 async fn another_cluster_is_refused() {
-    let book = Arc::new(Book::default());
+    let book = Arc::new(AddressBook::default());
     let b = Node::listening(2, &book).await;
     let foreign =
         Node::with(1, ClusterId(1), &book, Arc::new(TcpConnector), TransportOptions::default());
@@ -162,7 +162,7 @@ async fn another_cluster_is_refused() {
 
 #[tokio::test]
 async fn a_stream_meant_for_another_store_is_refused_until_the_address_is_right() {
-    let book = Arc::new(Book::default());
+    let book = Arc::new(AddressBook::default());
     let (wrong, right) = (Node::new(3, &book), Node::new(2, &book));
     let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
     book.set(2, wrong.listen(any).await);
@@ -186,10 +186,10 @@ fn process() -> tokio::runtime::Runtime {
 
 #[tokio::test]
 async fn reconnects_to_a_peer_that_restarts() {
-    let book = Arc::new(Book::default());
+    let book = Arc::new(AddressBook::default());
     let a = Node::new(1, &book);
     let mut address: SocketAddr = "127.0.0.1:0".parse().unwrap();
-    for life in 1..=3 {
+    for incarnation in 1..=3 {
         let (process, inner) = (process(), Arc::clone(&book));
         let start = async move {
             let node = Node::new(2, &inner);
@@ -199,8 +199,8 @@ async fn reconnects_to_a_peer_that_restarts() {
         address = bound;
         book.set(2, address);
         a.transport.connect(TWO).unwrap();
-        a.until("connected", |log| log.connects == life).await;
-        let call = life as u64;
+        a.until("connected", |log| log.connects == incarnation).await;
+        let call = incarnation as u64;
         a.transport.send(TWO, Class::Data, message(1, call, 10)).unwrap();
         let log = b.until("arrived", |log| !log.messages.is_empty()).await;
         assert_eq!(calls(&log), [call]);
@@ -215,8 +215,8 @@ async fn reconnects_to_a_peer_that_restarts() {
 
 /// Like SIGSTOP and SIGCONT: the kernel accepts connections, but the process does not respond.
 #[tokio::test]
-async fn a_peer_that_hangs_is_left_and_found_again_when_it_returns() {
-    let book = Arc::new(Book::default());
+async fn reconnects_to_a_peer_that_hangs_and_resumes() {
+    let book = Arc::new(AddressBook::default());
     let (process, inner) = (process(), Arc::clone(&book));
     let b = process.spawn(async move { Node::listening(2, &inner).await }).await.unwrap();
     let limit = Duration::from_millis(100);
@@ -251,8 +251,8 @@ async fn a_peer_that_hangs_is_left_and_found_again_when_it_returns() {
 }
 
 #[tokio::test]
-async fn a_stream_from_the_peer_ends_the_pause() {
-    let book = Arc::new(Book::default());
+async fn a_stream_from_the_peer_ends_the_backoff() {
+    let book = Arc::new(AddressBook::default());
     let unused = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     book.set(2, unused);
     let pause = Duration::from_secs(3600);
@@ -269,8 +269,8 @@ async fn a_stream_from_the_peer_ends_the_pause() {
 }
 
 #[tokio::test]
-async fn a_peer_that_accepts_and_says_nothing_is_left_for_one_that_answers() {
-    let book = Arc::new(Book::default());
+async fn a_silent_handshake_times_out_and_is_retried() {
+    let book = Arc::new(AddressBook::default());
     let mute = TcpListener::bind("127.0.0.1:0").await.unwrap();
     book.set(2, mute.local_addr().unwrap());
     let options = TransportOptions {
@@ -304,7 +304,7 @@ impl Peer for Scripted {
     }
 }
 
-async fn scripted(book: &Book, acks: Vec<u64>) {
+async fn scripted(book: &AddressBook, acks: Vec<u64>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     book.set(2, listener.local_addr().unwrap());
     let router = Server::builder().add_service(PeerServer::new(Scripted(acks)));
@@ -313,7 +313,7 @@ async fn scripted(book: &Book, acks: Vec<u64>) {
 
 #[tokio::test]
 async fn a_peer_that_stops_acknowledging_is_given_up() {
-    let book = Arc::new(Book::default());
+    let book = Arc::new(AddressBook::default());
     scripted(&book, vec![]).await;
     let options =
         TransportOptions { stall_limit: Duration::from_millis(60), ..TransportOptions::default() };
@@ -326,7 +326,7 @@ async fn a_peer_that_stops_acknowledging_is_given_up() {
 
 #[tokio::test]
 async fn an_ack_for_a_frame_never_sent_ends_the_stream() {
-    let book = Arc::new(Book::default());
+    let book = Arc::new(AddressBook::default());
     scripted(&book, vec![1]).await;
     let a = Node::new(1, &book);
     a.transport.connect(TWO).unwrap();
@@ -336,7 +336,7 @@ async fn an_ack_for_a_frame_never_sent_ends_the_stream() {
 
 #[tokio::test]
 async fn a_silent_peer_fills_the_window_and_control_passes_it() {
-    let book = Arc::new(Book::default());
+    let book = Arc::new(AddressBook::default());
     scripted(&book, vec![]).await;
     let options = TransportOptions { window_frames_max: 2, ..TransportOptions::default() };
     let a = Node::with(1, CLUSTER, &book, Arc::new(TcpConnector), options);
@@ -368,8 +368,8 @@ async fn send_by_hand(address: &str, attempt: u64, frames: Vec<Frame>) -> Result
 }
 
 #[tokio::test]
-async fn garbage_closes_its_own_stream_and_hurts_nobody() {
-    let book = Arc::new(Book::default());
+async fn garbage_closes_only_its_own_stream() {
+    let book = Arc::new(AddressBook::default());
     let (a, b) = (Node::new(1, &book), Node::listening(2, &book).await);
     let address = crate::AddressResolver::address(&*book, TWO).unwrap();
     for noise in
@@ -402,8 +402,8 @@ async fn garbage_closes_its_own_stream_and_hurts_nobody() {
 }
 
 #[tokio::test]
-async fn acknowledges_what_it_handed_over_and_refuses_older_streams() {
-    let book = Arc::new(Book::default());
+async fn acknowledges_delivered_frames_and_rejects_older_streams() {
+    let book = Arc::new(AddressBook::default());
     let b = Node::listening(2, &book).await;
     let address = crate::AddressResolver::address(&*book, TWO).unwrap();
     let mut client = PeerClient::new(TcpConnector.connect(&address).await.unwrap());
@@ -436,7 +436,7 @@ async fn acknowledges_what_it_handed_over_and_refuses_older_streams() {
 
 #[tokio::test]
 async fn shutdown_ends_every_task_and_stream() {
-    let book = Arc::new(Book::default());
+    let book = Arc::new(AddressBook::default());
     let (a, b) = (Node::listening(1, &book).await, Node::listening(2, &book).await);
     a.transport.send(TWO, Class::Data, message(1, 1, 1)).unwrap();
     b.transport.send(ONE, Class::Data, message(1, 1, 1)).unwrap();
@@ -444,7 +444,7 @@ async fn shutdown_ends_every_task_and_stream() {
     b.until("both ways", |log| log.connects == 1 && log.messages.len() == 1).await;
 
     a.transport.shutdown();
-    a.until("told", |log| log.disconnects == 1).await;
+    a.until("disconnected", |log| log.disconnects == 1).await;
     a.poll_until("no task is left", || a.runtime.running_tasks() == 0).await;
     let send = a.transport.send(TWO, Class::Data, message(1, 2, 1));
     assert_eq!(send, Err(SendError::Shutdown));
@@ -454,7 +454,7 @@ async fn shutdown_ends_every_task_and_stream() {
 
 #[tokio::test]
 async fn the_link_to_a_store_that_is_no_longer_known_ends() {
-    let book = Arc::new(Book::default());
+    let book = Arc::new(AddressBook::default());
     let unused = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     book.set(2, unused);
     let a = Node::new(1, &book);
@@ -490,7 +490,7 @@ impl Connector for InMemory {
 
 #[tokio::test]
 async fn runs_over_any_connector() {
-    let book = Arc::new(Book::default());
+    let book = Arc::new(AddressBook::default());
     book.set(2, "127.0.0.1:1".parse().unwrap());
     let (accept, incoming) = mpsc::channel(1);
     let b = Node::new(2, &book);

@@ -83,7 +83,7 @@ impl Transport {
     /// # Errors
     /// [`SendError::UnknownStore`], [`SendError::Shutdown`].
     pub fn connect(&self, peer: StoreId) -> Result<(), SendError> {
-        self.link(peer).map(|link| link.hurry())
+        self.link(peer).map(|link| link.retry_now())
     }
 
     /// The gRPC service that accepts peers' streams, with its size limit set.

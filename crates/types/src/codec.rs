@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_count_is_no_larger_than_what_is_left_can_hold() {
+    fn a_count_is_limited_by_the_remaining_bytes() {
         let count = |bytes: &'static [u8]| Reader::new("list", Bytes::from_static(bytes)).count(3);
         assert_eq!(count(&[0, 0, 0, 2, 7, 7, 7, 7, 7, 7]), Ok(2));
         assert!(count(&[0, 0, 0, 2, 7, 7, 7, 7, 7]).is_err());

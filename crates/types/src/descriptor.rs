@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_descriptor_came_in_can_go_before_it() {
+    fn a_descriptor_does_not_pin_its_source_buffer() {
         let message = sample().encode();
         let range = RangeDescriptor::decode(message.clone()).unwrap();
         assert!(message.is_unique(), "{range:?} pins its source buffer");

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_level_has_what_came_before_it() {
+    fn a_level_includes_all_earlier_features() {
         for (place, feature) in Feature::ALL.into_iter().enumerate() {
             assert_eq!(feature as usize, place, "in order");
             assert!(FeatureLevel::OWN.has(feature));

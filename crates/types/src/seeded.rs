@@ -202,13 +202,13 @@ bugs! {
     FollowerInAHurry = "follower-in-a-hurry",
     /// A leader does not keep commit timestamps above those of follower reads.
     FollowersUnheeded = "followers-unheeded",
-    /// A follower treats the current time as its closed timestamp.
+    /// A follower closes a timestamp without getting the required applied index from its leader.
     SettledTooSoon = "settled-too-soon",
     /// A prewrite ignores the locks of other transactions.
     SkipLockCheck = "skip-lock-check",
     /// A read ignores locks.
     ReadThroughLocks = "read-through-locks",
-    /// A reader is told that it pushed `min_commit_ts`, but the lock is not updated.
+    /// A status check reports that it pushed `min_commit_ts`, but the lock is not updated.
     PushNotWritten = "push-not-written",
     /// A commit ignores the lock's `min_commit_ts`.
     MinCommitIgnored = "min-commit-ignored",
@@ -240,7 +240,7 @@ bugs! {
     FrozenServes = "frozen-serves",
     /// A store reports its replica as prepared for a merge without checking.
     MergeUnready = "merge-unready",
-    /// The target range of a prepared merge accepts splits and conf changes.
+    /// A range that is reserved for a merge accepts splits and conf changes.
     SplitWhilePinned = "split-while-pinned",
     /// The source replica is not destroyed after a merge.
     SourceStays = "source-stays",

@@ -19,9 +19,9 @@ use crate::EngineError;
 
 const DAMAGED: &str = "DAMAGED";
 const SET_ASIDE: &str = "damaged";
-const UNDER_WAY: &str = "UNDER-WAY";
+const IN_PROGRESS: &str = "UNDER-WAY";
 /// Maximum number of bytes read from the marker.
-const NOTE_BYTES_MAX: usize = 4096;
+const MARKER_BYTES_MAX: usize = 4096;
 
 /// Marks the store in `dir` as corrupt, durably, so that later starts see it. The marker stays until the store is set
 /// aside, or an operator who has repaired the disk removes it.
@@ -47,7 +47,7 @@ pub fn noted_damage(dir: &Path) -> Result<Option<String>, EngineError> {
     let path = dir.join(DAMAGED);
     match fs::read(&path) {
         Ok(bytes) => {
-            let note = &bytes[..bytes.len().min(NOTE_BYTES_MAX)];
+            let note = &bytes[..bytes.len().min(MARKER_BYTES_MAX)];
             Ok(Some(String::from_utf8_lossy(note).trim_end().to_owned()))
         }
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -72,14 +72,14 @@ pub fn has_database(dir: &Path) -> Result<bool, EngineError> {
 pub fn set_aside(dir: &Path) -> Result<PathBuf, EngineError> {
     let _lock = format::lock(dir)?;
     let aside = dir.join(SET_ASIDE);
-    if exists(&aside)? && !exists(&aside.join(UNDER_WAY))? {
+    if exists(&aside)? && !exists(&aside.join(IN_PROGRESS))? {
         return Err(EngineError::SetAsideBefore { dir: aside });
     }
     let begin = || {
         fs::create_dir_all(&aside)?;
         fs::copy(dir.join(FORMAT), aside.join(FORMAT))?;
         File::open(aside.join(FORMAT))?.sync_all()?;
-        File::create(aside.join(UNDER_WAY))?.sync_all()?;
+        File::create(aside.join(IN_PROGRESS))?.sync_all()?;
         sync_dir(&aside)?;
         sync_dir(dir)
     };
@@ -94,7 +94,7 @@ pub fn set_aside(dir: &Path) -> Result<PathBuf, EngineError> {
 /// As [`set_aside`].
 pub fn finish_set_aside(dir: &Path) -> Result<(), EngineError> {
     let aside = dir.join(SET_ASIDE);
-    if !exists(&aside.join(UNDER_WAY))? {
+    if !exists(&aside.join(IN_PROGRESS))? {
         return Ok(());
     }
     let _lock = format::lock(dir)?;
@@ -121,7 +121,7 @@ fn move_all(dir: &Path, aside: &Path) -> Result<(), EngineError> {
             rename(&format, &dir.join(FORMAT_NEW))?;
         }
         sync_dir(dir)?;
-        fs::remove_file(aside.join(UNDER_WAY))?;
+        fs::remove_file(aside.join(IN_PROGRESS))?;
         sync_dir(aside)
     };
     work().map_err(|error| EngineError::from_io("set store aside", aside, &error))
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_set_aside_is_whole_and_a_new_store_takes_its_place() {
+    fn a_store_set_aside_is_intact_and_replaced_by_a_new_one() {
         let dir = tempfile::tempdir().unwrap();
         store_with(dir.path(), "old");
         let found = EngineError::Corruption { what: "block", detail: "x".into() };
@@ -179,14 +179,14 @@ mod tests {
 
     /// The state of the directory after each step of [`set_aside`].
     #[test]
-    fn it_goes_on_after_a_crash_and_nobody_takes_the_half_for_a_store() {
+    fn set_aside_resumes_after_a_crash_at_any_step() {
         for steps in 0..5 {
             let dir = tempfile::tempdir().unwrap();
             let (dir, aside) = (dir.path(), dir.path().join(SET_ASIDE));
             store_with(dir, "old");
             fs::create_dir(&aside).unwrap();
             fs::copy(dir.join(FORMAT), aside.join(FORMAT)).unwrap();
-            fs::write(aside.join(UNDER_WAY), "").unwrap();
+            fs::write(aside.join(IN_PROGRESS), "").unwrap();
             if steps >= 1 {
                 fs::rename(dir.join(DATABASE), aside.join(DATABASE)).unwrap();
                 assert!(!has_database(dir).unwrap());
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_that_is_not_there_is_not_set_aside_for() {
+    fn a_missing_database_is_not_mistaken_for_an_interrupted_move() {
         let dir = tempfile::tempdir().unwrap();
         store_with(dir.path(), "old");
         set_aside(dir.path()).unwrap();

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_half_made_store_is_made_anew_and_a_complete_one_is_kept() {
+    fn an_incomplete_store_is_recreated_and_a_complete_one_is_kept() {
         let dir = tempfile::tempdir().unwrap();
         let data = DataDir::open(dir.path()).unwrap();
         fs::create_dir_all(data.database()).unwrap();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_it_does_not_know() {
+    fn rejects_foreign_directories_and_unknown_formats() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("letter.txt"), "dear").unwrap();
         let error = DataDir::open(dir.path()).unwrap_err();
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_holds_it() {
+    fn the_directory_lock_is_exclusive() {
         let dir = tempfile::tempdir().unwrap();
         let held = created(dir.path());
         let error = DataDir::open(dir.path()).unwrap_err();

@@ -12,7 +12,7 @@ use super::*;
 use crate::MemoryEngine;
 use crate::testing::{HookedEngine, Operation};
 
-type Heard = Arc<Mutex<Vec<(u32, Result<(), EngineError>)>>>;
+type Results = Arc<Mutex<Vec<(u32, Result<(), EngineError>)>>>;
 
 struct Fixture {
     engine: Arc<HookedEngine>,
@@ -21,7 +21,7 @@ struct Fixture {
     metrics: LogWriterMetrics,
     registry: Registry,
     fatal: Arc<Mutex<Vec<EngineError>>>,
-    heard: Heard,
+    results: Results,
 }
 
 fn start(options: LogWriterOptions) -> Fixture {
@@ -40,16 +40,16 @@ fn start(options: LogWriterOptions) -> Fixture {
     });
     let writer =
         LogWriter::start(Arc::clone(&engine) as _, runtime, options, metrics.clone(), on_fatal);
-    let heard = Arc::default();
-    Fixture { engine, writer, metrics, registry, fatal, heard, memory }
+    let results = Arc::default();
+    Fixture { engine, writer, metrics, registry, fatal, results, memory }
 }
 
 impl Fixture {
     fn write(&self, number: u32, sync: bool) -> LogWrite {
         let mut batch = WriteBatch::new();
         batch.put(Cf::Raft, number.to_be_bytes().to_vec(), "data");
-        let heard = Arc::clone(&self.heard);
-        let done = Box::new(move |result| heard.lock().push((number, result)));
+        let results = Arc::clone(&self.results);
+        let done = Box::new(move |result| results.lock().push((number, result)));
         LogWrite { batch, sync, done }
     }
 
@@ -58,7 +58,7 @@ impl Fixture {
     }
 
     /// Blocks syncs, and waits until append 0 is blocked in its sync.
-    async fn stick(&self) {
+    async fn block_first_sync(&self) {
         self.engine.block_syncs();
         self.append(0).await;
         wait_until("the sync is blocked", || self.engine.blocked_syncs() > 0).await;
@@ -82,18 +82,21 @@ fn poll_once<T>(future: std::pin::Pin<&mut impl Future<Output = T>>) -> Option<T
 }
 
 #[tokio::test]
-async fn what_gathers_during_a_sync_shares_the_next() {
+async fn appends_queued_during_a_sync_share_the_next_sync() {
     let fixture = start(LogWriterOptions::default());
-    fixture.stick().await;
+    fixture.block_first_sync().await;
     for number in 1..=100 {
         fixture.append(number).await;
     }
-    assert!(fixture.heard.lock().is_empty() && !fixture.is_durable(0), "nothing before the fsync");
+    assert!(
+        fixture.results.lock().is_empty() && !fixture.is_durable(0),
+        "nothing before the fsync"
+    );
     fixture.engine.unblock_syncs();
     fixture.writer.barrier().await.unwrap();
 
     let expected: Vec<_> = (0..=100).map(|number| (number, Ok(()))).collect();
-    assert_eq!(*fixture.heard.lock(), expected, "each once, in order");
+    assert_eq!(*fixture.results.lock(), expected, "each once, in order");
     assert!((0..=100).all(|number| fixture.is_durable(number)));
     let (writes, syncs) = fixture.writes_and_syncs();
     // The barrier may or may not have been in time for the second group.
@@ -112,7 +115,7 @@ async fn what_gathers_during_a_sync_shares_the_next() {
 #[tokio::test]
 async fn a_failed_sync_is_fatal_once_and_never_retried() {
     let fixture = start(LogWriterOptions::default());
-    fixture.stick().await;
+    fixture.block_first_sync().await;
     fixture.append(1).await;
     fixture.append(2).await;
     let failure = EngineError::Io { what: "sync", detail: "EIO".into() };
@@ -129,17 +132,17 @@ async fn a_failed_sync_is_fatal_once_and_never_retried() {
     assert_eq!(late, stopped);
     assert_eq!(*fixture.fatal.lock(), std::slice::from_ref(&failure));
     let expected = [(0, Err(failure)), (1, Err(stopped.clone())), (2, Err(stopped.clone()))];
-    assert_eq!(*fixture.heard.lock(), expected);
+    assert_eq!(*fixture.results.lock(), expected);
     let error = fixture.writer.append(fixture.write(3, true)).await.unwrap_err();
     assert_eq!(error, stopped);
-    assert_eq!(fixture.heard.lock().last(), Some(&(3, Err(stopped))));
+    assert_eq!(fixture.results.lock().last(), Some(&(3, Err(stopped))));
     assert_eq!(fixture.writes_and_syncs(), (1, 1), "neither the batch nor a later one was tried");
 }
 
 #[tokio::test]
 async fn a_sync_that_does_not_end_is_known_to_be_slow() {
     let fixture = start(LogWriterOptions::default());
-    fixture.stick().await;
+    fixture.block_first_sync().await;
     let later = Duration::from_secs(3600);
     let took = fixture.writer.sync_time(later);
     assert!(took > Some(later / 2), "{took:?}");
@@ -154,7 +157,7 @@ async fn appends_wait_while_the_queue_is_full() {
     let bytes = LogWriterOptions { queue_bytes_max: 16, ..Default::default() };
     for options in [count, bytes] {
         let fixture = start(options);
-        fixture.stick().await;
+        fixture.block_first_sync().await;
         fixture.append(1).await;
         fixture.append(2).await;
         let mut third = pin!(fixture.writer.append(fixture.write(3, true)));
@@ -162,7 +165,7 @@ async fn appends_wait_while_the_queue_is_full() {
         fixture.engine.unblock_syncs();
         third.await.unwrap();
         fixture.writer.barrier().await.unwrap();
-        assert_eq!(fixture.heard.lock().len(), 4);
+        assert_eq!(fixture.results.lock().len(), 4);
     }
 }
 
@@ -195,7 +198,7 @@ async fn unsynced_appends_cost_no_fsync_and_a_barrier_makes_them_durable() {
 #[tokio::test]
 async fn close_finishes_what_was_queued_and_refuses_the_rest() {
     let fixture = start(LogWriterOptions::default());
-    fixture.stick().await;
+    fixture.block_first_sync().await;
     fixture.append(1).await;
     let mut close = pin!(fixture.writer.close());
     assert!(poll_once(close.as_mut()).is_none());
@@ -204,12 +207,12 @@ async fn close_finishes_what_was_queued_and_refuses_the_rest() {
     fixture.engine.unblock_syncs();
     close.await;
     let expected = [(2, Err(EngineError::Closed)), (0, Ok(())), (1, Ok(()))];
-    assert_eq!(*fixture.heard.lock(), expected);
+    assert_eq!(*fixture.results.lock(), expected);
     assert!(fixture.is_durable(1) && fixture.fatal.lock().is_empty());
 }
 
 #[tokio::test]
-async fn the_last_handle_takes_the_worker_with_it() {
+async fn dropping_the_last_handle_stops_the_worker() {
     let Fixture { engine, writer, .. } = start(LogWriterOptions::default());
     let clone = writer.clone();
     drop(writer);
@@ -220,7 +223,7 @@ async fn the_last_handle_takes_the_worker_with_it() {
 
 /// Otherwise each callback that wakes a task would cost a system call.
 #[tokio::test]
-async fn callbacks_run_where_the_tasks_run_that_they_wake() {
+async fn callbacks_run_on_the_node_runtime() {
     let fixture = start(LogWriterOptions::default());
     let (sender, receiver) = oneshot::channel();
     let mut write = fixture.write(1, true);

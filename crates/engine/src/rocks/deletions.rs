@@ -43,7 +43,7 @@ impl Deletions {
     }
 
     /// Records the deletions of a written batch.
-    pub(crate) fn note(&self, batch: &WriteBatch) {
+    pub(crate) fn record(&self, batch: &WriteBatch) {
         for mutation in &batch.mutations {
             match mutation {
                 Mutation::Delete { cf, key } if LARGE_VALUES.contains(cf) => {
@@ -144,7 +144,7 @@ mod tests {
         keys.push(vec![0xFF; 200]);
         let mut batch = WriteBatch::new();
         keys.iter().for_each(|key| batch.delete(Cf::Raw, key.clone()));
-        deletions.note(&batch);
+        deletions.record(&batch);
         let spans = deletions.take(Cf::Raw);
         assert!(spans.len() <= SPANS_MAX);
         assert!(spans.iter().all(|it| it.start.len().max(it.end.len()) <= BOUND_BYTES_MAX));
@@ -158,7 +158,7 @@ mod tests {
         let key = |number: usize| format!("{}/{number:08}", ["a", "z", "z"][number % 3]);
         let keys: Vec<String> = (0..8 * SPANS_MAX).map(key).collect();
         keys.iter().for_each(|key| batch.delete(Cf::Raw, key.clone()));
-        deletions.note(&batch);
+        deletions.record(&batch);
         let spans = deletions.take(Cf::Raw);
         let is_marked = |key: &str| spans.iter().any(|span| span.contains(key.as_bytes()));
         assert!(keys.iter().all(|key| is_marked(key)));
@@ -171,7 +171,7 @@ mod tests {
         batch.delete(Cf::Lock, "key");
         batch.delete_range(Cf::Raft, KeyRange::all());
         batch.delete_range(Cf::Write, KeyRange::new("a", ""));
-        deletions.note(&batch);
+        deletions.record(&batch);
         assert_eq!((deletions.take(Cf::Lock), deletions.take(Cf::Raft)), (vec![], vec![]));
         assert_eq!(deletions.take(Cf::Write), [KeyRange::new("a", "")]);
     }

@@ -39,7 +39,7 @@ use crate::{DiskSpace, Engine, EngineError, EngineOptions, EngineSnapshot, KEY_S
 /// Bytes that RocksDB adds to each record of a batch: tag, column family and two lengths.
 const RECORD_OVERHEAD_BYTES: usize = 12;
 /// Sorts after every storable key. Stands for the end of a column family where RocksDB requires a key.
-const BEHIND_ALL_KEYS: &[u8] = &[0xFF; KEY_STORED_BYTES_MAX + 1];
+const AFTER_ALL_KEYS: &[u8] = &[0xFF; KEY_STORED_BYTES_MAX + 1];
 /// Less garbage than this is not worth a compaction, which rewrites whole files.
 const GARBAGE_BYTES_MIN: u64 = 1 << 20;
 /// Garbage below 1/N of a span's size is not worth a compaction either.
@@ -118,7 +118,7 @@ impl RocksEngine {
                 }
                 Mutation::Delete { cf, key } => out.delete_cf(&self.database.family(*cf), key),
                 Mutation::DeleteRange { cf, range } => {
-                    let end = bound(&range.end).unwrap_or(BEHIND_ALL_KEYS);
+                    let end = bound(&range.end).unwrap_or(AFTER_ALL_KEYS);
                     // RocksDB rejects inverted bounds.
                     if &range.start[..] < end {
                         out.delete_range_cf(&self.database.family(*cf), &range.start[..], end);
@@ -165,11 +165,11 @@ impl Engine for RocksEngine {
         let deletes_ranges =
             batch.mutations.iter().any(|one| matches!(one, Mutation::DeleteRange { .. }));
         let options = &self.write_options[usize::from(deletes_ranges)];
-        self.database.recent_locks.follow(batch, || {
+        self.database.recent_locks.write_through(batch, || {
             let written = self.database.db.write_opt(self.batch(batch), options);
             written.map_err(|error| self.fail("write", error))
         })?;
-        self.deletions.note(batch);
+        self.deletions.record(batch);
         Ok(())
     }
 
@@ -194,7 +194,7 @@ impl Engine for RocksEngine {
         if range.is_empty() {
             return 0;
         }
-        let end = bound(&range.end).unwrap_or(BEHIND_ALL_KEYS);
+        let end = bound(&range.end).unwrap_or(AFTER_ALL_KEYS);
         let family = self.database.family(cf);
         let in_files =
             self.database.db.get_approximate_sizes_cf(&family, &[Range::new(&range.start, end)]);
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compaction_gives_back_what_deleted_rows_take() {
+    fn compaction_reclaims_the_space_of_deleted_rows() {
         let dir = tempfile::tempdir().unwrap();
         let engine = RocksEngine::open(dir.path(), EngineOptions::small()).unwrap();
         let key = |number: u32| Bytes::copy_from_slice(&number.to_be_bytes());

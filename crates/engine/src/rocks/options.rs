@@ -13,7 +13,7 @@ const TEXT_OPTIONS: &str = "track_and_verify_wals=true";
 /// For column families whose keys start with a 9-byte prefix of range id and row kind. A memtable insert starts from
 /// the last row with the same prefix, which is nearly always adjacent. This costs about 250 bytes per prefix. RocksDB
 /// ignores the hint when it writes the batches of several threads concurrently.
-const NEIGHBOURS: &str = "memtable_insert_with_hint_prefix_extractor=fixed:9";
+const INSERT_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=fixed:9";
 /// For the other column families. After each range deletion, the next read fragments all range tombstones in the
 /// memtable again, at a cost quadratic in the overlapping ones. The memtable is therefore flushed at this many.
 const RANGE_DELETIONS: &str = "memtable_max_range_deletions=256";
@@ -25,16 +25,16 @@ const MEMTABLE_FILTER_PART: f64 = 1.0 / 64.0;
 const MEMTABLES_MAX: i32 = 4;
 const BLOCK_BYTES: usize = 16 << 10;
 /// The rate limiter's refill period, in microseconds. It retunes the rate every 100 periods.
-const BACKGROUND_TURN_US: i64 = 2_500;
+const RATE_LIMITER_REFILL_US: i64 = 2_500;
 /// One compaction request in this many goes ahead of flushes, so that compactions do not starve.
-const BACKGROUND_FAIRNESS: i32 = 10;
+const RATE_LIMITER_FAIRNESS: i32 = 10;
 /// Flushes and compactions sync their files in chunks of this size, because the log's fsync waits for in-flight writes.
-const BACKGROUND_PIECE_BYTES: u64 = 256 << 10;
+const BYTES_PER_SYNC: u64 = 256 << 10;
 /// Level-0 files that trigger a compaction in the value column families. Each such compaction rewrites the next level,
 /// so twice the default halves that cost.
-const VALUE_FLUSHES: i32 = 8;
+const VALUE_LEVEL0_FILES: i32 = 8;
 /// The same for the other column families, where most reads probe every level-0 file: RocksDB's default.
-const FLUSHES: i32 = 4;
+const LEVEL0_FILES: i32 = 4;
 const INFO_LOG_FILES: usize = 4;
 const INFO_LOG_BYTES: usize = 8 << 20;
 
@@ -69,10 +69,10 @@ pub(crate) fn database(options: &EngineOptions, is_new: bool) -> Result<Options,
     db.set_db_write_buffer_size(options.memtables_bytes_max);
     db.set_max_background_jobs(options.background_jobs);
     db.set_max_open_files(options.open_files_max);
-    db.set_bytes_per_sync(BACKGROUND_PIECE_BYTES);
-    db.set_writable_file_max_buffer_size(BACKGROUND_PIECE_BYTES);
+    db.set_bytes_per_sync(BYTES_PER_SYNC);
+    db.set_writable_file_max_buffer_size(BYTES_PER_SYNC);
     let rate = i64::try_from(options.background_bytes_per_s_max).unwrap_or(i64::MAX);
-    db.set_auto_tuned_ratelimiter(rate, BACKGROUND_TURN_US, BACKGROUND_FAIRNESS);
+    db.set_auto_tuned_ratelimiter(rate, RATE_LIMITER_REFILL_US, RATE_LIMITER_FAIRNESS);
     // Obsolete files are deleted in the background, not by the reader that held them last.
     db.set_avoid_unnecessary_blocking_io(true);
     db.set_log_level(LogLevel::Info);
@@ -90,7 +90,7 @@ pub(crate) fn families(
     let mut families = Vec::with_capacity(Cf::ALL.len() + 1);
     for cf in Cf::ALL {
         let text = match cf {
-            Cf::Raft | Cf::State => NEIGHBOURS,
+            Cf::Raft | Cf::State => INSERT_HINTS,
             _ => RANGE_DELETIONS,
         };
         let base = Options::default()
@@ -114,18 +114,18 @@ fn family(cf: Cf, mut family: Options, options: &EngineOptions, cache: &Cache) -
     if cf != Cf::Raft {
         table.set_bloom_filter(BLOOM_BITS, false);
     }
-    let (memtable_bytes, flushes) = match cf {
-        Cf::Raft => (options.raft_memtable_bytes, FLUSHES),
-        Cf::Raw | Cf::Default => (2 * options.data_memtable_bytes, VALUE_FLUSHES),
-        _ => (options.data_memtable_bytes, FLUSHES),
+    let (memtable_bytes, level0_files) = match cf {
+        Cf::Raft => (options.raft_memtable_bytes, LEVEL0_FILES),
+        Cf::Raw | Cf::Default => (2 * options.data_memtable_bytes, VALUE_LEVEL0_FILES),
+        _ => (options.data_memtable_bytes, LEVEL0_FILES),
     };
     family.set_block_based_table_factory(&table);
     family.set_compression_type(DBCompressionType::Lz4);
     family.set_level_compaction_dynamic_level_bytes(true);
     family.set_write_buffer_size(memtable_bytes);
     family.set_max_write_buffer_number(MEMTABLES_MAX);
-    family.set_level_zero_file_num_compaction_trigger(flushes);
-    family.set_max_bytes_for_level_base(2 * flushes as u64 * memtable_bytes as u64);
+    family.set_level_zero_file_num_compaction_trigger(level0_files);
+    family.set_max_bytes_for_level_base(2 * level0_files as u64 * memtable_bytes as u64);
     // Keep short-lived files small: a disk mounted with `discard` stalls while a file is deleted.
     family.set_target_file_size_base(options.data_memtable_bytes as u64 / 2);
     family.set_target_file_size_multiplier(2);
@@ -147,7 +147,7 @@ mod tests {
     use crate::{Engine, RocksEngine};
 
     /// Writes rows for sixteen ranges in turn. Returns the key comparisons per insert, after a warm-up.
-    fn keys_looked_at(cf: Cf, key: impl Fn(u64, u64) -> Vec<u8>) -> u64 {
+    fn comparisons_per_insert(cf: Cf, key: impl Fn(u64, u64) -> Vec<u8>) -> u64 {
         let dir = tempfile::tempdir().unwrap();
         let engine = RocksEngine::open(dir.path(), EngineOptions::small()).unwrap();
         // The counters are thread-local.
@@ -171,7 +171,8 @@ mod tests {
             |range: u64, turn: u64| [&range.to_be_bytes()[..], &[1], &turn.to_be_bytes()].concat();
         let applied = |range: u64, _| [&b"a"[..], &range.to_be_bytes()].concat();
         // Without a hint they are 20 or more.
-        let (raft, state) = (keys_looked_at(Cf::Raft, entry), keys_looked_at(Cf::State, applied));
+        let (raft, state) =
+            (comparisons_per_insert(Cf::Raft, entry), comparisons_per_insert(Cf::State, applied));
         assert!(raft < 8 && state < 14, "{raft}, {state}");
     }
 

@@ -28,13 +28,13 @@ type Row<'b> = (&'b [u8], Option<&'b [u8]>);
 /// The cache.
 pub(crate) struct RecentLocks {
     /// Direct-mapped: each key hashes to one slot, which holds the last row written to it.
-    places: Box<[Mutex<Place>]>,
+    slots: Box<[Mutex<Slot>]>,
     /// Number of completed writes.
     writes: AtomicU64,
 }
 
 #[derive(Default)]
-struct Place {
+struct Slot {
     /// In-flight writes that touch this slot.
     writers: usize,
     /// Two of those writes overlapped.
@@ -48,8 +48,8 @@ struct Place {
 impl RecentLocks {
     /// An empty cache.
     pub(crate) fn new() -> Self {
-        let places = (0..ROWS_MAX).map(|_| Mutex::default()).collect();
-        Self { places, writes: AtomicU64::new(0) }
+        let slots = (0..ROWS_MAX).map(|_| Mutex::default()).collect();
+        Self { slots, writes: AtomicU64::new(0) }
     }
 
     /// Number of completed writes. A RocksDB snapshot taken after this call includes all of them.
@@ -60,48 +60,48 @@ impl RecentLocks {
     /// The lock on the stored `key` in a snapshot taken after [`Self::writes`] returned `writes`. `Some(None)` means
     /// that there is no lock, `None` a cache miss.
     pub(crate) fn get(&self, key: &[u8], writes: u64) -> Option<Option<Bytes>> {
-        let place = self.place(key).lock();
-        let known = place.written.is_some_and(|written| written <= writes) && place.key == key;
-        known.then(|| place.lock.clone())
+        let slot = self.slot(key).lock();
+        let known = slot.written.is_some_and(|written| written <= writes) && slot.key == key;
+        known.then(|| slot.lock.clone())
     }
 
     /// Calls `write`, which writes `batch` to RocksDB, and caches the batch's locks if it succeeds.
-    pub(crate) fn follow<E>(
+    pub(crate) fn write_through<E>(
         &self,
         batch: &WriteBatch,
         write: impl FnOnce() -> Result<(), E>,
     ) -> Result<(), E> {
-        self.visit(batch, |place, _| place.begin());
+        self.visit(batch, |slot, _| slot.begin());
         let written = write();
         let count = self.writes.fetch_add(1, Ordering::AcqRel) + 1;
-        self.visit(batch, |place, row| place.end(row.filter(|_| written.is_ok()), count));
+        self.visit(batch, |slot, row| slot.end(row.filter(|_| written.is_ok()), count));
         written
     }
 
-    fn place(&self, key: &[u8]) -> &Mutex<Place> {
-        &self.places[crc32c::crc32c(key) as usize % ROWS_MAX]
+    fn slot(&self, key: &[u8]) -> &Mutex<Slot> {
+        &self.slots[crc32c::crc32c(key) as usize % ROWS_MAX]
     }
 
     /// Calls `visit` with each slot that `batch` touches, and with the row if it is cacheable.
-    fn visit(&self, batch: &WriteBatch, mut visit: impl FnMut(&mut Place, Option<Row<'_>>)) {
+    fn visit(&self, batch: &WriteBatch, mut visit: impl FnMut(&mut Slot, Option<Row<'_>>)) {
         for mutation in &batch.mutations {
             let (key, lock) = match mutation {
                 Mutation::Put { cf: Cf::Lock, key, value } => (key, Some(&value[..])),
                 Mutation::Delete { cf: Cf::Lock, key } => (key, None),
                 Mutation::DeleteRange { cf: Cf::Lock, .. } => {
                     // Rare: all or much of a range is deleted.
-                    self.places.iter().for_each(|place| visit(&mut place.lock(), None));
+                    self.slots.iter().for_each(|slot| visit(&mut slot.lock(), None));
                     continue;
                 }
                 _ => continue,
             };
             let is_short = mutation.size_bytes() <= ROW_BYTES_MAX;
-            visit(&mut self.place(key).lock(), is_short.then_some((&key[..], lock)));
+            visit(&mut self.slot(key).lock(), is_short.then_some((&key[..], lock)));
         }
     }
 }
 
-impl Place {
+impl Slot {
     fn begin(&mut self) {
         self.contested = self.writers > 0;
         self.writers += 1;
@@ -138,7 +138,7 @@ mod tests {
     }
 
     fn written(locks: &RecentLocks, batch: &WriteBatch) {
-        locks.follow(batch, || Ok::<_, ()>(())).unwrap();
+        locks.write_through(batch, || Ok::<_, ()>(())).unwrap();
     }
 
     /// Looks `key` up in the newest state.
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_last_is_known_to_later_snapshots_only() {
+    fn a_cached_row_is_visible_to_later_snapshots_only() {
         let locks = RecentLocks::new();
         assert_eq!(newest(&locks, "k"), None);
         written(&locks, &put("k", "1"));
@@ -161,11 +161,11 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_known_of_a_row_while_it_is_written_nor_if_that_fails() {
+    fn in_flight_and_failed_writes_are_not_cached() {
         let locks = RecentLocks::new();
         written(&locks, &put("k", "1"));
         let change = put("k", "2");
-        let failed = locks.follow(&change, || {
+        let failed = locks.write_through(&change, || {
             assert_eq!(newest(&locks, "k"), None);
             Err("disk")
         });
@@ -175,10 +175,10 @@ mod tests {
     }
 
     #[test]
-    fn writes_that_overlap_leave_nothing_behind() {
+    fn overlapping_writes_are_not_cached() {
         let locks = RecentLocks::new();
         let (outer, inner) = (put("k", "outer"), put("k", "inner"));
-        let both = locks.follow(&outer, || {
+        let both = locks.write_through(&outer, || {
             written(&locks, &inner);
             assert_eq!(newest(&locks, "k"), None);
             Ok::<_, ()>(())

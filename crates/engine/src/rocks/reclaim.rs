@@ -16,12 +16,12 @@ use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
 /// Bytes freed per step, and the pause after each step: at most 200 MiB/s.
-const PIECE_BYTES: u64 = 2 << 20;
-const PIECE_PAUSE: Duration = Duration::from_millis(10);
+const STEP_BYTES: u64 = 2 << 20;
+const STEP_PAUSE: Duration = Duration::from_millis(10);
 /// Interval between directory scans while there is nothing to free.
-const LOOK_PAUSE: Duration = Duration::from_millis(500);
+const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 /// Truncation steps between directory scans otherwise.
-const PIECES_A_LOOK: usize = 50;
+const STEPS_PER_SCAN: usize = 50;
 /// Maximum files held open. The newest are held, because they are deleted soonest.
 const HELD_MAX: usize = 256;
 /// Maximum bytes waiting to be freed. Any excess is freed at once.
@@ -38,9 +38,9 @@ impl Reclaimer {
     /// Starts a thread that reclaims the files of the database in `dir`.
     pub(crate) fn start(dir: PathBuf) -> Self {
         let (alive, ended) = mpsc::sync_channel(0);
-        let goes_on = move |pause| ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);
+        let wait = move |pause| ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);
         let thread = std::thread::Builder::new().name("reclaim".to_owned());
-        if let Err(error) = thread.spawn(move || Files::new(dir).run(goes_on)) {
+        if let Err(error) = thread.spawn(move || Files::new(dir).run(wait)) {
             tracing::warn!(%error, "cannot start the reclaim thread: deleted files are freed at once");
         }
         Self { _alive: alive }
@@ -61,20 +61,20 @@ impl Files {
     }
 
     /// `wait` sleeps, and returns whether the store is still open.
-    fn run(mut self, goes_on: impl Fn(Duration) -> bool) {
-        while goes_on(if self.waiting.is_empty() { LOOK_PAUSE } else { Duration::ZERO }) {
-            if !self.has_room() || self.look().is_err() {
+    fn run(mut self, wait: impl Fn(Duration) -> bool) {
+        while wait(if self.waiting.is_empty() { SCAN_INTERVAL } else { Duration::ZERO }) {
+            if !self.has_free_space() || self.scan().is_err() {
                 self = Self::new(self.dir);
             }
-            for _ in 0..PIECES_A_LOOK {
-                if !self.free_piece() || !goes_on(PIECE_PAUSE) {
+            for _ in 0..STEPS_PER_SCAN {
+                if !self.truncate_step() || !wait(STEP_PAUSE) {
                     break;
                 }
             }
         }
     }
 
-    fn has_room(&self) -> bool {
+    fn has_free_space(&self) -> bool {
         let system = rustix::fs::statvfs(&self.dir);
         system.is_ok_and(|it| it.f_bavail.saturating_mul(it.f_frsize) >= AVAILABLE_BYTES_MIN)
     }
@@ -95,18 +95,18 @@ impl Files {
     }
 
     /// Queues the held files that were unlinked, and opens new ones.
-    fn look(&mut self) -> io::Result<()> {
+    fn scan(&mut self) -> io::Result<()> {
         let named = self.list()?;
-        let mut nameless = Vec::new();
+        let mut unlinked = Vec::new();
         for (_, file) in self.held.extract_if(.., |number, _| !named.contains_key(number)) {
             let state = file.metadata()?;
-            if state.nlink() == 0 && state.len() > PIECE_BYTES {
-                nameless.push((file, state.len()));
+            if state.nlink() == 0 && state.len() > STEP_BYTES {
+                unlinked.push((file, state.len()));
             }
         }
-        if !nameless.is_empty() {
+        if !unlinked.is_empty() {
             File::open(&self.dir)?.sync_all()?;
-            self.waiting.extend(nameless);
+            self.waiting.extend(unlinked);
         }
         while self.waiting.iter().map(|(_, bytes)| bytes).sum::<u64>() > WAITING_BYTES_MAX {
             self.waiting.pop_back();
@@ -127,9 +127,9 @@ impl Files {
     }
 
     /// Truncates the oldest waiting file by one step. False if there is none.
-    fn free_piece(&mut self) -> bool {
+    fn truncate_step(&mut self) -> bool {
         let Some((file, bytes)) = self.waiting.front_mut() else { return false };
-        *bytes = bytes.saturating_sub(PIECE_BYTES);
+        *bytes = bytes.saturating_sub(STEP_BYTES);
         if *bytes == 0 || file.set_len(*bytes).is_err() {
             self.waiting.pop_front();
         }
@@ -150,38 +150,38 @@ mod tests {
     }
 
     #[test]
-    fn only_what_has_no_name_anywhere_is_shortened() {
+    fn only_fully_unlinked_files_are_truncated() {
         let dir = tempfile::tempdir().unwrap();
         let at = |name| dir.path().join(name);
         let names = ["01.sst", "02.log", "03.sst", "04.sst", "05.log", "MANIFEST-06"];
-        let made = names.map(|name| make(dir.path(), name, 3 * PIECE_BYTES));
-        let pieces = || made.each_ref().map(|file| file.metadata().unwrap().len() / PIECE_BYTES);
+        let made = names.map(|name| make(dir.path(), name, 3 * STEP_BYTES));
+        let pieces = || made.each_ref().map(|file| file.metadata().unwrap().len() / STEP_BYTES);
         let mut files = Files::new(dir.path().to_owned());
-        files.look().unwrap();
+        files.scan().unwrap();
         fs::hard_link(at("03.sst"), at("backup")).unwrap();
         fs::rename(at("04.sst"), at("elsewhere")).unwrap();
         for name in ["01.sst", "02.log", "03.sst", "MANIFEST-06"] {
             fs::remove_file(at(name)).unwrap();
         }
-        files.look().unwrap();
-        assert!(files.free_piece());
+        files.scan().unwrap();
+        assert!(files.truncate_step());
         assert_eq!(pieces(), [2, 3, 3, 3, 3, 3]);
-        while files.free_piece() {}
+        while files.truncate_step() {}
         assert_eq!(pieces(), [1, 1, 3, 3, 3, 3], "the last piece goes when the file is closed");
         assert!(files.held.keys().eq(&[5]));
     }
 
     #[test]
-    fn what_is_held_and_what_waits_are_bounded() {
+    fn held_files_and_waiting_bytes_are_bounded() {
         let dir = tempfile::tempdir().unwrap();
         let mut files = Files::new(dir.path().to_owned());
         for number in 0..=HELD_MAX {
             make(dir.path(), &format!("{number}.sst"), WAITING_BYTES_MAX / 4);
-            files.look().unwrap();
+            files.scan().unwrap();
         }
         assert_eq!((files.held.len(), files.held.contains_key(&0)), (HELD_MAX, false));
         files.list().unwrap().values().for_each(|path| fs::remove_file(path).unwrap());
-        files.look().unwrap();
+        files.scan().unwrap();
         assert_eq!((files.held.len(), files.waiting.len()), (0, 4));
     }
 }

@@ -29,7 +29,7 @@ fn keys(cursor: &mut dyn Cursor) -> Vec<Bytes> {
 }
 
 #[test]
-fn families_are_apart() {
+fn column_families_are_independent() {
     on_each(|engine| {
         for cf in Cf::ALL {
             engine.write(&put(cf, "k", cf.name())).unwrap();
@@ -60,7 +60,7 @@ fn a_batch_takes_effect_in_its_order() {
 
 /// RocksDB uses a different code path when it writes the batches of several threads together.
 #[test]
-fn a_range_delete_among_puts_holds_beside_other_writers() {
+fn a_range_delete_among_puts_works_with_concurrent_writers() {
     on_each(|engine| {
         let stop = std::sync::atomic::AtomicBool::new(false);
         std::thread::scope(|scope| {
@@ -154,7 +154,7 @@ fn a_range_delete_without_end_reaches_the_longest_key() {
 
 /// RocksDB uses insert hints for a range's rows, except when it writes several batches at once.
 #[test]
-fn rows_of_many_ranges_are_in_order_whoever_writes_beside() {
+fn rows_of_many_ranges_stay_sorted_with_concurrent_writers() {
     on_each(|engine| {
         let write = |writer: u64| {
             for index in 0..3000_u64 {
@@ -174,7 +174,7 @@ fn rows_of_many_ranges_are_in_order_whoever_writes_beside() {
 }
 
 #[test]
-fn a_key_too_long_spoils_its_batch_and_nothing_else() {
+fn an_oversized_key_fails_only_its_batch() {
     on_each(|engine| {
         let batch = batch_of(|batch| {
             batch.put(Cf::Raw, "a", "1");

@@ -63,7 +63,7 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, (Vec<u8>, SystemTime)> {
 }
 
 #[test]
-fn looking_sees_everything_and_changes_nothing() {
+fn a_read_only_open_sees_everything_and_changes_nothing() {
     let dir = stopped();
     let before = contents(dir.path());
     let store = open(&dir).unwrap();
@@ -83,7 +83,7 @@ fn looking_sees_everything_and_changes_nothing() {
 }
 
 #[test]
-fn a_torn_tail_is_looked_past_and_left_there() {
+fn a_torn_tail_is_ignored_and_not_repaired() {
     let dir = stopped();
     let log = dir.files(".log").pop().unwrap();
     let file = fs::OpenOptions::new().write(true).open(&log).unwrap();
@@ -94,7 +94,7 @@ fn a_torn_tail_is_looked_past_and_left_there() {
 }
 
 #[test]
-fn a_store_in_use_is_refused_and_one_that_is_looked_at_does_not_start() {
+fn a_running_node_and_a_reader_exclude_each_other() {
     let dir = stopped();
     let locked = EngineError::Locked { dir: dir.path().to_owned() };
     let engine = dir.open();
@@ -111,7 +111,7 @@ fn a_store_in_use_is_refused_and_one_that_is_looked_at_does_not_start() {
 }
 
 #[test]
-fn what_is_no_store_is_refused_and_left_alone() {
+fn a_directory_without_a_store_is_rejected_and_unchanged() {
     let dir = RocksDir::new();
     let absent = dir.path().join("absent");
     for path in [&absent, &dir.path().to_owned()] {
@@ -128,13 +128,13 @@ fn what_is_no_store_is_refused_and_left_alone() {
     assert!(matches!(open(&dir), Err(EngineError::UnknownFormat { .. })));
 }
 
-/// Runs `look` with one bit flipped, then restores the bit.
-fn flipped<T>(path: &Path, at: u64, bit: u32, look: impl FnOnce() -> T) -> T {
+/// Runs `check` with one bit flipped, then restores the bit.
+fn flipped<T>(path: &Path, at: u64, bit: u32, check: impl FnOnce() -> T) -> T {
     let file = fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
     let mut byte = [0];
     file.read_exact_at(&mut byte, at).unwrap();
     file.write_all_at(&[byte[0] ^ 1 << bit], at).unwrap();
-    let seen = look();
+    let seen = check();
     file.write_all_at(&byte, at).unwrap();
     seen
 }

@@ -21,16 +21,16 @@ fn damaged() -> Arc<HookedEngine> {
 }
 
 fn watched() -> (Arc<Watched>, Arc<AtomicUsize>) {
-    let heard = Arc::new(AtomicUsize::new(0));
-    let count = heard.clone();
+    let reports = Arc::new(AtomicUsize::new(0));
+    let count = reports.clone();
     let hook = Arc::new(move |_| {
         count.fetch_add(1, Ordering::Relaxed);
     });
-    (Watched::new(damaged(), hook), heard)
+    (Watched::new(damaged(), hook), reports)
 }
 
 #[test]
-fn every_way_to_meet_a_failure_is_told_once_and_returned() {
+fn every_failing_operation_is_reported_once_and_returned() {
     let ways: [fn(&Watched) -> bool; 10] = [
         |engine| engine.get(Cf::Raw, b"bad").is_err(),
         |engine| engine.sync().is_err(),
@@ -44,18 +44,18 @@ fn every_way_to_meet_a_failure_is_told_once_and_returned() {
         |engine| engine.snapshot().cursor(Cf::Raw, &KeyRange::all()).prev().is_err(),
     ];
     for (number, way) in ways.into_iter().enumerate() {
-        let (engine, heard) = watched();
+        let (engine, reports) = watched();
         assert!(way(&engine) && way(&engine), "way {number} returns the error");
-        assert_eq!(heard.load(Ordering::Relaxed), 1, "way {number} is reported once");
+        assert_eq!(reports.load(Ordering::Relaxed), 1, "way {number} is reported once");
     }
 }
 
 #[test]
-fn what_is_no_failure_of_the_store_is_not_told() {
-    let (engine, heard) = watched();
+fn caller_errors_are_not_reported() {
+    let (engine, reports) = watched();
     let mut batch = WriteBatch::new();
     batch.put(Cf::Raw, vec![0; 100_000], "too long a key");
     assert!(matches!(engine.write(&batch), Err(EngineError::KeyTooLong { .. })));
     assert_eq!(engine.get(Cf::Raw, b"good"), Ok(None));
-    assert_eq!(heard.load(Ordering::Relaxed), 0);
+    assert_eq!(reports.load(Ordering::Relaxed), 0);
 }

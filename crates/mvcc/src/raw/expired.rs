@@ -46,9 +46,9 @@ pub fn expired_rows(
     }
     let mut cursor = view.cursor(cf, range);
     let mut more = cursor.seek_to_first()?;
-    let (mut looked_at, mut bytes) = (0, 0);
-    while more && looked_at < rows_max && bytes < KEYS_BYTES {
-        looked_at += 1;
+    let (mut examined, mut bytes) = (0, 0);
+    while more && examined < rows_max && bytes < KEYS_BYTES {
+        examined += 1;
         let stored = cursor.value();
         let value = RawValue::parse(stored)?;
         if value.is_expired(now_ms) {
@@ -72,7 +72,7 @@ mod tests {
     use crate::memory_view::MemoryView;
 
     #[test]
-    fn only_values_whose_time_is_up_are_found() {
+    fn only_expired_values_are_found() {
         let mut batch = WriteBatch::new();
         for (key, expires_at_ms) in
             [("a", Some(5)), ("b", None), ("c", Some(9)), ("d", Some(7)), ("e", Some(1))]

@@ -188,14 +188,18 @@ mod tests {
     }
 
     #[test]
-    fn the_expired_is_absent() {
+    fn expired_values_are_absent() {
         let view = view();
         assert_eq!(raw_get(&view, Cf::Raw, b"b", 999).unwrap().unwrap(), "vb");
         assert_eq!(raw_get(&view, Cf::Raw, b"b", 1000).unwrap(), None);
         assert_eq!(raw_ttl_left_s(&view, Cf::Raw, b"b", 1).unwrap(), Some(1));
         assert_eq!(raw_ttl_left_s(&view, Cf::Raw, b"b", 1000).unwrap(), None);
         assert_eq!(raw_ttl_left_s(&view, Cf::Raw, b"a", 1000).unwrap(), Some(0));
-        assert_eq!(raw_get(&view, Cf::RawLock, b"a", 0).unwrap(), None, "families are apart");
+        assert_eq!(
+            raw_get(&view, Cf::RawLock, b"a", 0).unwrap(),
+            None,
+            "column families are separate"
+        );
     }
 
     #[test]

@@ -98,9 +98,9 @@ mod tests {
     fn golden() {
         let forever = RawValue { expires_at_ms: None, value: Bytes::from_static(b"v") };
         assert_eq!(forever.encode()[..], *b"\x10v");
-        let mortal = RawValue { expires_at_ms: Some(0x0102), value: Bytes::new() };
-        assert_eq!(mortal.encode()[..], *b"\x11\0\0\0\0\0\0\x01\x02");
-        for value in [forever, mortal] {
+        let with_ttl = RawValue { expires_at_ms: Some(0x0102), value: Bytes::new() };
+        assert_eq!(with_ttl.encode()[..], *b"\x11\0\0\0\0\0\0\x01\x02");
+        for value in [forever, with_ttl] {
             assert_eq!(RawValue::decode(&value.encode()).unwrap(), value);
         }
         for bad in [&b""[..], b"\x20v", b"\x12v", b"\x11\0\0\0"] {

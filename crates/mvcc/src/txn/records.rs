@@ -16,7 +16,7 @@ use crate::{Lock, LockInfo, MvccError, ReadView, WriteKind, WriteRef};
 
 /// Parameters of [`txn_records`].
 #[derive(Clone, Debug)]
-pub struct TracesParams<'a> {
+pub struct TxnRecordsParams<'a> {
     /// The transaction's start timestamp.
     pub start_ts: Timestamp,
     /// The stored keys to scan. Each page starts at the previous [`TxnRecordsOutcome::next`].
@@ -29,7 +29,7 @@ pub struct TracesParams<'a> {
 
 /// A transaction's commit or rollback record on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trace {
+pub struct TxnWrite {
     /// The plain user key.
     pub key: Bytes,
     /// The kind of record.
@@ -40,11 +40,11 @@ pub struct Trace {
 
 /// The result of [`txn_records`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TracesOutcome {
+pub struct TxnRecordsOutcome {
     /// The transaction's locks, in key order.
     pub locks: Vec<LockInfo>,
     /// Its commit and rollback records, in key order.
-    pub records: Vec<Trace>,
+    pub records: Vec<TxnWrite>,
     /// Where to resume, with the same view or a later one; `None` at the end.
     pub next: Option<Bytes>,
 }
@@ -53,12 +53,15 @@ pub struct TracesOutcome {
 ///
 /// # Errors
 /// [`MvccError`] if the store failed.
-pub fn traces(view: &dyn ReadView, params: &TracesParams<'_>) -> Result<TracesOutcome, MvccError> {
-    let mut outcome = TracesOutcome::default();
+pub fn txn_records(
+    view: &dyn ReadView,
+    params: &TxnRecordsParams<'_>,
+) -> Result<TxnRecordsOutcome, MvccError> {
+    let mut outcome = TxnRecordsOutcome::default();
     if params.stored.is_empty() {
         return Ok(outcome);
     }
-    let after_locks = walk(view, params, Cf::Lock, params.stored, |stored_key, value| {
+    let after_locks = scan_page(view, params, Cf::Lock, params.stored, |stored_key, value| {
         let lock = Lock::decode(Bytes::copy_from_slice(value))?;
         if lock.start_ts != params.start_ts {
             return Ok(0);
@@ -68,12 +71,12 @@ pub fn traces(view: &dyn ReadView, params: &TracesParams<'_>) -> Result<TracesOu
     })?;
     let end = after_locks.clone().unwrap_or_else(|| params.stored.end.clone());
     let stored = KeyRange { start: params.stored.start.clone(), end };
-    let after_records = walk(view, params, Cf::Write, &stored, |stored_key, value| {
+    let after_records = scan_page(view, params, Cf::Write, &stored, |stored_key, value| {
         let (encoded, commit_ts) = key::split_versioned(stored_key)?;
         let Some(kind) = params.kind(commit_ts, &WriteRef::decode(value)?) else {
             return Ok(0);
         };
-        outcome.records.push(Trace { key: Bytes::from(key::decode(encoded)?), kind, commit_ts });
+        outcome.records.push(TxnWrite { key: Bytes::from(key::decode(encoded)?), kind, commit_ts });
         Ok(encoded.len())
     })?;
     if let Some(next) = &after_records {
@@ -84,7 +87,7 @@ pub fn traces(view: &dyn ReadView, params: &TracesParams<'_>) -> Result<TracesOu
     Ok(outcome)
 }
 
-impl TracesParams<'_> {
+impl TxnRecordsParams<'_> {
     /// The record's kind, if it belongs to the transaction.
     fn kind(&self, commit_ts: Timestamp, record: &WriteRef<'_>) -> Option<WriteKind> {
         let is_rollback = record.kind == WriteKind::Rollback;
@@ -97,22 +100,22 @@ impl TracesParams<'_> {
 
 /// Calls `find` on the rows of `stored` until the page is full; `find` returns the bytes that it found. Returns the
 /// stored key after the last examined row, if there are more rows.
-fn walk(
+fn scan_page(
     view: &dyn ReadView,
-    params: &TracesParams<'_>,
+    params: &TxnRecordsParams<'_>,
     cf: Cf,
     stored: &KeyRange,
     mut find: impl FnMut(&[u8], &[u8]) -> Result<usize, MvccError>,
 ) -> Result<Option<Bytes>, MvccError> {
     let mut cursor = view.cursor(cf, stored);
     let mut more = cursor.seek_to_first()?;
-    let (mut looked_at, mut bytes) = (0, 0);
+    let (mut examined, mut bytes) = (0, 0);
     while more {
         // Every page examines at least one row, so that the scan makes progress.
-        if looked_at > 0 && (looked_at >= params.rows_max || bytes >= params.bytes_max) {
+        if examined > 0 && (examined >= params.rows_max || bytes >= params.bytes_max) {
             return Ok(Some(Bytes::copy_from_slice(cursor.key())));
         }
-        looked_at += 1;
+        examined += 1;
         bytes += find(cursor.key(), cursor.value())?;
         more = cursor.next()?;
     }

@@ -51,14 +51,14 @@ pub struct RefreshParams<'a> {
     /// other, because their commit timestamps are unknown.
     pub options: &'a ReadOptions,
     /// Where the last call stopped.
-    pub resume: Option<RefreshPlace>,
+    pub resume: Option<RefreshPosition>,
     /// Maximum keys to check; at least one.
     pub keys_max: usize,
 }
 
 /// The position at which a refresh resumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RefreshPlace {
+pub struct RefreshPosition {
     /// Index of the next read span.
     read: usize,
     /// The next key (plain), if that span is partly checked.
@@ -71,7 +71,7 @@ pub struct RefreshOutcome {
     /// Locks of transactions that may still commit a change at or below `to`.
     pub locks: Vec<LockInfo>,
     /// Pass as [`RefreshParams::resume`], with the same view; `None` when done.
-    pub resume: Option<RefreshPlace>,
+    pub resume: Option<RefreshPosition>,
 }
 
 /// Checks a transaction's read spans for changes.
@@ -83,22 +83,22 @@ pub fn refresh(
     params: &RefreshParams<'_>,
 ) -> Result<RefreshOutcome, MvccError> {
     let mut outcome = RefreshOutcome::default();
-    let place = params.resume.clone().unwrap_or_default();
-    let reads = params.reads.get(place.read..).unwrap_or_default();
+    let position = params.resume.clone().unwrap_or_default();
+    let reads = params.reads.get(position.read..).unwrap_or_default();
     let within_reach = reads.iter().take(params.keys_max);
     let mut versions = Versions::of(view, within_reach.filter_map(ReadSpan::single_key));
-    let (mut begun, mut left) = (place.key, params.keys_max.max(1));
-    for (number, read) in (place.read..).zip(reads) {
+    let (mut begun, mut left) = (position.key, params.keys_max.max(1));
+    for (number, read) in (position.read..).zip(reads) {
         if left == 0 {
-            outcome.resume = Some(RefreshPlace { read: number, key: None });
+            outcome.resume = Some(RefreshPosition { read: number, key: None });
             break;
         }
         if let Some(plain) = read.single_key() {
             let encoded = key::encode(plain);
             let lock = load_lock(view, &encoded)?;
-            outcome.locks.extend(lock.and_then(|lock| params.in_the_way(plain, &lock)));
+            outcome.locks.extend(lock.and_then(|lock| params.blocking_lock(plain, &lock)));
             let mut more = versions.seek(&encoded, params.to)?;
-            while more && params.goes_on(read.from, &encoded, versions.record()?)? {
+            while more && params.check_record(read.from, &encoded, versions.record()?)? {
                 more = versions.older()?;
             }
         } else {
@@ -106,7 +106,7 @@ pub fn refresh(
             let rest = KeyRange { start, end: read.keys.end.clone() };
             let key = refresh_span(view, params, read.from, &rest, &mut left, &mut outcome.locks)?;
             if key.is_some() {
-                outcome.resume = Some(RefreshPlace { read: number, key });
+                outcome.resume = Some(RefreshPosition { read: number, key });
                 break;
             }
         }
@@ -136,10 +136,10 @@ fn refresh_span(
         }
         *left -= 1;
         if let Some(lock) = scanner.take_lock()? {
-            locks.extend(params.in_the_way(&key::decode(scanner.key())?, &lock));
+            locks.extend(params.blocking_lock(&key::decode(scanner.key())?, &lock));
         }
         scanner.skip_newer()?;
-        while scanner.on_current() && params.goes_on(from, scanner.key(), scanner.record()?)? {
+        while scanner.on_current() && params.check_record(from, scanner.key(), scanner.record()?)? {
             scanner.older()?;
         }
         scanner.leave_key()?;
@@ -149,7 +149,7 @@ fn refresh_span(
 
 impl RefreshParams<'_> {
     /// Describes the lock on `key` (plain) if it may commit a change at or below `to`.
-    fn in_the_way(&self, key: &[u8], lock: &Lock) -> Option<LockInfo> {
+    fn blocking_lock(&self, key: &[u8], lock: &Lock) -> Option<LockInfo> {
         let passes = lock.start_ts == self.start_ts
             || lock.verdict(key, self.to, self.options) == LockVerdict::Pass
             || mutant!(RefreshThroughLocks);
@@ -157,7 +157,7 @@ impl RefreshParams<'_> {
     }
 
     /// Checks a record at or below `to`, and returns whether older records need checking too. Fails if it is a change.
-    fn goes_on(
+    fn check_record(
         &self,
         from: Timestamp,
         encoded: &[u8],

@@ -100,8 +100,8 @@ fn resolve_span(
         }
         examined += 1;
         let lock = Lock::decode(Bytes::copy_from_slice(cursor.value()))?;
-        if let Some(fate) = params.txns.get(&lock.start_ts) {
-            finish(view, &mut outcome, cursor.key().to_vec(), lock, *fate)?;
+        if let Some(status) = params.txns.get(&lock.start_ts) {
+            finish(view, &mut outcome, cursor.key().to_vec(), lock, *status)?;
         }
         more = cursor.next()?;
     }
@@ -126,8 +126,8 @@ fn resolve_keys(
         let Some(lock) = load_lock(view, &encoded)? else {
             continue;
         };
-        if let Some(fate) = params.txns.get(&lock.start_ts) {
-            finish(view, &mut outcome, encoded, lock, *fate)?;
+        if let Some(status) = params.txns.get(&lock.start_ts) {
+            finish(view, &mut outcome, encoded, lock, *status)?;
         }
     }
     Ok(outcome)
@@ -138,10 +138,10 @@ fn finish(
     outcome: &mut ResolveOutcome,
     encoded: Vec<u8>,
     lock: Lock,
-    fate: Option<Timestamp>,
+    status: Option<Timestamp>,
 ) -> Result<(), MvccError> {
     outcome.resolved += 1;
-    match fate {
+    match status {
         Some(commit_ts) => {
             let plain = key::decode(&encoded)?;
             commit_lock(view, &mut outcome.batch, &plain, encoded, lock, commit_ts)

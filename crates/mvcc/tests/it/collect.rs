@@ -146,7 +146,7 @@ proptest! {
 
     /// If the last pass reports no `more_later`, the span has no garbage until the next write.
     #[test]
-    fn what_will_be_garbage_later_is_told(history in history(), safe_point in 0..TS_MAX) {
+    fn future_garbage_is_reported(history in history(), safe_point in 0..TS_MAX) {
         let mut view = store(&history);
         let span = KeySpan::of(&KeyRange::all());
         let walk = |view: &MemoryView, safe_point| {

@@ -97,7 +97,7 @@ struct Txn {
     min_commit_ts: Timestamp,
     /// For each locked key, the timestamp after which no other transaction may have written it.
     held: BTreeMap<usize, Timestamp>,
-    let_go: BTreeSet<usize>,
+    release_lock: BTreeSet<usize>,
     prewritten: BTreeSet<usize>,
     commit_ts: Option<Timestamp>,
     committed: Option<Timestamp>,
@@ -251,7 +251,7 @@ impl World {
                     ending: *ending,
                     min_commit_ts: Timestamp::ZERO,
                     held: BTreeMap::new(),
-                    let_go: BTreeSet::new(),
+                    release_lock: BTreeSet::new(),
                     prewritten: BTreeSet::new(),
                     commit_ts: None,
                     committed: None,
@@ -277,7 +277,7 @@ impl World {
                 }
             }
             Step::Lock(txn, key, kill) => self.lock(self.pick(*txn), *key, *kill),
-            Step::LetGo(txn, key) => self.let_go(self.pick(*txn), *key),
+            Step::LetGo(txn, key) => self.release_lock(self.pick(*txn), *key),
             Step::PrewriteKey(txn, key) => {
                 let txn = self.pick(*txn);
                 let keys = self.keys(txn);
@@ -375,7 +375,7 @@ impl World {
             Ok(rows) => {
                 let newest = self.snapshot(Timestamp::MAX);
                 assert_eq!(rows[0].value.as_ref(), newest.get(KEYS[key].as_bytes()));
-                let anew = self.txns[txn].let_go.remove(&key);
+                let anew = self.txns[txn].release_lock.remove(&key);
                 let since = self.txns[txn].held.entry(key).or_insert(params.for_update_ts);
                 *since = if anew { params.for_update_ts } else { *since };
             }
@@ -390,7 +390,7 @@ impl World {
         }
     }
 
-    fn let_go(&mut self, txn: usize, key: usize) {
+    fn release_lock(&mut self, txn: usize, key: usize) {
         let state = self.txns[txn].clone();
         let Some((key, _)) = state.held.iter().nth(key % 4).filter(|_| state.prewritten.is_empty())
         else {
@@ -403,7 +403,7 @@ impl World {
                 Ok((pessimistic_rollback(view, &keys, state.start_ts, Timestamp::MAX)?, ()))
             })
             .unwrap();
-            self.txns[txn].let_go.insert(*key);
+            self.txns[txn].release_lock.insert(*key);
         }
     }
 
@@ -422,7 +422,7 @@ impl World {
                 assert!(winner.writes.keys().any(|key| KEYS[*key] == conflict.key));
             }
             KeyError::PessimisticLockNotFound { .. } => {
-                assert!(txn.rolled_back || !txn.let_go.is_empty());
+                assert!(txn.rolled_back || !txn.release_lock.is_empty());
             }
             other => panic!("{other}"),
         }
@@ -576,7 +576,7 @@ impl World {
             Ok((outcome.batch, (outcome.status, outcome.action)))
         });
         let owner = self.txns.iter_mut().find(|txn| txn.start_ts == info.lock_version).unwrap();
-        let fate = match result {
+        let status = match result {
             Ok((TxnStatus::Committed { commit_ts }, _)) => {
                 assert_eq!(owner.committed, Some(commit_ts));
                 Some(commit_ts)
@@ -594,7 +594,7 @@ impl World {
             Err(KeyError::TxnNotFound { .. }) if !kill => return None,
             Err(other) => panic!("{other}"),
         };
-        self.finish_locks(info.lock_version, fate);
+        self.finish_locks(info.lock_version, status);
         Some(false)
     }
 
@@ -606,7 +606,7 @@ impl World {
             Ok((outcome.batch, outcome.status))
         });
         let owner = self.txns.iter_mut().find(|txn| txn.start_ts == start_ts).unwrap();
-        let fate = match status.unwrap() {
+        let status = match status.unwrap() {
             SecondariesStatus::Committed(commit_ts) => Some(commit_ts),
             SecondariesStatus::RolledBack => None,
             SecondariesStatus::Locked(locks) => {
@@ -614,13 +614,13 @@ impl World {
                 Some(primary.min_commit_ts.max(of_others.unwrap_or_default()))
             }
         };
-        assert_eq!(owner.committed, fate, "the resolver and the owner agree");
-        owner.rolled_back |= fate.is_none();
-        fate
+        assert_eq!(owner.committed, status, "the resolver and the owner agree");
+        owner.rolled_back |= status.is_none();
+        status
     }
 
-    fn finish_locks(&mut self, start_ts: Timestamp, fate: Option<Timestamp>) {
-        let txns = BTreeMap::from([(start_ts, fate)]);
+    fn finish_locks(&mut self, start_ts: Timestamp, status: Option<Timestamp>) {
+        let txns = BTreeMap::from([(start_ts, status)]);
         let span = KeySpan::of(&KeyRange::all());
         self.run(|view| {
             let (keys, resume) = (None, None);

@@ -9,9 +9,10 @@ use cribwork_mvcc::memory_view::MemoryView;
 use cribwork_mvcc::{
     AssertionLevel, CheckTxnStatusParams, CommitMode, Find, KeySpan, LockedKey, MvccError,
     PessimisticLockParams, PrewriteOutcome, PrewriteParams, ReadOptions, Reader, RefreshParams,
-    ResolveParams, ScanOptions, SecondariesStatus, TracesParams, TxnStatus, check_secondary_locks,
-    check_txn_status, cleanup, commit, destroy_range, heartbeat, pessimistic_lock,
-    pessimistic_rollback, prewrite, refresh, resolve_locks, rollback, scan_locks, traces,
+    ResolveParams, ScanOptions, SecondariesStatus, TxnRecordsParams, TxnStatus,
+    check_secondary_locks, check_txn_status, cleanup, commit, destroy_range, heartbeat,
+    pessimistic_lock, pessimistic_rollback, prewrite, refresh, resolve_locks, rollback, scan_locks,
+    txn_records,
 };
 use cribwork_types::{CodedError, Timestamp, WriteBatch, key};
 
@@ -227,12 +228,12 @@ fn run_status(view: &MemoryView, args: &Args) -> Answer {
 
 fn run_resolve(view: &MemoryView, args: &Args) -> Answer {
     let commit_ts = args.ts("commit");
-    let fate = (commit_ts != Timestamp::ZERO).then_some(commit_ts);
+    let status = (commit_ts != Timestamp::ZERO).then_some(commit_ts);
     let keys: Option<Vec<Bytes>> =
         args.text("keys").map(|list| list.split(',').map(|key| key.to_owned().into()).collect());
     let params = ResolveParams {
         span: &KeySpan::of(&args.range()),
-        txns: &args.ts_list("txns").into_iter().map(|ts| (ts, fate)).collect::<BTreeMap<_, _>>(),
+        txns: &args.ts_list("txns").into_iter().map(|ts| (ts, status)).collect::<BTreeMap<_, _>>(),
         keys: keys.as_deref(),
         locks_max: args.number("max", 256) as usize,
         resume: args.text("resume").map(|key| Bytes::from(key::encode(key.as_bytes()))),
@@ -302,13 +303,13 @@ fn run_traces(view: &MemoryView, args: &Args) -> Result<String, MvccError> {
     let mut stored = KeySpan::of(&args.range()).encoded().clone();
     let mut lines = Vec::new();
     loop {
-        let params = TracesParams {
+        let params = TxnRecordsParams {
             start_ts: args.ts("start"),
             stored: &stored,
             rows_max: args.number("max", 100) as usize,
             bytes_max: args.number("bytes", 10_000) as usize,
         };
-        let outcome = traces(view, &params)?;
+        let outcome = txn_records(view, &params)?;
         lines.extend(outcome.locks.iter().map(|lock| format!("locked: {}", show_info(lock))));
         lines.extend(outcome.records.iter().map(|it| {
             format!("{} {:?} at {}", it.key.escape_ascii(), it.kind, show_ts(it.commit_ts))

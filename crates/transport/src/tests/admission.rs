@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cribwork_types::{BoxFuture, StoreId};
 use parking_lot::Mutex;
 
-use super::support::{Book, Node, message};
+use super::support::{AddressBook, Node, message};
 use crate::{Admission, Class, Denial};
 
 /// Greets with a fixed text, and denies the greeting "bad".
@@ -40,7 +40,7 @@ fn add_check(node: &Node, greeting: &'static str) -> Arc<Check> {
 
 #[tokio::test]
 async fn a_denied_caller_learns_why_and_displaces_no_stream() {
-    let (book, two) = (Arc::new(Book::default()), StoreId(2));
+    let (book, two) = (Arc::new(AddressBook::default()), StoreId(2));
     let receiver = Node::listening(2, &book).await;
     add_check(&receiver, "good");
     // Without a greeting, as from an older build.

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Timeout of every wait.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(77);
 
@@ -55,9 +55,9 @@ impl MessageHandler for Recorder {
 
 /// The addresses of all stores of a test.
 #[derive(Default)]
-pub(crate) struct Book(Mutex<HashMap<StoreId, String>>);
+pub(crate) struct AddressBook(Mutex<HashMap<StoreId, String>>);
 
-impl Book {
+impl AddressBook {
     pub(crate) fn set(&self, store: u64, address: SocketAddr) {
         self.0.lock().insert(StoreId(store), address.to_string());
     }
@@ -67,7 +67,7 @@ impl Book {
     }
 }
 
-impl AddressResolver for Book {
+impl AddressResolver for AddressBook {
     fn address(&self, store: StoreId) -> Option<String> {
         self.0.lock().get(&store).cloned()
     }
@@ -96,7 +96,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub(crate) fn new(store: u64, book: &Arc<Book>) -> Self {
+    pub(crate) fn new(store: u64, book: &Arc<AddressBook>) -> Self {
         let options = TransportOptions::default();
         Self::with(store, CLUSTER, book, Arc::new(TcpConnector), options)
     }
@@ -104,7 +104,7 @@ impl Node {
     pub(crate) fn with(
         store: u64,
         cluster: ClusterId,
-        book: &Arc<Book>,
+        book: &Arc<AddressBook>,
         connector: Arc<dyn Connector>,
         options: TransportOptions,
     ) -> Self {
@@ -125,7 +125,7 @@ impl Node {
     }
 
     /// A listening node, registered in the address book.
-    pub(crate) async fn listening(store: u64, book: &Arc<Book>) -> Self {
+    pub(crate) async fn listening(store: u64, book: &Arc<AddressBook>) -> Self {
         let node = Self::new(store, book);
         book.set(store, node.listen("127.0.0.1:0".parse().unwrap()).await);
         node
@@ -156,7 +156,7 @@ impl Node {
         enough: impl FnMut(&Log) -> bool + Send,
     ) -> watch::Ref<'_, Log> {
         let mut log = self.recorder.0.subscribe();
-        let seen = self.runtime.timeout(PATIENCE, log.wait_for(enough)).await;
+        let seen = self.runtime.timeout(TIMEOUT, log.wait_for(enough)).await;
         assert!(seen.is_ok(), "timed out waiting until {what}");
         drop(seen);
         self.recorder.0.borrow()
@@ -164,7 +164,7 @@ impl Node {
 
     /// Polls a condition that has no notification.
     pub(crate) async fn poll_until(&self, what: &str, condition: impl FnMut() -> bool + Send) {
-        wait_until_within(PATIENCE, what, condition).await;
+        wait_until_within(TIMEOUT, what, condition).await;
     }
 }
 

@@ -1,0 +1,4 @@
+//! Deprecated names from earlier releases.
+
+#[deprecated(note = "renamed to `LoadUnsplittable`")]
+pub use crate::LoadUnsplittable as LoadKeptWhole;
