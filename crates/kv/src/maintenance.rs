@@ -1,7 +1,7 @@
 //! What a node's background workers need from the service: garbage collection, and sampling keys for splits.
 //!
-//! GC cannot use the public RPCs alone. It has to order its work with the writes in flight, through the same latches and
-//! `max_ts` as the commands.
+//! GC cannot use the public RPCs alone. It has to order its work with the writes in flight, through the same latches
+//! and `max_ts` as the commands.
 
 use std::fmt;
 use std::sync::Arc;
@@ -51,8 +51,8 @@ impl Maintenance {
         }
     }
 
-    /// Raises `max_ts` to `ts`, then waits for the transactional writes in flight on `range`. A snapshot taken afterwards
-    /// has their locks, and every later async commit or 1PC on this store commits above `ts`.
+    /// Raises `max_ts` to `ts`, then waits for the transactional writes in flight on `range`. A snapshot taken
+    /// afterwards has their locks, and every later async commit or 1PC on this store commits above `ts`.
     ///
     /// # Errors
     /// If `ts` is in the future, or the writes take longer than a short timeout.
@@ -88,8 +88,8 @@ impl Maintenance {
         resolved.map(drop).map_err(MaintenanceError)
     }
 
-    /// Proposes `batch`, which deletes old versions of `keys` (plain), under the latches of these keys. A command that is
-    /// already writing a record of one of them is therefore applied before the deletion.
+    /// Proposes `batch`, which deletes old versions of `keys` (plain), under the latches of these keys. A command that
+    /// is already writing a record of one of them is therefore applied before the deletion.
     ///
     /// # Errors
     /// If the range no longer matches `context`, or the write fails.

@@ -1,7 +1,7 @@
 //! The messages of a batch stream, read from the request body.
 //!
-//! client-go packs up to 128 commands into a message, whatever their size. tonic would keep a buffer of the largest message
-//! for the life of the stream. Here each message has its own buffer, which is freed with its commands.
+//! client-go packs up to 128 commands into a message, whatever their size. tonic would keep a buffer of the largest
+//! message for the lifetime of the stream. Here each message has its own buffer, which is freed with its commands.
 
 use std::io::Read;
 use std::pin::Pin;
@@ -18,7 +18,8 @@ use tonic::body::Body;
 
 use crate::api::outgoing::PREFIX_BYTES;
 
-/// Most bytes that a compressed message may inflate to. Inflating blocks the thread, and is cheap for the sender to cause.
+/// Most bytes that a compressed message may inflate to. Inflating blocks the thread, and is cheap for the sender to
+/// cause.
 const INFLATED_BYTES_MAX: usize = 64 << 20;
 
 /// The messages of one stream. After an error it must not be polled again.

@@ -97,9 +97,8 @@ impl KvService {
     {
         let (output, responses) = mpsc::channel(MESSAGES_QUEUED_MAX);
         let recipient = self.scheduler.responses.recipient(disconnect);
-        let spawn_stream =
-            StreamTask::new(self.scheduler.clone(), dialect, input, output, &recipient);
-        self.scheduler.runtime.spawn(Box::pin(spawn_stream.run()));
+        let task = StreamTask::new(self.scheduler.clone(), dialect, input, output, &recipient);
+        self.scheduler.runtime.spawn(Box::pin(task.run()));
         responses
     }
 }

@@ -156,13 +156,13 @@ impl Scheduler {
         span: Arc<RwLock<()>>,
         limit: Duration,
     ) -> Result<OwnedRwLockWriteGuard<()>, Failure> {
-        let mut all = pin!(span.write_owned());
-        if let Poll::Ready(all) = futures::poll!(all.as_mut()) {
-            return Ok(all);
+        let mut acquiring = pin!(span.write_owned());
+        if let Poll::Ready(exclusive) = futures::poll!(acquiring.as_mut()) {
+            return Ok(exclusive);
         }
         // Flush only after queueing: every later write sees the waiter and is not deferred.
         self.flush_deferred(range);
-        let all = self.runtime.timeout(limit, all).await;
-        all.map_err(|_| self.busy("other writes are in flight"))
+        let exclusive = self.runtime.timeout(limit, acquiring).await;
+        exclusive.map_err(|_| self.busy("other writes are in flight"))
     }
 }

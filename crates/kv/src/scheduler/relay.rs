@@ -1,11 +1,12 @@
 //! Serves client-go at a follower when it ignores the leader hint.
 //!
 //! When a store fails, client-go up to v2.0.7 asks PD about it once. If that call fails too, it treats the store as
-//! unreachable for 30 s, even after the store has returned and leads ranges again. Here the store and PD are one process, so
-//! that is the usual case after a restart of the placement leader. The client then retries at the followers.
+//! unreachable for 30 s, even after the store has returned and leads ranges again. Here the store and PD are one
+//! process, so that is the usual case after a restart of the placement leader. The client then retries at the
+//! followers.
 //!
-//! So a follower serves a *retry* from client-go: a read as a follower read, a write by relaying it to the leader. A first
-//! attempt always gets the hint, so a client that follows hints goes back to the leader by itself.
+//! So a follower serves a *retry* from client-go: a read as a follower read, a write by relaying it to the leader. A
+//! first attempt always gets the hint, so a client that follows hints goes back to the leader by itself.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -47,7 +47,8 @@ impl Scheduler {
         ts == Timestamp::MAX || ts.physical_ms() <= limit_ms
     }
 
-    /// Records a read at `ts`, so that later async commits and 1PCs are above it. Call this before the snapshot is taken.
+    /// Records a read at `ts`, so that later async commits and 1PCs are above it. Call this before the snapshot is
+    /// taken.
     ///
     /// A future timestamp is refused: it would move those commits into the future, where new transactions miss them.
     pub(crate) async fn raise_max_ts(&self, ts: Timestamp) -> Result<(), Failure> {

@@ -223,8 +223,8 @@ impl Scheduler {
 /// Holds the latches of an undetermined write until its outcome is known.
 ///
 /// The entry may still be in this leader's log, ahead of all later proposals. So its outcome is known once a later
-/// proposal of the same term has one, or once the term is over: in a later term, this replica serves requests only after
-/// it has applied its whole log.
+/// proposal of the same term has one, or once the term is over: in a later term, this replica serves requests only
+/// after it has applied its whole log.
 async fn hold_until_decided(
     scheduler: Arc<Scheduler>,
     replica: Arc<Replica>,
