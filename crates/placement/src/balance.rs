@@ -1,23 +1,22 @@
-//! Leader balance: every store leads its fair share of the ranges, and of the ranges of each table.
+//! The leader balance scheduler: every store leads its fair share of all ranges, and of each table's ranges.
 //!
-//! A *group* is all ranges whose decoded start keys share their first four bytes (a table, by
-//! convention), if there are enough of them. Groups are balanced one by one, then the whole. The empty
-//! range on top counts nowhere.
+//! A *group* is the set of ranges whose decoded start keys share their first four bytes (a table, by convention), if
+//! there are enough of them. Each group is balanced first, and then the whole cluster. The empty range above all user
+//! keys is ignored.
 //!
-//! **Moves.** A plan is a shortest path of transfers from a store to one that leads at least two
-//! ranges less; each store in between gives one and gets one. Harvey, Ladner, Lovász and Tamir
-//! ("Semi-matchings for bipartite graphs and load balancing", 2003) call this a cost-reducing path and
-//! prove that where none is left, no other choice of leaders is more even, given where the replicas
-//! are. With a replica of everything on every store, every path is a single transfer and shares differ
-//! by at most one.
+//! **Moves.** A plan is a shortest path of transfers from a store to one that leads at least two fewer ranges. Each
+//! intermediate store gives one leader and gets one. Harvey, Ladner, Lovász and Tamir ("Semi-matchings for bipartite
+//! graphs and load balancing", 2003) call this a cost-reducing path. They prove that if none exists, no assignment of
+//! leaders is more even for the given replica placement. If every store has a replica of every range, every path is a
+//! single transfer, and leader counts differ by at most one.
 //!
-//! **It settles.** Let `G` be the sum over groups and stores of the squared number of leaders, `C` the
-//! same over the whole. A path within a group makes `G` smaller. A path over the whole makes `C`
-//! smaller, and no hop of it takes a range to a store that leads as many of the range's group as the
-//! giver or more, so `G` does not grow. So `(G, C)` falls lexicographically with every plan carried
-//! out: nothing is ever undone, and no plan is left after finitely many. When groups are balanced and
-//! every store holds a replica of everything, a store that leads two more than another over the whole
-//! leads more in some group too (or in no group), so that a hop is always allowed.
+//! **Convergence.** Let `G` be the sum over groups and stores of the squared number of leaders, and `C` the same sum
+//! over the whole cluster. A path within a group reduces `G`. A path over the whole cluster reduces `C`, and each of
+//! its hops goes to a store that leads fewer ranges of that range's group than the source does, so `G` does not grow.
+//! So `(G, C)` falls lexicographically with every executed plan: no plan is undone, and the number of plans is finite.
+//! Suppose that the groups are balanced and every store has a replica of every range. A store that leads two more
+//! ranges than another overall then also leads more in some group (or among the ungrouped ranges), so an allowed hop
+//! always exists.
 
 mod books;
 mod explain;
@@ -31,11 +30,11 @@ use crate::{BalancePolicy, ClusterView, Decision};
 pub use explain::explain_leader;
 pub use hot::HOT_RANGES;
 
-/// The name under which leader balance signs its decisions.
+/// The name of the leader balance scheduler.
 pub const LEADER_BALANCE: &str = "leader-balance";
 
-/// The transfers that would bring leaders closer to balance now, as many as the policy lets in
-/// beside those in flight, each for another range. None if all is well. All may run at once.
+/// The transfers that improve leader balance now: as many as the policy allows in addition to those in flight, and at
+/// most one per range. Empty if the leaders are balanced. All of them may run concurrently.
 pub fn balance_leaders(view: &ClusterView, policy: &BalancePolicy) -> Vec<Decision> {
     let mut books = Books::new(view, policy);
     let mut decisions = Vec::new();

@@ -1,5 +1,5 @@
-//! What a fresh cluster looks like: computed once by the node that was told to initialise, stored
-//! there, sent to all, and resumed as it is after a crash.
+//! The bootstrap plan of a new cluster. The node that receives `init` computes it once, stores it, and sends it to all
+//! other nodes. After a crash, it resumes with the same plan.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use cribwork_types::{
 
 use crate::{IdAllocator, IdKind, PLACEMENT_MEMBERS_MIN, PlacementError, replica_round_robin};
 
-/// Replicas of each range at the start, or as many as there are stores.
+/// The initial number of replicas per range, if there are enough stores.
 pub const REPLICAS_PER_RANGE: usize = 3;
 
 const VERSION: u8 = 1;
@@ -29,32 +29,32 @@ pub struct PlannedStore {
     pub http: String,
 }
 
-/// A fresh cluster.
+/// The initial stores, ranges and id counters of a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootstrapPlan {
     /// The new cluster.
     pub cluster: ClusterId,
     /// All stores, as given.
     pub stores: Vec<PlannedStore>,
-    /// The stores of the placement group; the first one leads first.
+    /// The stores of the placement group. The first one is its initial leader.
     pub placement_members: Vec<StoreId>,
     /// The placement group: [`RangeId::PLACEMENT`], with an empty span (start and end are `enc("")`),
     /// because it holds no part of the key space.
     pub placement: RangeDescriptor,
-    /// The ranges of the key space from left to right; the first replica of each is meant to lead.
+    /// The ranges of the keyspace, in key order. The first replica of each is its intended leader.
     pub ranges: Vec<RangeDescriptor>,
-    /// Where ids go on.
+    /// The id counters after all ids in the plan.
     pub ids: IdAllocator,
 }
 
 impl BootstrapPlan {
-    /// Plans `range_count` ranges and one empty range on top, over `stores` in the order given; the first
-    /// ones hold the placement group, too. [`zones_in_turn`](crate::zones_in_turn) makes a good order.
-    /// Depends on nothing else, so that a repeated call gives the same plan.
+    /// Plans `range_count` ranges, plus the empty range above all user keys, over `stores` in the given order. The
+    /// first stores also hold the placement group. [`zones_in_turn`](crate::zones_in_turn) gives a good order. The
+    /// result depends only on the arguments.
     ///
     /// # Errors
-    /// [`PlacementError`] if the cluster id is zero, there is no store, a store or an address is
-    /// invalid or there twice, or `range_count` is out of bounds.
+    /// [`PlacementError`] if the cluster id is zero, there is no store, a store id or address is invalid or a
+    /// duplicate, or `range_count` is out of bounds.
     pub fn make(
         cluster: ClusterId,
         stores: Vec<PlannedStore>,
@@ -96,8 +96,8 @@ impl BootstrapPlan {
         Ok(Self { cluster, stores, placement_members, placement, ranges, ids })
     }
 
-    /// The bytes on disk and between nodes: version, cluster, stores, placement members, placement
-    /// group, ranges, id counters.
+    /// Encodes the plan for disk and network: version, cluster, stores, placement members, placement group, ranges, id
+    /// counters.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u8(VERSION);
@@ -155,10 +155,10 @@ fn check_stores(stores: &[PlannedStore]) -> Result<(), PlacementError> {
             return bad("its address is empty");
         }
         if !ids.insert(*id) {
-            return bad("its id is there twice");
+            return bad("its id is a duplicate");
         }
         if !addresses.insert(address) {
-            return bad("its address is there twice");
+            return bad("its address is a duplicate");
         }
     }
     Ok(())

@@ -1,14 +1,14 @@
-//! What time it is, by a wall clock that somebody may set wrong.
+//! A wall clock that is checked against the monotonic clock.
 //!
-//! Timestamps that have followed a clock into the future never come back. So one that jumps far is not believed:
-//! time goes on by the monotonic clock, which nobody sets.
+//! Timestamps that follow a wrong clock into the future can never go back. So a wall clock that jumps far is not
+//! trusted, and time continues by the monotonic clock, which cannot be set.
 
 use std::time::Duration;
 
-/// How far a wall clock may be from where it is expected and be believed, milliseconds.
+/// How far a wall clock may be from its expected value and still be trusted, in milliseconds.
 const OFF_MAX_MS: u64 = 3_600_000;
 
-/// A time of day, Unix milliseconds, and when it was that by the monotonic clock.
+/// A wall clock reading in Unix milliseconds, with the monotonic time at which it was taken.
 #[derive(Clone, Copy, Debug)]
 struct Seen {
     time_ms: u64,
@@ -16,38 +16,38 @@ struct Seen {
 }
 
 impl Seen {
-    /// What time it is at `now`, if the monotonic clock has not stood still since.
+    /// The expected wall time at `now`, assuming that the monotonic clock has kept running.
     const fn time_ms(self, now: Duration) -> u64 {
         self.time_ms.saturating_add(now.saturating_sub(self.at).as_millis() as u64)
     }
 }
 
-/// A wall clock, and where it is expected.
+/// A wall clock that is only trusted while it is near its expected value.
 #[derive(Clone, Copy, Debug)]
 pub struct CheckedClock {
-    /// The wall clock when it was believed last.
+    /// The last trusted reading.
     believed: Seen,
-    /// What the leader of placement takes for now.
+    /// The last time reported by the placement leader.
     told: Option<Seen>,
     is_refused: bool,
 }
 
 impl CheckedClock {
-    /// Begins with the wall clock as it is found, Unix milliseconds: the whole cluster may have been switched off for
-    /// any time. `now` is the monotonic clock.
+    /// Starts by trusting the current wall clock, in Unix milliseconds, because the whole cluster may have been off for
+    /// any length of time. `now` is the monotonic clock.
     pub const fn new(wall_ms: u64, now: Duration) -> Self {
         let believed = Seen { time_ms: wall_ms, at: now };
         Self { believed, told: None, is_refused: false }
     }
 
-    /// The leader of placement says what time it is, Unix milliseconds.
+    /// Records the placement leader's time, in Unix milliseconds.
     pub fn hear(&mut self, time_ms: u64, now: Duration) {
         self.told = Some(Seen { time_ms, at: now });
     }
 
-    /// Unix time in milliseconds: the wall clock's, or what is expected of it if that is more than an hour away. One
-    /// that agrees with the leader of placement is believed all the same: on a machine that was suspended, the monotonic
-    /// clock has stood still, and one that was wrong when the process began has been set right since.
+    /// Unix time in milliseconds: the wall clock, or its expected value if the two are more than an hour apart. A wall
+    /// clock that agrees with the placement leader is always trusted: the monotonic clock stops while a machine is
+    /// suspended, and a clock that was wrong at startup may have been corrected.
     pub fn read(&mut self, wall_ms: u64, now: Duration) -> u64 {
         let is_near = |seen: Seen| wall_ms.abs_diff(seen.time_ms(now)) <= OFF_MAX_MS;
         self.is_refused = !is_near(self.believed) && !self.told.is_some_and(is_near);
@@ -58,7 +58,7 @@ impl CheckedClock {
         wall_ms
     }
 
-    /// True if the wall clock was not believed when it was read last.
+    /// True if the wall clock was not trusted at the last reading.
     pub const fn is_refused(&self) -> bool {
         self.is_refused
     }
@@ -84,7 +84,8 @@ mod tests {
     fn time_goes_on_without_a_clock_that_jumped() {
         for off in [2 * HOUR as i64, -2 * HOUR as i64, 1 << 50, i64::MIN] {
             let mut clock = clock();
-            // However often it is asked, for however long, and if its node leads placement and hears itself.
+            // This holds for any number of readings over any time, even if the node is the placement leader and
+            // observes itself.
             for ms in (0..4 * HOUR).step_by(997) {
                 let wrong = (NOW + ms).saturating_add_signed(off);
                 assert_eq!(clock.read(wrong, after(ms)), NOW + ms, "{off}");
@@ -116,14 +117,14 @@ mod tests {
         assert!(!clock.is_refused());
     }
 
-    /// A machine whose hardware clock keeps local time is hours ahead until the first answer of a time server.
+    /// A machine whose hardware clock keeps local time is hours ahead until a time server first responds.
     #[test]
     fn a_clock_that_was_wrong_at_the_start_may_be_set_right() {
         let mut clock = clock();
         let right = NOW - 8 * HOUR;
-        assert_eq!(clock.read(NOW + 500, after(500)), NOW + 500, "nobody has said anything else");
+        assert_eq!(clock.read(NOW + 500, after(500)), NOW + 500, "nothing contradicts it yet");
         clock.hear(right + 600, after(600));
-        // Hours later, with nobody to ask.
+        // Still trusted hours later, without further reports.
         for ms in [1_000, 5 * HOUR] {
             assert_eq!(clock.read(right + ms, after(ms)), right + ms);
             assert!(!clock.is_refused());

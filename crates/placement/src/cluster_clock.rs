@@ -39,13 +39,13 @@ impl PeerClock {
     }
 }
 
-/// What time it is, Unix milliseconds. The two ends differ only while the known clocks are split evenly.
+/// The current time in Unix milliseconds. The two bounds differ only while the known clocks are split evenly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterTime {
-    /// For timestamps and for expiring values: neither can be taken back if it turns out too late.
+    /// The lower bound. Use it for timestamps and for expiring values, neither of which can be undone.
     pub earliest_ms: u64,
-    /// For setting an expiry, which must not lie too early.
+    /// The upper bound. Use it to set an expiry time, which must not be too early.
     pub latest_ms: u64,
     /// The node's own wall clock has jumped, or disagrees with at least half of the known clocks.
     pub own_clock_is_wrong: bool,
@@ -56,18 +56,18 @@ pub struct ClusterTime {
 pub struct ClusterClock {
     own: CheckedClock,
     peers: BTreeMap<StoreId, PeerClock>,
-    /// When any peer was heard last. Silence is measured against this and not against the present, so that a node that is
-    /// cut off from all peers keeps their verdict on its clock.
+    /// When the last reading from any peer arrived. Silence is measured against this and not against the present, so
+    /// that a node that is partitioned from all peers keeps their verdict on its clock.
     newest: Duration,
 }
 
 impl ClusterClock {
-    /// Starts from the wall clock as it is found, Unix milliseconds. `now` is the monotonic clock.
+    /// Starts from the current wall clock, in Unix milliseconds. `now` is the monotonic clock.
     pub const fn new(wall_ms: u64, now: Duration) -> Self {
         Self { own: CheckedClock::new(wall_ms, now), peers: BTreeMap::new(), newest: now }
     }
 
-    /// Takes a reading of a peer's clock, Unix milliseconds, that arrived at `now`.
+    /// Records a reading of a peer's clock, in Unix milliseconds, that arrived at `now`.
     pub fn hear(&mut self, peer: StoreId, time_ms: u64, now: Duration) {
         if has(Bug::ClockUnchecked) {
             return;

@@ -1,4 +1,4 @@
-//! What a scheduler wants done, and why.
+//! A scheduler's decision, with its reasons.
 
 use cribwork_types::{RangeId, StoreId};
 
@@ -9,32 +9,32 @@ use crate::Operator;
 pub struct Candidate {
     /// The store.
     pub store: StoreId,
-    /// What it was compared by, operators in flight counted as done: for leaders, how many of the
-    /// compared ranges it leads; for replicas, its load in bytes. Lower is better.
+    /// The value that the stores were compared by, with operators in flight counted as done. For leaders, it is how
+    /// many of the compared ranges the store leads. For replicas, it is the store's load in bytes. Lower is better.
     pub score: u64,
-    /// Why it was not chosen; `None` for the one that was.
+    /// Why the store was not chosen; `None` for the chosen store.
     pub rejected_because: Option<String>,
 }
 
-/// What a scheduler decided about a range, with all that it weighed.
+/// What a scheduler decided about a range, and the candidates that it considered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
     /// The range.
     pub subject: RangeId,
-    /// Which scheduler decided.
+    /// The name of the scheduler.
     pub scheduler: &'static str,
-    /// What to do; `None` if nothing, which only explanations say.
+    /// What to do. `None` only occurs in explanations, and means that nothing is done.
     pub operator: Option<Operator>,
     /// The store chosen among the candidates.
     pub chosen: Option<StoreId>,
-    /// The stores that were weighed, by id.
+    /// The stores that were considered, ordered by id.
     pub candidates: Vec<Candidate>,
     /// The decision in one sentence.
     pub summary: String,
 }
 
 impl Decision {
-    /// Nothing is to be done to `range`, because of `why`.
+    /// A decision to do nothing about `range`, for the reason `why`.
     pub(crate) fn nothing(
         range: RangeId,
         scheduler: &'static str,

@@ -1,32 +1,31 @@
-//! The range directory of the placement group: what the leaders of ranges report, believed by epoch
-//! and term and by nothing else, so that late, repeated and reordered reports do no harm.
+//! The range directory: the ranges and their leaders, as reported in store heartbeats. Reports are accepted by epoch
+//! and term only, so late, repeated and reordered reports are harmless.
 
 use std::sync::Arc;
 
 use cribwork_router::{Inserted, LeaderUpdate, RangeMap};
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor};
 
-/// What [`Directory::report`] made of a report.
+/// The result of [`Directory::report`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reported {
-    /// The directory knows more than before.
+    /// The report changed the directory.
     Changed {
-        /// The descriptor is new and must be persisted; else only leader or term are.
+        /// True if the descriptor is new and must be persisted; false if only the leader or term changed.
         descriptor: bool,
-        /// Other ranges that are out of the directory, because the new one overlaps them at a later
-        /// version.
+        /// The ranges that were removed, because the new descriptor overlaps them with a later version.
         replaced: Vec<RangeId>,
     },
-    /// Nothing new.
+    /// The directory already had this information.
     Unchanged,
-    /// Epoch or term are older than what is known; nothing changed.
+    /// The epoch or term is older than the known one. Nothing changed.
     Stale,
-    /// No report about a part of the key space: the descriptor holds no key, or the leader is none of
-    /// its replicas. Nothing changed.
+    /// The report is invalid: the descriptor's span is empty, or the leader is not one of its replicas. Nothing
+    /// changed.
     Refused,
 }
 
-/// All ranges and their leaders as far as reported.
+/// All reported ranges and their leaders.
 #[derive(Clone, Debug, Default)]
 pub struct Directory {
     map: RangeMap,
@@ -38,13 +37,13 @@ impl Directory {
         Self::default()
     }
 
-    /// For lookups.
+    /// The ranges, for lookups.
     pub fn map(&self) -> &RangeMap {
         &self.map
     }
 
-    /// Takes in that `descriptor` is led by `leader` as of `term`; without a leader, only that it
-    /// exists (from the directory's own storage, say).
+    /// Records that `descriptor` is led by `leader` in `term`. Without a leader, it only records that the range exists,
+    /// for example when the directory is loaded from storage.
     pub fn report(
         &mut self,
         descriptor: Arc<RangeDescriptor>,
@@ -61,8 +60,8 @@ impl Directory {
             Inserted::Unchanged => None,
             Inserted::Applied { replaced } => Some(replaced),
         };
-        // A newer shape may come from an older term: a leader reports what it committed before it was
-        // deposed. Then the shape counts and the leader does not.
+        // A newer descriptor may come from an older term, because a deposed leader reports what it committed before.
+        // Then the descriptor is accepted, but the leader is not.
         let update = self.map.update_leader(id, leader, term);
         match (replaced, update) {
             (Some(replaced), _) => {
@@ -115,7 +114,7 @@ mod tests {
         assert_eq!(
             directory.report(first, two, 9),
             Reported::Stale,
-            "an older shape never returns"
+            "an older descriptor never returns"
         );
         assert_eq!(directory.map().len(), 1);
     }

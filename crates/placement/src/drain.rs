@@ -1,5 +1,5 @@
-//! Drain: leaders leave stores that are about to stop or to go, or have full or slow disks, to the voter whose store
-//! leads least.
+//! The drain scheduler: moves leaders off stores that are draining or decommissioning, or have full or slow disks. Each
+//! goes to the voter whose store has the fewest leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,10 @@ use crate::{
     Candidate, ClusterView, Decision, Operator, PlacementPolicy, RangeView, StoreState, StoreView,
 };
 
-/// The name under which drain signs its decisions.
+/// The name of the drain scheduler.
 pub const DRAIN: &str = "drain";
 
-/// Leaders a store, transfers in flight counted as done; grows with each transfer planned.
+/// Leader counts per store, with transfers in flight or planned counted as done.
 struct Leaders<'a> {
     view: &'a ClusterView,
     policy: &'a PlacementPolicy,
@@ -23,7 +23,7 @@ struct Leaders<'a> {
     busy: BTreeSet<RangeId>,
 }
 
-/// Plans transfers away from stores that leaders have to leave.
+/// Plans transfers away from the stores that must not have leaders.
 pub(crate) fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Decision> {
     if !view.stores.iter().any(|store| why_leave(store).is_some()) {
         return Vec::new();
@@ -43,12 +43,12 @@ pub(crate) fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Deci
     decisions
 }
 
-/// What drain does about a range, or why nothing.
+/// The drain scheduler's decision for one range.
 pub(crate) fn look(view: &ClusterView, policy: &PlacementPolicy, range: &RangeView) -> Decision {
     Leaders::new(view, policy).look(range)
 }
 
-/// Why leaders have to leave a store, if they have to.
+/// Why a store's leaders must be evicted, if they must.
 fn why_leave(store: &StoreView) -> Option<String> {
     match store.state {
         StoreState::Draining if has(Bug::DrainedLeads) => None,
@@ -93,7 +93,7 @@ impl<'a> Leaders<'a> {
         }
     }
 
-    /// Enters an operator that was planned just now.
+    /// Counts a newly planned operator.
     fn note(&mut self, operator: &Operator) {
         self.enter(operator);
         if let Operator::TransferLeader { from, to, .. } = *operator {
@@ -120,20 +120,20 @@ impl<'a> Leaders<'a> {
         };
         let from = leader.store;
         let Some(leaves) = self.view.store(from).and_then(why_leave) else {
-            return nothing(Vec::new(), format!("store {from}, which leads it, stays"));
+            return nothing(Vec::new(), format!("its leader, store {from}, is not being drained"));
         };
         if self.busy.contains(&id) {
             return nothing(Vec::new(), "an operator for it is in flight".to_owned());
         }
         if range.descriptor.is_joint() {
-            return nothing(Vec::new(), "its members are changing".to_owned());
+            return nothing(Vec::new(), "a conf change is in progress".to_owned());
         }
         if self.view.recently_moved.contains(&id) {
-            let why = "it was moved a moment ago, or could not be".to_owned();
+            let why = "it is cooling down after a recent operator".to_owned();
             return nothing(Vec::new(), why);
         }
         if self.is_full(from) {
-            let why = format!("store {from} takes part in as many operators as allowed");
+            let why = format!("store {from} has reached its operator limit");
             return nothing(Vec::new(), why);
         }
         let mut candidates = self.candidates(range, from);
@@ -154,7 +154,7 @@ impl<'a> Leaders<'a> {
             operator: Some(Operator::TransferLeader { range: id, from, to }),
             chosen: Some(to),
             candidates,
-            summary: format!("range {id}: store {from} {leaves}: store {to} leads it"),
+            summary: format!("range {id}: store {from} {leaves}: transfer leadership to store {to}"),
         }
     }
 
@@ -163,7 +163,7 @@ impl<'a> Leaders<'a> {
         let candidate = |store: StoreId| {
             let seen = self.view.store(store);
             let rejected_because = match seen {
-                None => Some("is no store of this cluster".to_owned()),
+                None => Some("is not in this cluster".to_owned()),
                 Some(seen) if seen.state != StoreState::Up => {
                     Some(format!("is {}", seen.state.name()))
                 }
@@ -171,7 +171,7 @@ impl<'a> Leaders<'a> {
                     Some(format!("sent no heartbeat for {} ms", seen.heartbeat_age_ms))
                 }
                 Some(_) if self.is_full(store) => {
-                    Some("takes part in as many operators as allowed".to_owned())
+                    Some("has reached its operator limit".to_owned())
                 }
                 Some(seen) => {
                     let unsound = self.view.unsound(range.descriptor.id, store);
@@ -186,7 +186,7 @@ impl<'a> Leaders<'a> {
     }
 }
 
-/// Decommissioning stores that no range has a member on any more.
+/// The decommissioning stores that have no replicas left.
 pub fn decommissioned_stores(view: &ClusterView) -> Vec<StoreId> {
     let leaving = view.stores.iter().filter(|store| store.state == StoreState::Decommissioning);
     let mut leaving: BTreeSet<StoreId> = leaving.map(|store| store.id).collect();

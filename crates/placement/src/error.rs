@@ -1,4 +1,4 @@
-//! Every error of this crate under one roof, with its code.
+//! The crate's error type, with its error codes.
 
 use cribwork_router::BoundsError;
 use cribwork_types::{CodedError, StoreId};
@@ -8,18 +8,18 @@ use crate::{IdKind, TsoError};
 /// Any error of this crate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
-    /// Timestamps that cannot be handed out.
+    /// Timestamps cannot be allocated.
     #[error(transparent)]
     Tso(#[from] TsoError),
-    /// A number of ranges out of bounds.
+    /// The number of ranges is out of bounds.
     #[error(transparent)]
     Bounds(#[from] BoundsError),
-    /// All numbers of this kind are used up.
+    /// The ids of one kind are exhausted.
     #[error("no {} ids are left for a reservation of {asked}", .kind.name())]
     IdsExhausted {
         /// Which counter.
         kind: IdKind,
-        /// How many were asked for.
+        /// The number of ids requested.
         asked: u64,
     },
     /// A cluster id of zero.
@@ -28,7 +28,7 @@ pub enum PlacementError {
     /// A cluster without stores.
     #[error("a cluster needs at least one store")]
     NoStores,
-    /// A store id that is zero or given twice, or an address that is empty or given twice.
+    /// A store's id is zero or a duplicate, or its address is empty or a duplicate.
     #[error("store {store} cannot be part of the plan: {why}")]
     BadStore {
         /// The store.
@@ -36,8 +36,8 @@ pub enum PlacementError {
         /// What is wrong.
         why: &'static str,
     },
-    /// A number of replicas that no range may have.
-    #[error("{asked} is no replication factor")]
+    /// An unsupported replication factor.
+    #[error("{asked} is not a valid replication factor")]
     BadReplicationFactor {
         /// The number.
         asked: u64,
@@ -66,11 +66,11 @@ impl CodedError for PlacementError {
         match self {
             PlacementError::Tso(TsoError::BadCount { .. }) => "ask for fewer timestamps at once",
             PlacementError::Tso(TsoError::WindowExhausted { .. }) => {
-                "retry; if it lasts, look at the placement group: it cannot persist a new window"
+                "retry; if this persists, check the placement group: it cannot persist a new window"
             }
             PlacementError::Bounds(_) => "choose a number of ranges between 1 and 65536",
             PlacementError::IdsExhausted { .. } => "reserve fewer ids",
-            PlacementError::NoClusterId => "draw another random cluster id",
+            PlacementError::NoClusterId => "generate another random cluster id",
             PlacementError::NoStores => "name at least one store",
             PlacementError::BadStore { .. } => {
                 "give every store its own id above zero and its own address"

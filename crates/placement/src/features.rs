@@ -1,12 +1,12 @@
-//! Which features a cluster of different builds may use: those that every store knows.
+//! The feature level of a cluster with mixed builds: the highest that every store supports.
 
 use cribwork_types::FeatureLevel;
 
-/// The level that the cluster is at from now on. `known` is what each store that is not gone for good has said
-/// last; `None` for one that was not heard of. Such a store may come back with an old build, so it holds the
-/// others back until it is heard again or decommissioned.
+/// The cluster's new feature level. `known` has the last reported level of each store that is not decommissioned, or
+/// `None` if it has not reported. Such a store may return with an old build, so it holds the level back until it
+/// reports or is decommissioned.
 ///
-/// A level never falls: what was written under it stays in logs.
+/// The level never falls, because entries written at that level remain in the logs.
 pub fn common_level(
     agreed: FeatureLevel,
     known: impl IntoIterator<Item = Option<FeatureLevel>>,
@@ -29,7 +29,7 @@ mod tests {
         assert_eq!(level(1, &[Some(1), Some(1), Some(1)]), 1);
         assert_eq!(level(1, &[Some(3), Some(1), Some(1)]), 1);
         assert_eq!(level(1, &[Some(3), Some(3), None]), 1, "one is down while it is upgraded");
-        assert_eq!(level(1, &[Some(3), Some(3), Some(2)]), 2, "by way of a build in between");
+        assert_eq!(level(1, &[Some(3), Some(3), Some(2)]), 2, "one runs an intermediate build");
         assert_eq!(level(2, &[Some(3), Some(3), Some(3)]), 3);
         assert_eq!(level(3, &[Some(3), None, Some(1)]), 3, "logs keep what was written");
         assert_eq!(level(0, &[]), 0);

@@ -1,4 +1,4 @@
-//! Hostile bytes for what placement stores and sends.
+//! Fuzzes the decoders of the bootstrap plan and the id counters.
 
 use bytes::Bytes;
 use cribwork_fuzz::{Shape, target};

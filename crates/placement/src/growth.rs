@@ -17,7 +17,7 @@ pub(crate) enum Growth {
     Single,
     /// Together with this second store.
     Pair(StoreId),
-    /// Not now, and why.
+    /// Not possible now, for this reason.
     Unsafe(String),
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn plan(books: &Books<'_>, range: &RangeView, first: StoreId) -> Grow
         return Growth::Single;
     };
     Growth::Unsafe(format!(
-        "with {} voters a failure of {failure} would stop it, so it waits for one more store",
+        "with {} voters a failure of {failure} would make it unavailable, so it waits for one more store",
         voters + 1
     ))
 }

@@ -1,32 +1,31 @@
-//! A replica that holds something else than the others of its range: it does not lead, and is made anew.
+//! Handles a replica that failed a consistency check: it loses leadership, and is removed and re-replicated.
 //!
-//! It goes first, and repair then makes a new one from those that are left. The other way round, it could win an
-//! election meanwhile and hand its damage on. So one vote is missing for a while, and that is why this is done to
-//! one range at a time, and only while nothing needs repair.
+//! The replica is removed first, and the repair scheduler then creates a new one from the others. In the opposite
+//! order, it could win an election in the meantime and spread its corruption. The range is one voter short for a while,
+//! so only one range is handled at a time, and only while no range needs repair.
 
 use cribwork_types::{RangeId, ReplicaDescriptor, ReplicaId};
 
 use crate::replicas::{Books, Urgency};
 use crate::{ClusterView, Decision, Operator, PlacementPolicy, StoreView, repair};
 
-/// The name under which replicas are replaced because they differ.
+/// The name of the scheduler that replaces inconsistent replicas.
 pub const HEAL: &str = "heal";
 
-/// What a comparison of replicas behind one entry of the log has found: one differs from the others.
+/// The result of a consistency check in which one replica's checksum differs from the others' at the same log index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Differing {
     /// The range.
     pub range: RangeId,
-    /// The one that differs.
+    /// The inconsistent replica.
     pub replica: ReplicaDescriptor,
-    /// Those that agree with each other: more than half of the voters.
+    /// The replicas that agree with each other. They are a majority of the voters.
     pub agreeing: Vec<ReplicaId>,
-    /// Index of the entry.
+    /// The log index at which the checksums were computed.
     pub index: u64,
 }
 
-/// What is to be done about a replica that differs, or why nothing. It is replaced only if `replaces`; its
-/// leadership is taken from it in any case.
+/// The decision for an inconsistent replica. It always loses leadership, but is only replaced if `replaces` is true.
 pub fn heal(
     view: &ClusterView,
     policy: &PlacementPolicy,
@@ -35,14 +34,14 @@ pub fn heal(
 ) -> Decision {
     let (id, from) = (found.range, found.replica.store);
     let differs =
-        format!("the replica on store {from} differs from the others at index {}", found.index);
+        format!("the replica on store {from} is inconsistent at index {}", found.index);
     let nothing =
         |why: &str| Decision::nothing(id, HEAL, Vec::new(), format_args!("{differs}: {why}"));
     let Some(range) = view.range(id) else {
-        return nothing("the range is gone");
+        return nothing("the range no longer exists");
     };
     if range.descriptor.replica(found.replica.id).is_none() {
-        return nothing("it is gone");
+        return nothing("it has been removed");
     }
     let books = Books::new(view, policy);
     if let Some(why) = books.blocked(range) {
@@ -62,26 +61,26 @@ pub fn heal(
     if range.leader.is_some_and(|leader| leader.id == found.replica.id) {
         let stores = sound.iter().filter_map(|voter| view.store(voter.store));
         let ready = stores.filter(|store| store.may_lead(policy));
-        // Whoever it would have to leave at once comes last.
+        // A store that would evict the leader again comes last.
         let rank = |store: &&StoreView| (!store.keeps_leaders(policy), store.leaders, store.id);
         return match ready.min_by_key(rank).map(|store| store.id) {
             Some(to) => {
                 let operator = Operator::TransferLeader { range: id, from, to };
-                decide(operator, to, &format!("store {to} leads instead"))
+                decide(operator, to, &format!("transfer leadership to store {to}"))
             }
-            None => nothing("it leads, and no other could"),
+            None => nothing("it is the leader, and no other replica can take over"),
         };
     }
     if !replaces {
         return nothing(
-            "it stays, because nobody has allowed to replace it, or another one comes first",
+            "it stays, because replace_differing is off or another replacement comes first",
         );
     }
     if sound.len() <= range.descriptor.voters().count() / 2 {
-        return nothing("too few of those that agree answer");
+        return nothing("too few of the consistent replicas are live");
     }
     if !range.leader.is_some_and(|leader| agrees(&leader)) {
-        return nothing("the leader was not compared");
+        return nothing("the leader was not part of the consistency check");
     }
     if !books.has_room(Urgency::Repair)
         || !view.ranges.iter().all(|range| repair::is_healthy(&books, range))
@@ -89,5 +88,5 @@ pub fn heal(
         return nothing("repairs come first");
     }
     let operator = Operator::ChangeReplicas { range: id, add: None, remove: Some(from) };
-    decide(operator, from, "it goes, and is made anew from them")
+    decide(operator, from, "remove it and re-replicate the range")
 }

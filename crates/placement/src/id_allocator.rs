@@ -1,37 +1,14 @@
-//! The three counters that ids come from. Stores, ranges and replicas are counted apart, each from 1,
-//! and no id is ever handed out twice.
+//! The id counters. Stores, ranges and replicas have separate counters, each starting at 1. No id is allocated twice.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_types::CodecError;
 use cribwork_types::codec::Reader;
 
-use crate::PlacementError;
+use crate::{IdKind, PlacementError};
 
 const VERSION: u8 = 1;
 
-/// What is counted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IdKind {
-    /// `StoreId`.
-    Store,
-    /// `RangeId`.
-    Range,
-    /// `ReplicaId`.
-    Replica,
-}
-
-impl IdKind {
-    /// The word used in messages: `store`, `range` or `replica`.
-    pub const fn name(self) -> &'static str {
-        match self {
-            IdKind::Store => "store",
-            IdKind::Range => "range",
-            IdKind::Replica => "replica",
-        }
-    }
-}
-
-/// The next free id of each kind. The holder must make the state after a reservation durable before
+/// The next free id of each kind. The owner must persist the state after a reservation before
 /// it uses the ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdAllocator {
@@ -47,12 +24,12 @@ impl Default for IdAllocator {
 }
 
 impl IdAllocator {
-    /// Nothing reserved yet.
+    /// Creates counters with no ids reserved.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Reserves `n` ids in a row and returns the first. `n` = 0 reserves nothing.
+    /// Reserves `n` consecutive ids and returns the first. With `n` = 0, it reserves nothing.
     ///
     /// # Errors
     /// [`PlacementError::IdsExhausted`] if there are not that many left.
@@ -67,7 +44,7 @@ impl IdAllocator {
         Ok(first)
     }
 
-    /// The bytes on disk: version, then the next store, range and replica id.
+    /// Encodes the counters for disk: version, then the next store, range and replica id.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(25);
         out.put_u8(VERSION);

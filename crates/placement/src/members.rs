@@ -1,32 +1,34 @@
-//! Who holds the placement group. It has the shape of a range: as many members as ranges have replicas, but
-//! three at least, spread over zones, replaced when one is silent for too long or goes.
+//! The membership of the placement group. It is scheduled like a range: it has as many members as the replication
+//! factor, but at least three. They are spread over zones, and replaced when their store is down for too long or is
+//! decommissioned.
 
 use cribwork_types::StoreId;
 
 use crate::replicas::Books;
-use crate::slow::DISK_SLOW;
+use crate::view::DISK_SLOW;
 use crate::{
     ClusterView, Decision, Operator, PlacementPolicy, RangeView, ReplicationFactor, StoreState,
     StoreView, repair, zones,
 };
 
-/// The name under which the placement group's members are chosen.
+/// The name of the scheduler for the placement group's members.
 pub const PLACEMENT_MEMBERS: &str = "placement-members";
-/// Members of the placement group as soon as there are stores for them, at the start too: a cluster may do
-/// with one replica of some data, but not with one copy of the directory.
+/// The minimum size of the placement group, from bootstrap on, provided that there are enough stores. A cluster may
+/// accept a single copy of its data, but not of its directory.
 pub const PLACEMENT_MEMBERS_MIN: usize = 3;
-/// Most members of the placement group, however many replicas ranges have: a majority of them writes down
-/// every window of timestamps.
+/// The maximum size of the placement group, whatever the replication factor, because a quorum must persist every
+/// timestamp window.
 pub const PLACEMENT_MEMBERS_MAX: usize = 5;
 
-/// Why a store is not to lead the placement group, which hands out timestamps.
+/// The reason why a store should not lead the placement group, which issues timestamps.
 const WRONG_CLOCK: &str = "has a wrong clock";
 
-/// What is to be done to the members of the placement group, or why nothing. The group is no part of
-/// the view's ranges; its operators are. It is brought to its size first, and its members are replaced, as
-/// those of a range are. Then those that share a zone without need move, one after the other, and only while
-/// all answer. As long as there are too few stores for three members, it gets no second one,
-/// with which either could stop it; but what it has, copies of the directory, it keeps.
+/// The decision for the placement group's membership. The group is not among the view's ranges, but its operators are
+/// among the view's operators.
+///
+/// First the group is repaired like any range. Then members that share a zone unnecessarily move, one at a time, and
+/// only while all members are live. With too few stores for three members, the group does not grow to two, because the
+/// failure of either would stop it. It does keep the members that it already has.
 pub fn placement_members(
     view: &ClusterView,
     group: &RangeView,
@@ -47,7 +49,7 @@ pub fn placement_members(
     }
 }
 
-/// How many members the group shall have: 1, 3 or 5, and no more than there are stores that stay.
+/// The target size of the group: 1, 3 or 5, and at most the number of stores that are not being removed.
 fn members_wanted(view: &ClusterView, policy: &PlacementPolicy) -> usize {
     let stay = view.stores.iter().filter(|store| !is_leaving(store.state)).count();
     let replicas = policy.replication_factor.get();
@@ -59,7 +61,7 @@ fn is_leaving(state: StoreState) -> bool {
     matches!(state, StoreState::Decommissioning | StoreState::Decommissioned)
 }
 
-/// What a store is to the placement group.
+/// Describes a store's role in the placement group.
 pub(crate) fn of_store(group: &RangeView, store: &StoreView) -> String {
     let id = store.id;
     let is = match group.descriptor.replica_on(id) {
@@ -75,7 +77,7 @@ pub(crate) fn of_store(group: &RangeView, store: &StoreView) -> String {
     }
 }
 
-/// Why the placement group is better led by another store, if so.
+/// Why another store would be a better placement leader, if so.
 fn ailment(store: &StoreView) -> Option<&'static str> {
     if store.wrong_clock {
         return Some(WRONG_CLOCK);
@@ -83,17 +85,17 @@ fn ailment(store: &StoreView) -> Option<&'static str> {
     (store.slow_for_ms > 0).then_some(DISK_SLOW)
 }
 
-/// Whom the placement group's leadership goes to, because the store that has it is drained or leaves, or because its
-/// clock is wrong or its disk slow, and another one is well.
+/// Transfers the placement group's leadership if the leader's store is draining or being removed. Also does so if that
+/// store has a wrong clock or a slow disk and another member is healthy.
 pub fn placement_handover(view: &ClusterView, group: &RangeView) -> Option<Decision> {
     let id = group.descriptor.id;
     let leader = view.store(group.leader?.store)?;
     let goes = !matches!(leader.state, StoreState::Up | StoreState::Down);
     let ails = ailment(leader).filter(|_| !view.recently_moved.contains(&id));
-    let why = if goes { "goes" } else { ails? };
+    let why = if goes { "is leaving service" } else { ails? };
     let others = group.descriptor.voters().filter_map(|voter| view.store(voter.store));
     let others = others.filter(|it| it.id != leader.id && it.state == StoreState::Up);
-    // Whoever goes takes the first one if none is well.
+    // A leader that is leaving service takes the first member if none is healthy.
     let ranked = others.map(|it| (ailment(it).is_some(), it.id));
     let (_, to) = ranked.filter(|(ails, _)| goes || !ails).min_by_key(|(ails, _)| *ails)?;
     let under_way = view.operators.iter().flat_map(Operator::ranges).any(|it| it == id);
@@ -104,7 +106,7 @@ pub fn placement_handover(view: &ClusterView, group: &RangeView) -> Option<Decis
         operator: Some(Operator::TransferLeader { range: id, from, to }),
         chosen: Some(to),
         candidates: Vec::new(),
-        summary: format!("placement is led by store {to} from now on: store {from} {why}"),
+        summary: format!("transfer placement leadership to store {to}: store {from} {why}"),
     })
 }
 
@@ -227,10 +229,10 @@ mod tests {
         assert_eq!(to(&view), None, "not again at once");
         view.recently_moved.clear();
         view.stores[2].wrong_clock = true;
-        assert_eq!(to(&view), None, "nobody is better");
+        assert_eq!(to(&view), None, "no member is healthier");
         view.stores[0].state = Draining;
-        assert_eq!(to(&view), Some(StoreId(2)), "whoever goes takes whom it finds");
+        assert_eq!(to(&view), Some(StoreId(2)), "a draining leader takes any member");
         view.stores[0] = store(1, Up);
-        assert_eq!(to(&view), None, "it is well again");
+        assert_eq!(to(&view), None, "it is healthy again");
     }
 }

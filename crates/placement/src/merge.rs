@@ -1,13 +1,12 @@
-//! Merging small neighbours: a range that was emptied, or was split for a load that is gone, costs more
-//! than what it holds. The left one of a pair absorbs the right one.
+//! The merge scheduler: merges small adjacent ranges. A range that was emptied, or was split for a load that has ended,
+//! costs more than its data is worth. The left range (target) absorbs the right one (source).
 //!
-//! Every replica of both has to take part, so a pair is merged only while all its stores are in service.
-//! Pairs that lie on the same stores come first: for the others, replicas have to move before.
+//! Every replica of both ranges must take part, so a pair is merged only while all its stores are in service. Pairs on
+//! the same stores come first, because the others need replicas moved beforehand.
 //!
-//! **It settles.** A pair is merged only if both together stay below a bound that is far from the size
-//! at which ranges are split, and only if neither was split within the last hour or so, so what was split is
-//! not put together again, nor the other way round. Each merge leaves one range less. The moves before it are
-//! part of its operator; other schedulers leave both ranges alone until it ends, and loads are counted
+//! **Convergence.** A pair is merged only if its combined size is far below the split size, and neither range was split
+//! recently (one hour by default). So merges and splits do not undo each other, and each merge removes one range. The
+//! preparatory moves are part of the merge operator. Other schedulers skip both ranges until it ends, and count loads
 //! as if it were done.
 
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaRole, key};
@@ -17,10 +16,10 @@ use crate::{
     ClusterView, Decision, Operator, PlacementPolicy, RangeView, StoreView, repair, zones,
 };
 
-/// The name under which merging signs its decisions.
+/// The name of the merge scheduler.
 pub const MERGE: &str = "merge";
 
-/// Two ranges, of which the right one begins where the left one ends.
+/// Two adjacent ranges.
 #[derive(Clone, Copy)]
 struct Pair<'a> {
     left: &'a RangeView,
@@ -48,7 +47,7 @@ impl<'a> Pair<'a> {
         self.ranges().iter().all(|range| range.uncut_ms >= policy.merge_after_ms)
     }
 
-    /// Replicas of the right one that have to move, because of where the left one lies.
+    /// The number of the right range's replicas that must move to match the left range's stores.
     fn moves(self) -> usize {
         let (left, right) = (&self.left.descriptor, &self.right.descriptor);
         let votes = |range: &RangeDescriptor, store| {
@@ -67,23 +66,22 @@ impl<'a> Pair<'a> {
 
 /// True if `right` begins where `left` ends.
 pub(crate) fn are_neighbours(left: &RangeDescriptor, right: &RangeDescriptor) -> bool {
-    // An empty end is the end of all keys, an empty start their beginning.
+    // An empty end key means the end of the keyspace, but an empty start key means its beginning.
     !left.span.end.is_empty() && left.span.end == right.span.start
 }
 
-/// True for the empty range above all user keys. It holds the place of keys that nobody can write, and
-/// is never merged.
+/// True for the empty range above all user keys. It covers keys that clients cannot write, and is never merged.
 pub(crate) fn is_top(range: &RangeDescriptor) -> bool {
     range.span.start == key::top_bound()
 }
 
-/// Plans merges of small neighbours, as many as there is room for.
+/// Plans merges of small adjacent ranges, up to the limit on merges.
 pub(crate) fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Decision> {
     let room = room(view, policy);
     if policy.merge_below_bytes == 0 || room == 0 {
         return Vec::new();
     }
-    // Most pairs of a large cluster are too large or too young, often all: this costs a sort and no more.
+    // In a large cluster most pairs, often all, are too large or too recently split. Then this costs only a sort.
     let mut pairs = pairs(view);
     pairs.retain(|pair| pair.is_small(policy) && pair.is_old(policy));
     if pairs.is_empty() {
@@ -97,7 +95,7 @@ pub(crate) fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Deci
         if decisions.len() == room {
             break;
         }
-        // It may be part of a pair that came before.
+        // One of its ranges may be in a pair that was just planned.
         if pair.ranges().iter().any(|range| books.is_busy(range.descriptor.id)) {
             continue;
         }
@@ -107,14 +105,14 @@ pub(crate) fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Deci
     decisions
 }
 
-/// How many more merges may begin.
+/// How many more merges may start.
 fn room(view: &ClusterView, policy: &PlacementPolicy) -> usize {
     let operators = view.operators.iter();
     let merges = operators.filter(|operator| matches!(operator, Operator::Merge { .. })).count();
     policy.merges_max.saturating_sub(merges)
 }
 
-/// All neighbours, in key order.
+/// All pairs of adjacent ranges, in key order.
 fn pairs(view: &ClusterView) -> Vec<Pair<'_>> {
     let mut ranges: Vec<&RangeView> = view.ranges.iter().collect();
     ranges.sort_unstable_by(|a, b| a.descriptor.span.start.cmp(&b.descriptor.span.start));
@@ -122,17 +120,17 @@ fn pairs(view: &ClusterView) -> Vec<Pair<'_>> {
     pairs.filter_map(|(left, right)| Pair::new(left, right)).collect()
 }
 
-/// Merges `pair`, in words about `subject`, which is one of it.
+/// The decision to merge `pair`, described from the point of view of its range `subject`.
 fn decision(policy: &PlacementPolicy, pair: Pair<'_>, subject: &RangeView) -> Decision {
     let [left, right] = pair.ranges().map(|range| range.descriptor.id);
     let id = subject.descriptor.id;
     let what = match id == right {
-        true => format!("goes into range {left}"),
-        false => format!("absorbs range {right}"),
+        true => format!("merge into range {left}"),
+        false => format!("absorb range {right}"),
     };
     let way = match pair.moves() {
-        0 => "they lie on the same stores".to_owned(),
-        moves => format!("replicas of range {right} to be moved first: {moves}"),
+        0 => "they are on the same stores".to_owned(),
+        moves => format!("replicas of range {right} to move first: {moves}"),
     };
     let [of_left, of_right] = pair.ranges().map(|range| mib(range.size_bytes));
     let below = mib(policy.merge_below_bytes);
@@ -143,27 +141,27 @@ fn decision(policy: &PlacementPolicy, pair: Pair<'_>, subject: &RangeView) -> De
         chosen: None,
         candidates: Vec::new(),
         summary: format!(
-            "range {id}: {what}: {of_left} and {of_right} are together less than {below}; {way}"
+            "range {id}: {what}: {of_left} and {of_right} together are below {below}; {way}"
         ),
     }
 }
 
-/// Why a pair is not merged now, if so.
+/// Why a pair cannot be merged now, if so.
 fn refusal(books: &Books<'_>, pair: Pair<'_>) -> Option<String> {
     let policy = books.policy;
     if is_top(&pair.right.descriptor) {
-        return Some("the empty range above all user keys stays".to_owned());
+        return Some("the empty range above all user keys is never merged".to_owned());
     }
     if !pair.is_small(policy) {
         let (size, below) = (mib(pair.size_bytes()), mib(policy.merge_below_bytes));
         return Some(format!(
-            "together they hold {size}, and only what is below {below} is merged"
+            "together they hold {size}, and the merge threshold is {below}"
         ));
     }
     let [of_left, of_right] = pair.ranges().map(|range| range.load);
     if of_left + of_right > policy.merge_load_max {
         let (load, most) = (of_left + of_right, policy.merge_load_max);
-        return Some(format!("together they serve {load} a second, more than {most}"));
+        return Some(format!("together they serve {load} requests/s, more than {most}"));
     }
     for range in pair.ranges() {
         if let Some(why) = obstacle(books, range) {
@@ -171,18 +169,19 @@ fn refusal(books: &Books<'_>, pair: Pair<'_>) -> Option<String> {
         }
     }
     let [left, right] = pair.ranges().map(|range| range.descriptor.id);
-    // One of the right one may be what an earlier attempt has left; this one takes it up, or drops it.
+    // A learner of the right range is allowed: it may be left from an earlier attempt, and this one promotes or removes
+    // it.
     let members = &pair.left.descriptor.replicas;
     if let Some(learner) = members.iter().find(|it| it.role == ReplicaRole::Learner) {
-        return Some(format!("range {left}: its replica on store {} has no vote", learner.store));
+        return Some(format!("range {left}: its replica on store {} is a learner", learner.store));
     }
-    // Nothing that is done for the sake of order makes the zones of a range worse.
+    // A merge must not worsen a range's zone spread.
     let [crowding, before] = pair.ranges().map(|range| zones::crowding(books, range));
     (crowding > before)
         .then(|| format!("range {left} has more replicas in a zone than range {right}"))
 }
 
-/// What keeps a range from being merged, whatever with.
+/// Why a range cannot be merged with any neighbour now, if so.
 fn obstacle(books: &Books<'_>, range: &RangeView) -> Option<String> {
     if let Some(why) = books.blocked(range) {
         return Some(why);
@@ -193,12 +192,12 @@ fn obstacle(books: &Books<'_>, range: &RangeView) -> Option<String> {
     let (age, least) = (range.uncut_ms, books.policy.merge_after_ms);
     if age < least {
         let (age, least) = (seconds(age), seconds(least));
-        return Some(format!("it was split {age} ago, and stays so for {least}"));
+        return Some(format!("it was split {age} ago, and must wait {least} before a merge"));
     }
     let (age, least) = (range.unchanged_ms, books.policy.merge_unchanged_ms);
     if age < least {
         let (age, least) = (seconds(age), seconds(least));
-        return Some(format!("it changed {age} ago, and is left alone for {least}"));
+        return Some(format!("it changed {age} ago, and must be unchanged for {least}"));
     }
     for member in &range.descriptor.replicas {
         let store = member.store;
@@ -209,24 +208,24 @@ fn obstacle(books: &Books<'_>, range: &RangeView) -> Option<String> {
     None
 }
 
-/// What merging thinks of a store.
+/// The merge scheduler's assessment of a store.
 pub(crate) fn of_store(books: &Books<'_>, store: &StoreView) -> String {
     let id = store.id;
     if books.policy.merge_below_bytes == 0 {
         return format!("store {id}: merging is off");
     }
     if !store.may_lead(books.policy) {
-        return format!("store {id}: is not in service, so that no range that it holds is merged");
+        return format!("store {id}: is not in service, so its ranges are not merged");
     }
     let held = |range: RangeId| {
         books.view.range(range).is_some_and(|range| range.descriptor.replica_on(id).is_some())
     };
     let merges = books.view.operators.iter().filter(|it| matches!(it, Operator::Merge { .. }));
     let count = merges.filter(|merge| merge.ranges().any(held)).count();
-    format!("store {id}: merges in flight that it takes part in: {count}")
+    format!("store {id}: merges in flight that involve it: {count}")
 }
 
-/// What merging does about a range, or why nothing: with its left neighbour and with its right one.
+/// The merge scheduler's decision for one range, considering both its neighbours.
 pub(crate) fn look(books: &Books<'_>, range: &RangeView) -> Decision {
     let id = range.descriptor.id;
     let nothing = |why: &str| Decision::nothing(id, MERGE, Vec::new(), why);
@@ -251,14 +250,14 @@ pub(crate) fn look(books: &Books<'_>, range: &RangeView) -> Decision {
     }
     let first = match (calm, room(books.view, books.policy)) {
         (false, _) => "repairs come first",
-        (true, 0) => "as many merges as allowed are in flight",
+        (true, 0) => "the limit on merges is reached",
         (true, _) => "other merges come first",
     };
     let reasons = pairs.iter().map(|pair| {
         let [left, right] = pair.ranges().map(|range| range.descriptor.id);
         let other = if left == id { right } else { left };
         let why = refusal(books, *pair).unwrap_or_else(|| first.to_owned());
-        format!("not with range {other}: {why}")
+        format!("not merged with range {other}: {why}")
     });
     nothing(&reasons.collect::<Vec<_>>().join("; "))
 }

@@ -1,8 +1,8 @@
-//! What is to be done to a range, and the next step towards it.
+//! Operators, and the next step that each needs.
 //!
-//! An operator names a state, not a procedure: [`next_step`] looks at where the range is and says what
-//! brings it closer. So a step that is lost, repeated or done by somebody else does no harm, and a new
-//! placement leader can take up what it finds half done.
+//! An operator describes a target state, not a procedure: [`next_step`] derives the next step from the range's current
+//! state. So it is harmless if a step is lost, repeated or made by another actor, and a new placement leader can
+//! continue from a half-finished change.
 
 use cribwork_types::{
     RangeDescriptor, RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole, StoreId,
@@ -13,33 +13,33 @@ use crate::merge::{are_neighbours, is_top};
 use crate::replicas::Books;
 use crate::{ClusterView, PlacementPolicy, RangeView, StoreView};
 
-/// Something to be done to a range.
+/// A change to be made to a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Operator {
-    /// Have another replica lead.
+    /// Transfers the leadership to another replica.
     TransferLeader {
         /// The range.
         range: RangeId,
-        /// The store that leads.
+        /// The current leader's store.
         from: StoreId,
-        /// The store that shall lead.
+        /// The new leader's store.
         to: StoreId,
     },
-    /// Have a voter on one store, none on another, or both.
+    /// Adds a voter on one store, removes the replica on another, or both.
     ///
-    /// An even number of voters is skipped where possible: a range with an odd number that only gains a
-    /// voter gains a second one in the same change, and three voters shrink to one in a single change.
+    /// An even number of voters is skipped where possible. A range with an odd number that only gains a voter gains a
+    /// second one in the same conf change, and three voters shrink to one in a single conf change.
     ChangeReplicas {
         /// The range.
         range: RangeId,
-        /// The store that shall hold a voter.
+        /// The store that gets a voter.
         add: Option<StoreId>,
-        /// The store that shall hold no replica.
+        /// The store that loses its replica.
         remove: Option<StoreId>,
     },
-    /// Have a range absorbed by its left neighbour, once their replicas lie on the same stores.
+    /// Moves a range's replicas to the stores of its left neighbour, and then merges it into that neighbour.
     Merge {
-        /// The source: the range that will be no more.
+        /// The source: the range that ceases to exist.
         range: RangeId,
         /// The target: its left neighbour, which gets its keys.
         into: RangeId,
@@ -47,7 +47,7 @@ pub enum Operator {
 }
 
 impl Operator {
-    /// The range it is about, whose replicas and leader it changes: the source of a merge.
+    /// The range whose replicas or leader the operator changes. For a merge, it is the source.
     pub const fn range(&self) -> RangeId {
         match self {
             Operator::TransferLeader { range, .. }
@@ -56,7 +56,7 @@ impl Operator {
         }
     }
 
-    /// All ranges that take part, [`Operator::range`] first: nothing else is done to them meanwhile.
+    /// All ranges involved, with [`Operator::range`] first. No other operator runs on them meanwhile.
     pub fn ranges(&self) -> impl Iterator<Item = RangeId> + use<> {
         let other = match self {
             Operator::Merge { into, .. } => Some(*into),
@@ -65,8 +65,8 @@ impl Operator {
         [self.range()].into_iter().chain(other)
     }
 
-    /// The stores that take part: the giving one, then the taking one. None for a merge, which is bounded
-    /// in number instead: which replicas move for it is only known as it goes on.
+    /// The stores involved: the source, then the target. Empty for a merge, because its replica moves are not known in
+    /// advance. The number of merges is limited instead.
     pub fn stores(&self) -> impl Iterator<Item = StoreId> {
         let (giving, taking) = match *self {
             Operator::TransferLeader { from, to, .. } => (Some(from), Some(to)),
@@ -77,43 +77,42 @@ impl Operator {
     }
 }
 
-/// What brings an operator closer to its end, now.
+/// The next step of an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Ask the leader to hand over to the replica on this store.
+    /// Ask the leader to transfer its leadership.
     TransferLeader {
-        /// The store that shall lead.
+        /// The new leader's store.
         to: StoreId,
     },
-    /// Ask the leader to take in a new replica without a vote.
+    /// Ask the leader to add a learner.
     AddLearner {
-        /// Where it lives.
+        /// The learner's store.
         store: StoreId,
     },
-    /// Ask the leader to give learners a vote once they have caught up, and to let members go, both
-    /// in one change.
+    /// Ask the leader to promote learners once they have caught up, and to remove members, in one conf change.
     ChangeMembers {
-        /// Learners that shall vote.
+        /// The learners to promote.
         promote: Vec<ReplicaId>,
-        /// Members that shall go.
+        /// The members to remove.
         remove: Vec<ReplicaId>,
     },
-    /// Have the left neighbour absorb the range. Both lie on the same stores, all of which answer, and
-    /// all replicas vote.
+    /// Merge the range into its left neighbour. Both are on the same stores, all of which are live, and neither has a
+    /// learner.
     Merge {
         /// The left neighbour.
         into: RangeId,
     },
-    /// Nothing now.
+    /// Nothing can be done yet.
     Wait {
-        /// For what.
+        /// What the operator is waiting for.
         why: String,
     },
-    /// Nothing more: the range is as wanted.
+    /// The range has reached the target state.
     Done,
-    /// Give up: the operator makes no sense any more.
+    /// Cancel the operator, because it is obsolete or unsafe.
     Abort {
-        /// Why.
+        /// The reason.
         why: String,
     },
 }
@@ -126,8 +125,8 @@ fn abort(why: impl Into<String>) -> Step {
     Step::Abort { why: why.into() }
 }
 
-/// The next step of an operator, from where its range is now. The host takes it, looks again at the
-/// next report, and asks again.
+/// The next step of an operator, given the current state of its range. The caller executes the step, and calls this
+/// again after the range's next report.
 pub fn next_step(
     operator: &Operator,
     range: &RangeView,
@@ -143,8 +142,8 @@ pub fn next_step(
             let voter = descriptor.replica_on(to).filter(|replica| replica.role.votes());
             match leader {
                 store if store == to => Step::Done,
-                store if store != from => abort(format!("store {store} leads it by now")),
-                _ if voter.is_none() => abort(format!("store {to} holds no voter of it any more")),
+                store if store != from => abort(format!("store {store} is now the leader")),
+                _ if voter.is_none() => abort(format!("store {to} no longer holds a voter")),
                 _ => Step::TransferLeader { to },
             }
         }
@@ -154,37 +153,38 @@ pub fn next_step(
     }
 }
 
-/// The store that leads the range and may be asked for something now, or why there is none.
+/// The store of the range's leader, or the reason why no step can be sent to it now.
 fn free_leader(range: &RangeView) -> Result<StoreId, &'static str> {
     if range.descriptor.is_joint() {
-        // Nothing may begin in between; its leader ends this by itself, whoever began it.
-        return Err("its leader is finishing a change of members");
+        // No other change may start during a joint configuration. The leader leaves it automatically.
+        return Err("its leader is finishing a conf change");
     }
     range.leader.map(|leader| leader.store).ok_or("it has no leader")
 }
 
-/// The next step of a merge of `range` into its left neighbour: its replicas come to lie on the stores
-/// of that one, then it is absorbed.
+/// The next step of merging `range` into its left neighbour: first its replicas move to that range's stores, and then
+/// it is merged.
 fn merge(range: &RangeView, into: RangeId, view: &ClusterView, policy: &PlacementPolicy) -> Step {
     let source = &range.descriptor;
     let Some(target_view) = view.range(into) else {
-        return abort(format!("range {into} is no more"));
+        return abort(format!("range {into} no longer exists"));
     };
     let target = &target_view.descriptor;
     if target.span.contains(&source.span.start) {
         return Step::Done;
     }
     if is_top(source) {
-        return abort("the empty range above all user keys stays");
+        return abort("the empty range above all user keys is never merged");
     }
     if !are_neighbours(target, source) {
-        return abort(format!("range {into} is not its left neighbour any more"));
+        return abort(format!("range {into} is no longer its left neighbour"));
     }
-    // Every replica has to take part. It is not waited for: meanwhile, neither range could be repaired.
+    // Every replica must take part. The operator does not wait for a store, because that would block repairs of both
+    // ranges.
     let is_live = |store| view.store(store).is_some_and(|store| store.is_live(policy));
     let mut stores = source.replicas.iter().chain(&target.replicas).map(|member| member.store);
     if let Some(silent) = stores.find(|store| !is_live(*store)) {
-        return abort(format!("store {silent} does not answer"));
+        return abort(format!("store {silent} is down"));
     }
     let leader = match free_leader(range) {
         Ok(leader) => leader,
@@ -194,13 +194,13 @@ fn merge(range: &RangeView, into: RangeId, view: &ClusterView, policy: &Placemen
         return wait(format!("range {into}: {why}"));
     }
     if target.replicas.iter().any(|member| !member.role.votes()) {
-        return wait(format!("range {into}: a learner waits to become a voter"));
+        return wait(format!("range {into}: a learner is waiting for promotion"));
     }
     let change = Change { range, view, policy, leader };
     change.align(target).unwrap_or(Step::Merge { into })
 }
 
-/// A change of replicas of a range that has a leader and is not joint.
+/// A replica change of a range that has a leader and is not in a joint configuration.
 struct Change<'a> {
     range: &'a RangeView,
     view: &'a ClusterView,
@@ -260,7 +260,7 @@ impl Change<'_> {
             && majority_is_live(descriptor.voters().map(|it| it.store), |it| self.is_live(it))
     }
 
-    /// Adds a learner on each of two live stores without a voter, then promotes both in one change.
+    /// Adds a learner on each of two live stores without a voter, then promotes both in one conf change.
     fn add_pair(&self, stores: [StoreId; 2]) -> Step {
         let mut promote = Vec::new();
         for store in stores {
@@ -271,7 +271,7 @@ impl Change<'_> {
         }
         let voters = self.range.descriptor.voters().map(|voter| voter.store);
         if !majority_is_live(voters, |store| self.is_live(store)) {
-            return abort("too few of its voters answer");
+            return abort("too few of its voters are live");
         }
         Step::ChangeMembers { promote, remove: Vec::new() }
     }
@@ -284,7 +284,7 @@ impl Change<'_> {
         if let Some((store, found)) = added {
             let votes = found.is_some_and(|replica| replica.role.votes());
             if !votes && !self.is_live(store) {
-                return abort(format!("store {store} does not answer any more"));
+                return abort(format!("store {store} is down"));
             }
             if found.is_none() {
                 return Step::AddLearner { store };
@@ -303,7 +303,7 @@ impl Change<'_> {
             match self.successor() {
                 Some(to) => return Step::TransferLeader { to },
                 None if promote.is_empty() => {
-                    return abort("its leader would have to go and nobody could follow it");
+                    return abort("its leader must be removed, but no other voter can take over");
                 }
                 None => gone.clear(),
             }
@@ -317,21 +317,21 @@ impl Change<'_> {
         if !majority_is_live(before, is_live)
             || !majority_is_live(after.map(|voter| voter.store), is_live)
         {
-            return abort("too few of its voters would be left that answer");
+            return abort("too few live voters would remain");
         }
         Step::ChangeMembers { promote, remove: gone }
     }
 
-    /// What brings the replicas closer to the stores of `target`, which has voters only, one replica at
-    /// a time; `None` once all are there and vote.
+    /// The next step that moves the replicas to the stores of `target`, one at a time. `target` must have only voters.
+    /// `None` once all replicas are there as voters.
     fn align(&self, target: &RangeDescriptor) -> Option<Step> {
         let source = &self.range.descriptor;
         let extra = source.replicas.iter().filter(|it| target.replica_on(it.store).is_none());
-        // Learners go at once, and the leader last, so that it hands over to one that stays.
+        // Learners are removed first, and the leader last, so that it transfers its leadership to a replica that stays.
         let leaving = extra.min_by_key(|it| (it.role.votes(), it.store == self.leader, it.store));
         let votes = |store| source.replica_on(store).is_some_and(|it| it.role.votes());
         let missing = target.replicas.iter().map(|it| it.store).filter(|store| !votes(*store));
-        // One that has begun to take it goes on.
+        // Prefer a store that already has a learner.
         let mut missing: Vec<StoreId> = missing.collect();
         missing.sort_by_key(|store| (source.replica_on(*store).is_none(), *store));
         let coming = missing.first().copied();
@@ -355,7 +355,7 @@ impl Change<'_> {
         self.view.store(store).is_some_and(|store| store.is_live(self.policy))
     }
 
-    /// Another voter that may lead: on the store that leads least, of those that keep their leaders if there are any.
+    /// The voter to transfer the leadership to. Prefers stores that would keep the leader, and then the fewest leaders.
     fn successor(&self) -> Option<StoreId> {
         let range = self.range.descriptor.id;
         let stays = |store: &StoreView| {
@@ -370,7 +370,7 @@ impl Change<'_> {
     }
 }
 
-/// True if more than half of these voters are on stores that answer.
+/// True if a quorum of these voters is on live stores.
 pub(crate) fn majority_is_live(
     voters: impl Iterator<Item = StoreId>,
     is_live: impl Fn(StoreId) -> bool,

@@ -1,69 +1,66 @@
-//! The knobs of the schedulers.
+//! The schedulers' limits and thresholds.
 
 use crate::PlacementError;
 
-/// Most operators at a time.
+/// Maximum number of concurrent operators.
 pub const OPERATORS_MAX: usize = 32;
-/// Most operators at a time that one store takes part in, as source or as target.
+/// Maximum number of concurrent operators that involve one store, as source or as target.
 pub const OPERATORS_PER_STORE_MAX: usize = 16;
-/// A store whose last heartbeat is older gets no leaders and no replicas, milliseconds.
+/// A store whose last heartbeat is older gets no leaders and no replicas. In milliseconds.
 pub const HEARTBEAT_AGE_MAX_MS: u64 = 3_000;
-/// Fewest ranges that count as a table of their own for leader balance. Fewer cannot carry enough
-/// load together to be worth a transfer.
+/// Minimum number of ranges that leader balance treats as a table. Fewer cannot carry enough load to justify a
+/// transfer.
 pub const GROUP_RANGES_MIN: usize = 4;
-/// How long a store may be silent before its replicas are made anew elsewhere, milliseconds.
+/// How long a store may be down before its ranges are re-replicated, in milliseconds.
 pub const REPAIR_AFTER_MS: u64 = 5 * 60 * 1000;
-/// How long a range with a learner that no operator owns is left alone, milliseconds: longer than any
-/// operator takes.
+/// How long a learner without an operator is kept, in milliseconds. Longer than any operator takes.
 pub const STRAY_LEARNER_MS: u64 = 2 * 60 * 1000;
-/// Most changes of replicas at a time.
+/// Maximum number of concurrent replica changes.
 pub const REPLICA_CHANGES_MAX: usize = 8;
-/// Most changes of replicas at a time that one store gives to or takes from: each sends it a snapshot.
+/// Maximum number of concurrent replica changes that involve one store. Each needs a snapshot.
 pub const REPLICA_CHANGES_PER_STORE_MAX: usize = 4;
-/// What a replica weighs beside its bytes: an empty one costs something, too.
+/// The fixed weight of a replica, added to its size, because an empty replica has a cost too.
 pub const REPLICA_WEIGHT_BYTES: u64 = 4 << 20;
-/// Replica balance lets the loads of two stores differ by this part of the mean, and numbers of replicas be
-/// this part above or below theirs (or one), percent.
+/// The tolerance of replica balance, in percent of the mean. The loads of two stores may differ by this much, and a
+/// store's replica count may deviate from the mean by this much, or by one.
 pub const LOAD_SPREAD_PERCENT: u64 = 5;
-/// Stores whose leaders serve more than this apart are hot and cold, percent of the mean. Ranges do not divide
-/// evenly among stores: 16 equally busy ones on three stores differ by 19 percent.
+/// The tolerated difference between the leader loads of two stores, in percent of the mean. Ranges do not divide evenly
+/// among stores: 16 equally busy ranges on three stores give a difference of 19 percent.
 pub const HOT_SPREAD_PERCENT: u64 = 30;
-/// Smaller differences are never worth a transfer, requests a second: a small machine serves some tens of
-/// thousands.
+/// Smaller differences in requests per second never justify a transfer. A small machine serves some tens of thousands.
 pub const HOT_LOAD_MIN: u64 = 1_000;
-/// A store whose files take more of its file system gets no replicas, percent.
+/// A store whose files use more than this percentage of its file system gets no replicas.
 pub const DISK_USED_MAX_PERCENT: u64 = 85;
-/// A store whose syncs take longer has a slow disk if those of the others are several times as fast, milliseconds. A
+/// A store whose syncs take more milliseconds has a slow disk, if the other stores are several times as fast. A
 /// spinning disk takes some tens.
 pub const SLOW_SYNC_MS: u64 = 100;
-/// Neighbours that together hold less are merged, bytes.
+/// Adjacent ranges with a smaller combined size in bytes are merged.
 pub const MERGE_BELOW_BYTES: u64 = 20 << 20;
-/// Neighbours that together serve more are not merged, requests a second.
+/// Adjacent ranges with more combined requests per second are not merged.
 pub const MERGE_LOAD_MAX: u64 = 10_000;
-/// How long ago both ranges must have been split off, or cut, before they are merged, milliseconds: what
-/// was split for a load that comes and goes, or by somebody who is about to fill it, is not put together
-/// again at once. TiKV's `split-merge-interval` is the same hour.
+/// How long after a split a range may be merged, in milliseconds. This avoids undoing a split that was made for an
+/// intermittent load, or ahead of a bulk load. TiKV's `split-merge-interval` is also one hour.
 pub const MERGE_AFTER_MS: u64 = 60 * 60 * 1000;
-/// How long both ranges must have been as they are before they are merged, milliseconds.
+/// How long both descriptors must have been unchanged before a merge, in milliseconds.
 pub const MERGE_UNCHANGED_MS: u64 = 10_000;
-/// Most merges at a time: each may send snapshots of one replica after the other.
+/// Maximum number of concurrent merges. Each may send snapshots for one replica after another.
 pub const MERGES_MAX: usize = 4;
 
-/// What leader balance may do.
+/// The limits of leader balance and hot range scheduling.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BalancePolicy {
-    /// Most operators in flight, those of the view included.
+    /// Maximum number of operators in flight, including those in the view.
     pub operators_max: usize,
-    /// Most operators in flight that one store takes part in. Below 2, moves that need a store in
-    /// between are never made.
+    /// Maximum number of operators in flight that involve one store. Below 2, moves that need an intermediate store are
+    /// never made.
     pub operators_per_store_max: usize,
-    /// A store with an older heartbeat takes no part, milliseconds.
+    /// A store with an older heartbeat is excluded. In milliseconds.
     pub heartbeat_age_max_ms: u64,
-    /// Fewest ranges that are balanced as a group of their own.
+    /// Minimum number of ranges that are balanced as a separate group.
     pub group_ranges_min: usize,
-    /// How far what two stores' leaders serve may differ, percent of the mean.
+    /// The tolerated difference between the leader loads of two stores, in percent of the mean.
     pub hot_spread_percent: u64,
-    /// Smaller differences are left alone, whatever the mean, requests a second.
+    /// Smaller differences in requests per second are tolerated, whatever the mean.
     pub hot_load_min: u64,
 }
 
@@ -80,7 +77,7 @@ impl Default for BalancePolicy {
     }
 }
 
-/// How many voters each range shall have: 1, 3 or 5.
+/// The number of voters per range: 1, 3 or 5.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicationFactor(u8);
 
@@ -88,8 +85,8 @@ impl ReplicationFactor {
     /// A factor of 1, 3 or 5.
     ///
     /// # Errors
-    /// [`PlacementError::BadReplicationFactor`] for any other number: an even one costs a replica and
-    /// stands no more failures than the odd one below.
+    /// [`PlacementError::BadReplicationFactor`] for any other number. An even factor costs an extra replica, but
+    /// tolerates no more failures than the odd one below it.
     pub const fn new(factor: u64) -> Result<Self, PlacementError> {
         match factor {
             1 | 3 | 5 => Ok(Self(factor as u8)),
@@ -97,7 +94,7 @@ impl ReplicationFactor {
         }
     }
 
-    /// The number.
+    /// The number of voters.
     pub const fn get(self) -> usize {
         self.0 as usize
     }
@@ -109,42 +106,42 @@ impl Default for ReplicationFactor {
     }
 }
 
-/// What all schedulers together may do.
+/// The limits and thresholds of all schedulers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlacementPolicy {
-    /// Bounds of leader transfers, and which stores count as heard of.
+    /// The limits on leadership transfers, and the heartbeat age up to which a store is live.
     pub leaders: BalancePolicy,
-    /// Voters that each range shall have.
+    /// The number of voters per range.
     pub replication_factor: ReplicationFactor,
-    /// How long a store may be silent before its replicas are made anew elsewhere, milliseconds.
+    /// How long a store may be down before its ranges are re-replicated, in milliseconds.
     pub repair_after_ms: u64,
-    /// How long a learner without an operator is kept, milliseconds.
+    /// How long a learner without an operator is kept, in milliseconds.
     pub stray_learner_ms: u64,
-    /// Most changes of replicas in flight. Balance uses at most half of them, and half of those of each
-    /// store, so that repair finds room.
+    /// Maximum number of replica changes in flight. Balancing uses at most half of this and of the per-store limit,
+    /// which leaves room for repairs.
     pub replica_changes_max: usize,
-    /// Most changes of replicas in flight that one store takes part in.
+    /// Maximum number of replica changes in flight that involve one store.
     pub replica_changes_per_store_max: usize,
-    /// What a replica weighs beside its bytes.
+    /// The fixed weight of a replica, added to its size.
     pub replica_weight_bytes: u64,
-    /// How far loads of stores may differ, and numbers of replicas be off, percent of their means.
+    /// The tolerated deviation of stores' loads and replica counts, in percent of the mean.
     pub load_spread_percent: u64,
-    /// How full a store may be and still get replicas, percent.
+    /// The disk usage in percent up to which a store gets new replicas.
     pub disk_used_max_percent: u64,
-    /// A store whose syncs take longer leads nothing if those of the others are several times as fast, milliseconds; 0
-    /// for never.
+    /// A store whose syncs take more milliseconds gets no leaders, if the other stores are several times as fast; 0
+    /// disables this.
     pub slow_sync_ms: u64,
-    /// Neighbours that together hold less are merged, bytes; 0 for never. It is to be at most half of
-    /// the size at which ranges are split: else a merged range would soon be split again, and so on.
+    /// Adjacent ranges with a smaller combined size in bytes are merged; 0 disables merges. It should be at most half
+    /// of the split size, or merged ranges would soon be split again.
     pub merge_below_bytes: u64,
-    /// Neighbours that together serve more stay apart, as [`RangeView::load`](crate::RangeView::load). It is
-    /// to be at most half of the load at which ranges are split.
+    /// Adjacent ranges with a higher combined [`RangeView::load`](crate::RangeView::load) are not merged. It should be
+    /// at most half of the load at which ranges are split.
     pub merge_load_max: u64,
-    /// How long ago neighbours must have been split before they are merged, milliseconds.
+    /// How long after a split a range may be merged, in milliseconds.
     pub merge_after_ms: u64,
-    /// How long they must have been as they are, members included, milliseconds.
+    /// How long both descriptors, including their members, must have been unchanged before a merge, in milliseconds.
     pub merge_unchanged_ms: u64,
-    /// Most merges in flight.
+    /// Maximum number of merges in flight.
     pub merges_max: usize,
 }
 

@@ -1,16 +1,16 @@
-//! Replica repair: every range has as many voters as the policy wants, each on a store that answers
-//! and stays.
+//! The repair scheduler: keeps each range at the replication factor, with its voters on live stores that are not being
+//! removed.
 //!
-//! A voter is *lost* if its store was silent for longer than `repair_after`, is to be decommissioned,
-//! or is no store of the cluster. In this order:
+//! A voter is *lost* if its store has been down for longer than `repair_after`, is being decommissioned, or is not in
+//! the cluster. The first matching rule applies:
 //!
-//! 1. more voters than wanted: the worst goes;
-//! 2. a lost voter: one elsewhere takes its place, in one change;
-//! 3. fewer voters than wanted: one or two more, unless that would lower availability (see `growth`);
-//! 4. a learner that no operator owns: it goes, at once from a lost store, else after a while.
+//! 1. Too many voters: remove the worst one.
+//! 2. A lost voter: replace it with one on another store, in a single conf change.
+//! 3. Too few voters: add one or two, unless that would lower availability (see `growth`).
+//! 4. A learner without an operator: remove it, at once if its store is lost, and otherwise after a delay.
 //!
-//! Nothing is done that would leave a majority of the voters silent. Ranges with the fewest voters
-//! that answer come first.
+//! No change is made unless both the old and the new voters have a live quorum. Ranges with the fewest live voters are
+//! repaired first.
 
 use cribwork_types::{ReplicaDescriptor, ReplicaRole, StoreId};
 
@@ -19,20 +19,20 @@ use crate::operator::majority_is_live;
 use crate::replicas::{Books, Urgency, Wanted, seconds};
 use crate::{Candidate, Decision, Operator, RangeView, StoreState};
 
-/// The name under which replica repair signs its decisions.
+/// The name of the repair scheduler.
 pub const REPAIR: &str = "repair";
 
 /// What is wrong with a range.
 enum Need {
     TooMany,
-    /// The first to be replaced, and why it is lost.
+    /// The voter to replace first, and why it is lost.
     Replace(ReplicaDescriptor, String),
     TooFew,
-    /// Why it goes.
+    /// The learner to remove, and why.
     DropLearner(ReplicaDescriptor, String),
 }
 
-/// Plans what is needed most, as much as there is room for.
+/// Plans the most urgent repairs, up to the limit on replica changes.
 pub(crate) fn schedule(books: &mut Books<'_>) -> Vec<Decision> {
     let mut needy: Vec<(usize, &RangeView)> = Vec::new();
     for range in &books.view.ranges {
@@ -56,22 +56,22 @@ pub(crate) fn schedule(books: &mut Books<'_>) -> Vec<Decision> {
     decisions
 }
 
-/// True if the range has as many voters as wanted, none lost, and no learner to drop.
+/// True if the range has the right number of voters, none of them is lost, and no learner needs to be removed.
 pub(crate) fn is_healthy(books: &Books<'_>, range: &RangeView) -> bool {
     need(books, range).is_none()
 }
 
-/// Why the replicas of a range must not be moved for balance now, if so. A move needs a quorum of the old
-/// voters and one of the new, so with a silent voter the failure of any store involved could stop the range.
+/// Why a range's replicas must not be moved for balancing now, if so. A move needs a quorum of both the old and the new
+/// voters, so with one voter down, the failure of any other store involved could make the range unavailable.
 pub(crate) fn unmovable(books: &Books<'_>, range: &RangeView) -> Option<&'static str> {
     if !is_healthy(books, range) {
         return Some("it needs repair first");
     }
     let all_answer = range.descriptor.voters().all(|voter| books.is_live(voter.store));
-    (!all_answer).then_some("one of its voters does not answer")
+    (!all_answer).then_some("one of its voters is down")
 }
 
-/// What repair does about a range, or why nothing.
+/// The repair scheduler's decision for one range.
 pub(crate) fn look(books: &Books<'_>, range: &RangeView, scheduler: &'static str) -> Decision {
     let id = range.descriptor.id;
     let nothing = |candidates, why: String| Decision::nothing(id, scheduler, candidates, why);
@@ -82,7 +82,7 @@ pub(crate) fn look(books: &Books<'_>, range: &RangeView, scheduler: &'static str
         return nothing(Vec::new(), why);
     }
     if !books.has_room(Urgency::Repair) {
-        return nothing(Vec::new(), "as many changes as allowed are in flight".to_owned());
+        return nothing(Vec::new(), "the limit on replica changes is reached".to_owned());
     }
     let (wanted, have) = (books.policy.replication_factor.get(), range.descriptor.voters().count());
     match need {
@@ -92,11 +92,11 @@ pub(crate) fn look(books: &Books<'_>, range: &RangeView, scheduler: &'static str
                 return nothing(Vec::new(), "it has no voters".to_owned());
             };
             let why =
-                format!("{have} replicas, {wanted} wanted: the one on store {} goes", worst.store);
+                format!("{have} replicas, {wanted} wanted: remove the one on store {}", worst.store);
             remove(books, range, scheduler, worst, why)
         }
         Need::DropLearner(learner, why) => {
-            let why = format!("the learner on store {} goes: {why}", learner.store);
+            let why = format!("remove the learner on store {}: {why}", learner.store);
             remove(books, range, scheduler, learner, why)
         }
         Need::Replace(lost, why) => {
@@ -111,7 +111,7 @@ pub(crate) fn look(books: &Books<'_>, range: &RangeView, scheduler: &'static str
             // A learner is kept for later growth, unless its store is lost.
             match lost_learner(books, range).filter(|_| grown.operator.is_none()) {
                 Some((learner, why)) => {
-                    let why = format!("the learner on store {} goes: {why}", learner.store);
+                    let why = format!("remove the learner on store {}: {why}", learner.store);
                     remove(books, range, scheduler, learner, why)
                 }
                 None => grown,
@@ -143,14 +143,14 @@ fn add(
     let mut candidates = choice.candidates;
     let summary = match lost.is_none().then(|| growth::plan(books, range, store)) {
         None => format!("range {id}: {why}: replaced by store {store}"),
-        Some(Growth::Single) => format!("range {id}: {why}: one more on store {store}"),
+        Some(Growth::Single) => format!("range {id}: {why}: add one on store {store}"),
         Some(Growth::Pair(second)) if books.store_has_room(second, Urgency::Repair) => {
             judge(&mut candidates, second, None);
-            format!("range {id}: {why}: two more on stores {store} and {second}")
+            format!("range {id}: {why}: add two on stores {store} and {second}")
         }
         Some(Growth::Pair(second)) => {
             judge(&mut candidates, store, Some("waits for a second store"));
-            let why = format!("{why}, but store {second}, the best second place, is busy");
+            let why = format!("{why}, but store {second}, the best second target, is busy");
             return Decision::nothing(id, scheduler, candidates, why);
         }
         Some(Growth::Unsafe(because)) => {
@@ -168,7 +168,7 @@ fn add(
     }
 }
 
-/// Corrects why `store` was rejected; `None` marks it as chosen.
+/// Overrides why `store` was rejected; `None` marks it as chosen.
 fn judge(candidates: &mut [Candidate], store: StoreId, rejected_because: Option<&str>) {
     if let Some(candidate) = candidates.iter_mut().find(|candidate| candidate.store == store) {
         candidate.rejected_because = rejected_because.map(str::to_owned);
@@ -208,7 +208,7 @@ fn remove(
 }
 
 fn unsafe_because(why: &str) -> String {
-    format!("{why}, but too few of its voters answer for a change")
+    format!("{why}, but too few of its voters are live for a conf change")
 }
 
 fn is_safe(books: &Books<'_>, range: &RangeView, after: impl Iterator<Item = StoreId>) -> bool {
@@ -233,7 +233,7 @@ fn need(books: &Books<'_>, range: &RangeView) -> Option<Need> {
     }
     let stray = learners(range).next();
     let stray = stray.filter(|_| range.unchanged_ms >= books.policy.stray_learner_ms)?;
-    Some(Need::DropLearner(stray, "nobody has made it a voter".to_owned()))
+    Some(Need::DropLearner(stray, "it was never promoted".to_owned()))
 }
 
 fn learners(range: &RangeView) -> impl Iterator<Item = ReplicaDescriptor> {
@@ -245,36 +245,36 @@ fn lost_learner(books: &Books<'_>, range: &RangeView) -> Option<(ReplicaDescript
     learners(range).find_map(|it| Some((it, format!("its store {}", lost(books, it.store)?))))
 }
 
-/// The lost voter to see to first, and why it is lost: silent ones before those that still serve.
+/// The lost voter to replace first, and why it is lost. Voters that are down come before those that still serve.
 fn lost_voter(books: &Books<'_>, range: &RangeView) -> Option<(ReplicaDescriptor, String)> {
     let voters = range.descriptor.voters();
     let lost = voters.filter_map(|voter| Some((voter, lost(books, voter.store)?)));
     lost.min_by_key(|(voter, _)| (books.is_live(voter.store), voter.store))
 }
 
-/// Why replicas on this store are lost, if so.
+/// Why the replicas on this store are lost, if they are.
 pub(crate) fn lost(books: &Books<'_>, store: StoreId) -> Option<String> {
     let Some(store) = books.view.store(store) else {
-        return Some("is no store of this cluster".to_owned());
+        return Some("is not in this cluster".to_owned());
     };
     match store.state {
         StoreState::Decommissioning | StoreState::Decommissioned => {
             Some(format!("is {}", store.state.name()))
         }
         _ if store.heartbeat_age_ms > books.policy.repair_after_ms => {
-            Some(format!("is silent for {}", seconds(store.heartbeat_age_ms)))
+            Some(format!("has been down for {}", seconds(store.heartbeat_age_ms)))
         }
         _ => None,
     }
 }
 
-/// Why nothing needs repair, in words.
+/// Explains why a range needs no repair now.
 fn healthy(books: &Books<'_>, range: &RangeView) -> String {
     let voters = range.descriptor.voters();
     let silent = voters.filter_map(|voter| books.view.store(voter.store));
     let silent = silent.filter(|store| !store.is_live(books.policy)).map(|store| {
         format!(
-            "store {} is silent for {}, its replica is replaced after {}",
+            "store {} has been down for {}, its replica is replaced after {}",
             store.id,
             seconds(store.heartbeat_age_ms),
             seconds(books.policy.repair_after_ms)
@@ -282,7 +282,7 @@ fn healthy(books: &Books<'_>, range: &RangeView) -> String {
     });
     let mut notes: Vec<String> = silent.collect();
     if range.descriptor.replicas.iter().any(|replica| replica.role == ReplicaRole::Learner) {
-        notes.push("a learner waits to become a voter".to_owned());
+        notes.push("a learner is waiting for promotion".to_owned());
     }
     if notes.is_empty() {
         return format!("it has its {} replicas", books.policy.replication_factor.get());

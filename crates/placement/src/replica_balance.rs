@@ -1,19 +1,21 @@
-//! Replica balance: stores hold about as many replicas as each other, and carry about the same load. The
-//! load of a store is the bytes of its replicas and a fixed weight for each.
+//! The replica balance scheduler: gives all stores about the same number of replicas and about the same load. A store's
+//! load is the size of its replicas plus a fixed weight for each.
 //!
-//! **Numbers come first.** A store that holds more replicas than a few percent above the mean (or one
-//! above it) gives one to a store with at least two less, and a store that holds as many too few takes
-//! one. Of what could go, that replica goes whose weight evens out loads at the same pace. Then **loads**:
-//! a replica of weight `w` moves from a store to one whose load is at least `2 w` less, if both hold
-//! a fair number afterwards, too. Where none may, two stores **exchange** a heavy replica for a light one.
+//! There are three kinds of move, tried in this order:
 //!
-//! **It settles.** Let `N` be the sum over stores of the squared number of replicas too many or too few, and
-//! `L` the sum of squared loads. The first kind of move makes `N` smaller; the others leave it as it is or
-//! make it smaller, and make `L` smaller. So `(N, L)` falls lexicographically with every move, and nothing is
-//! undone. Moves for loads leave a pair of stores as close as possible, far below the spread at which the
-//! next one begins, so that loads that only tremble move nothing.
+//! 1. **Counts.** A store whose replica count is more than a few percent (at least one) above the mean gives a replica
+//!    to a store with at least two fewer. Likewise, a store that far below the mean takes one. The replica is chosen so
+//!    that loads even out at the same rate as counts.
+//! 2. **Loads.** A replica of weight `w` moves to a store whose load is lower by at least `2 w`, if both replica counts
+//!    remain fair.
+//! 3. **Exchange.** If no such move exists, two stores swap a heavy replica for a light one.
 //!
-//! No move makes the zones of a range worse, so this and zone spread do not fight.
+//! **Convergence.** Let `N` be the sum over stores of the squared surplus or deficit of replicas, and `L` the sum of
+//! squared loads. The first kind of move reduces `N`. The others reduce `L` and do not increase `N`. So `(N, L)` falls
+//! lexicographically with every move, and no move is undone. A load move leaves its two stores as close as possible,
+//! far below the threshold for the next move, so small fluctuations in load move nothing.
+//!
+//! No move worsens a range's zone spread, so this scheduler does not conflict with that one.
 
 mod explain;
 
@@ -27,7 +29,7 @@ use crate::{Decision, RangeView, StoreView, repair};
 
 pub(crate) use explain::look;
 
-/// The name under which replica balance signs its decisions.
+/// The name of the replica balance scheduler.
 pub const REPLICA_BALANCE: &str = "replica-balance";
 
 #[derive(Clone, Copy)]
@@ -40,13 +42,13 @@ struct Move<'a> {
 /// The replicas of each store.
 type Held<'a> = BTreeMap<StoreId, Vec<&'a RangeView>>;
 
-/// How far stores may differ, and their mean.
+/// The mean over the stores, and the tolerated deviations.
 pub(crate) struct Spread {
     /// Mean load.
     pub(crate) mean: u64,
-    /// How far the loads of two stores may differ.
+    /// The tolerated difference between the loads of two stores.
     pub(crate) allowed: u64,
-    /// How many replicas a store holds at least and at most.
+    /// The tolerated range of a store's replica count.
     pub(crate) fair: std::ops::RangeInclusive<u64>,
     pub(crate) stores: usize,
 }
@@ -58,7 +60,7 @@ impl Spread {
         let percent = books.policy.load_spread_percent;
         let mean = stores.iter().map(|store| books.load(*store)).sum::<u64>() / count;
         let held: u64 = stores.iter().map(|store| books.held(*store)).sum();
-        // Of all stores together, so that nothing is rounded before the end.
+        // Computed over all stores together, so that rounding happens only at the end.
         let off = (held * percent / 100).max(count);
         Self {
             mean,
@@ -68,7 +70,7 @@ impl Spread {
         }
     }
 
-    /// True if a move from a store with `from` replicas to one with `to` is due for their numbers alone.
+    /// True if the replica counts alone call for a move from a store with `from` replicas to one with `to`.
     fn numbers_differ(&self, from: u64, to: u64) -> bool {
         if has(Bug::BalanceRestless) {
             return to < from;
@@ -76,12 +78,12 @@ impl Spread {
         to + 2 <= from && (from > *self.fair.end() || to < *self.fair.start())
     }
 
-    /// True if such a move leaves numbers fair, or fairer than they are.
+    /// True if such a move keeps the counts fair, or makes them fairer.
     fn numbers_allow(&self, from: u64, to: u64) -> bool {
         to < from || (from > *self.fair.start() && to < *self.fair.end())
     }
 
-    /// True if replica balance would have no more to do after a move than before.
+    /// True if a move would give replica balance no additional work.
     pub(crate) fn stays(
         &self,
         books: &Books<'_>,
@@ -90,7 +92,7 @@ impl Spread {
         to: StoreId,
     ) -> bool {
         let (weight, more, less) = (books.weight(range), books.load(from), books.load(to));
-        // Nobody carries more or less than one of the two did, or than is left alone.
+        // Neither store ends up beyond the other's previous load, unless it stays within the tolerance.
         less + weight <= more.max(self.mean + self.allowed / 2)
             && more.saturating_sub(weight) >= less.min(self.mean - self.allowed / 2)
             && self.numbers_allow(books.held(from), books.held(to))
@@ -102,7 +104,7 @@ fn taking_part<'a>(books: &Books<'a>) -> impl Iterator<Item = &'a StoreView> {
     books.view.stores.iter().filter(move |store| store.may_lead(policy))
 }
 
-/// Plans moves from stores that hold or carry much to stores that hold or carry little.
+/// Plans moves from stores with many replicas or a high load to stores with few or a low one.
 pub(crate) fn schedule(books: &mut Books<'_>) -> Vec<Decision> {
     let mut decisions = Vec::new();
     let mut held = Held::new();
@@ -134,7 +136,8 @@ pub(crate) fn schedule(books: &mut Books<'_>) -> Vec<Decision> {
     decisions
 }
 
-/// Pairs of stores that may give and take `changes` replicas, the most different ones by `measure` first.
+/// The (source, target) pairs of stores with room for `changes` more replica changes, those that differ most by
+/// `measure` first.
 fn pairs(
     books: &Books<'_>,
     changes: usize,
@@ -166,19 +169,19 @@ fn movable<'b, 'a>(
     held.get(&from).into_iter().flatten().copied().filter(may_move)
 }
 
-/// Followers go first: a leader has to hand over before.
+/// Used to prefer followers, because moving a leader needs a leadership transfer first.
 fn leads(range: &RangeView, store: StoreId) -> bool {
     range.leader.is_some_and(|leader| leader.store == store)
 }
 
-/// Between the stores whose numbers of replicas differ most.
+/// Finds a move between the stores whose replica counts differ most.
 fn even_numbers<'a>(books: &Books<'a>, held: &Held<'a>, spread: &Spread) -> Option<Move<'a>> {
     for (from, to) in pairs(books, 1, |store| (books.held(store), books.load(store))) {
         let (more, less) = (books.held(from), books.held(to));
         if !spread.numbers_differ(more, less) {
             continue;
         }
-        // Numbers and loads come to be even at once if each of the replicas that go weighs this.
+        // Counts and loads become even together if each moved replica has this weight.
         let ideal = books.load(from).saturating_sub(books.load(to)) / (more - less);
         let best = movable(books, held, from, to).min_by_key(|range| {
             (leads(range, from), books.weight(range).abs_diff(ideal), range.descriptor.id)
@@ -190,7 +193,7 @@ fn even_numbers<'a>(books: &Books<'a>, held: &Held<'a>, spread: &Spread) -> Opti
     None
 }
 
-/// Between the stores whose loads differ most.
+/// Finds a move between the stores whose loads differ most.
 fn even_loads<'a>(books: &Books<'a>, held: &Held<'a>, spread: &Spread) -> Option<Move<'a>> {
     for (from, to) in pairs(books, 1, |store| (books.load(store), 0)) {
         let excess = books.load(from).saturating_sub(books.load(to));
@@ -208,8 +211,8 @@ fn even_loads<'a>(books: &Books<'a>, held: &Held<'a>, spread: &Spread) -> Option
     None
 }
 
-/// Two moves in opposite directions, between the stores whose loads differ most. It copies two replicas, so it
-/// has to make up for a quarter of the difference, or of the heavier replica, at least.
+/// Finds two moves in opposite directions between the stores whose loads differ most. An exchange copies two replicas,
+/// so it must gain at least a quarter of the difference, or of the heavier replica's weight.
 fn exchange<'a>(
     books: &Books<'a>,
     held: &Held<'a>,
@@ -227,7 +230,7 @@ fn exchange<'a>(
         let mut light: Vec<_> =
             movable(books, held, to, from).map(|range| (books.weight(range), range)).collect();
         light.sort_by_key(|(weight, range)| (*weight, range.descriptor.id));
-        // With a range this much lighter in return, the stores carry the same afterwards.
+        // If the returned replica is lighter by this much, both stores end up with the same load.
         let ideal = excess / 2;
         let pair = |heavy: &'a RangeView| {
             let weight = books.weight(heavy);

@@ -1,9 +1,9 @@
-//! What all schedulers of replicas share: how much each store carries and is busy with, and the choice
-//! of a store for one more replica.
+//! The bookkeeping that all replica schedulers share: each store's load, replica count and changes in flight. Also
+//! chooses the store for a new replica.
 //!
-//! **Zones come first, load second.** Of the stores that could take a replica, those whose zone holds
-//! the fewest other replicas of the range are compared by load. If all of these are busy, the range
-//! waits: a second-best zone now would be a move more later. Stores without a zone are each a zone.
+//! **Zones come before load.** Among the eligible stores, only those whose zone holds the fewest other replicas of the
+//! range are compared by load. If all of them are busy, the range waits, because a worse zone now would cost another
+//! move later. A store without a zone counts as its own zone.
 
 mod choice;
 
@@ -12,32 +12,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use cribwork_types::{RangeId, ReplicaDescriptor, StoreId};
 
 use crate::growth::{self, Growth};
+use crate::view::DISK_FULL;
 use crate::{ClusterView, Operator, PlacementPolicy, RangeView, StoreState, StoreView};
 
 pub(crate) use choice::Wanted;
 
-/// Why a store gets nothing more.
-pub(crate) const DISK_FULL: &str = "has a full disk";
-
-/// How much a change may take of the bounds on changes in flight.
+/// How much of the limits on replica changes a scheduler may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Urgency {
-    /// All of them.
+    /// The full limits.
     Repair,
-    /// Half of them.
+    /// Half of the limits.
     Balance,
 }
 
-/// Loads and changes under way; grows with each change planned.
+/// The stores' loads and replica changes. Updated as each change is planned.
 #[derive(Clone, Debug)]
 pub(crate) struct Books<'a> {
     pub(crate) view: &'a ClusterView,
     pub(crate) policy: &'a PlacementPolicy,
-    /// Bytes that each store carries, changes in flight counted as done.
+    /// The load of each store in bytes, with changes in flight counted as done.
     loads: BTreeMap<StoreId, u64>,
-    /// Replicas that each store holds, counted likewise.
+    /// The replica count of each store, with changes in flight counted as done.
     held: BTreeMap<StoreId, u64>,
-    /// Changes of replicas in flight or planned that each store gives to or takes from.
+    /// The number of replica changes in flight or planned that involve each store.
     changes: BTreeMap<StoreId, usize>,
     changes_total: usize,
     /// Ranges with an operator of any kind.
@@ -49,7 +47,7 @@ impl<'a> Books<'a> {
         Self::counting(view, policy, view.operators.iter())
     }
 
-    /// The books as they were when the operator of `range` was planned: without it and later ones.
+    /// The state at the time the operator of `range` was planned: without that operator and later ones.
     pub(crate) fn before(
         view: &'a ClusterView,
         policy: &'a PlacementPolicy,
@@ -100,7 +98,7 @@ impl<'a> Books<'a> {
             },
             _ => None,
         };
-        // A dead store is no busier for what it loses.
+        // Removing a replica from a dead store does not make that store busy.
         let live = |store: &StoreId| self.is_live(*store);
         let stores: Vec<StoreId> =
             [add, second, remove].into_iter().flatten().filter(live).collect();
@@ -120,7 +118,7 @@ impl<'a> Books<'a> {
         }
     }
 
-    /// What the source holds comes to lie where the target lies, in one replica instead of two.
+    /// After a merge, the source's data is on the target's stores, and the source's replicas are gone.
     fn note_merge(&mut self, source: Option<&RangeView>, target: Option<&RangeView>) {
         let (Some(source), Some(target)) = (source, target) else {
             return;
@@ -149,7 +147,7 @@ impl<'a> Books<'a> {
         range.size_bytes + self.policy.replica_weight_bytes
     }
 
-    /// What `store` carries.
+    /// The load of `store`, in bytes.
     pub(crate) fn load(&self, store: StoreId) -> u64 {
         self.loads.get(&store).copied().unwrap_or_default()
     }
@@ -163,22 +161,22 @@ impl<'a> Books<'a> {
         self.view.store(store).is_some_and(|store| store.is_live(self.policy))
     }
 
-    /// True if one more change may begin.
+    /// True if another change may start.
     pub(crate) fn has_room(&self, urgency: Urgency) -> bool {
         self.room(urgency) > 0
     }
 
-    /// How many more changes may begin.
+    /// How many more changes may start.
     pub(crate) fn room(&self, urgency: Urgency) -> usize {
         bound(self.policy.replica_changes_max, urgency).saturating_sub(self.changes_total)
     }
 
-    /// True if one more change that `store` takes part in may begin.
+    /// True if another change that involves `store` may start.
     pub(crate) fn store_has_room(&self, store: StoreId, urgency: Urgency) -> bool {
         self.store_room(store, urgency) > 0
     }
 
-    /// How many more changes that `store` takes part in may begin.
+    /// How many more changes that involve `store` may start.
     pub(crate) fn store_room(&self, store: StoreId, urgency: Urgency) -> usize {
         let most = bound(self.policy.replica_changes_per_store_max, urgency);
         most.saturating_sub(self.changes(store))
@@ -188,23 +186,23 @@ impl<'a> Books<'a> {
         self.changes.get(&store).copied().unwrap_or_default()
     }
 
-    /// Why no change of this range may begin now, whatever for.
+    /// Why no operator may start on this range now, if so.
     pub(crate) fn blocked(&self, range: &RangeView) -> Option<String> {
         let leader = range.leader.filter(|leader| self.is_live(leader.store));
         if self.is_busy(range.descriptor.id) {
             Some("an operator for it is in flight".to_owned())
         } else if range.descriptor.is_joint() {
-            Some("its members are changing".to_owned())
+            Some("a conf change is in progress".to_owned())
         } else if leader.is_none() {
-            Some("it has no leader, so its members cannot change".to_owned())
+            Some("it has no leader to make a conf change".to_owned())
         } else if self.view.recently_moved.contains(&range.descriptor.id) {
-            Some("it was moved a moment ago, or could not be".to_owned())
+            Some("it is cooling down after a recent operator".to_owned())
         } else {
             None
         }
     }
 
-    /// How many other voters of `range` share the zone of `store`, if `leaving` goes.
+    /// How many other voters of `range` share the zone of `store`, not counting the one on `leaving`.
     pub(crate) fn zone_mates(
         &self,
         range: &RangeView,
@@ -221,7 +219,7 @@ impl<'a> Books<'a> {
         others.filter(shares).count()
     }
 
-    /// Why `store` may take no replica of any range, if so.
+    /// Why `store` cannot take any new replica, if so.
     pub(crate) fn unfit(&self, store: &StoreView) -> Option<String> {
         if store.state != StoreState::Up {
             return Some(format!("is {}", store.state.name()));
@@ -238,8 +236,8 @@ impl<'a> Books<'a> {
             .then(|| format!("uses {percent} % of its file system"))
     }
 
-    /// The voter to lose first: one that is silent, else one whose zone holds others, else one on a
-    /// store that carries much, followers first.
+    /// The voter to remove first. In order of preference, it is down, shares its zone, is a follower, and is on a
+    /// heavily loaded store.
     pub(crate) fn worst_voter(&self, range: &RangeView) -> Option<ReplicaDescriptor> {
         range.descriptor.voters().max_by_key(|voter| {
             (
@@ -260,12 +258,12 @@ fn bound(most: usize, urgency: Urgency) -> usize {
     }
 }
 
-/// Bytes for people: in MiB.
+/// Formats a size in MiB, rounded up.
 pub(crate) fn mib(bytes: u64) -> String {
     format!("{} MiB", bytes.div_ceil(1 << 20))
 }
 
-/// A time for people.
+/// Formats a duration in milliseconds or seconds.
 pub(crate) fn seconds(ms: u64) -> String {
     match ms {
         0..10_000 => format!("{ms} ms"),

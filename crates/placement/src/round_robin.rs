@@ -1,13 +1,12 @@
-//! Where the replicas of a fresh cluster go.
+//! The initial placement of a new cluster's replicas.
 
 use std::collections::BTreeMap;
 
 use cribwork_types::StoreId;
 
-/// The stores of each of `ranges` ranges: `replicas` of them (or all, if there are fewer), the
-/// intended first leader in front. Range `i` begins at store `i mod n` and goes on to its right, so
-/// both leaders and replicas differ by at most one and by at most `replicas` between any two stores,
-/// and neighbouring ranges have different leaders.
+/// The stores of each of `ranges` ranges: `replicas` stores, or all if there are fewer, with the intended leader first.
+/// Range `i` starts at store `i mod n` and continues with the following stores. So between any two stores, leader
+/// counts differ by at most one and replica counts by at most `replicas`, and adjacent ranges have different leaders.
 pub fn replica_round_robin(
     stores: &[StoreId],
     ranges: usize,
@@ -21,9 +20,9 @@ pub fn replica_round_robin(
     (0..ranges).map(members).collect()
 }
 
-/// `stores` in an order in which neighbours are in different zones while that lasts: the first one of each
-/// zone, then the second ones, and so on. `zone_of` names the zone of a store; those without one, that is,
-/// with an empty name, are each one.
+/// Orders `stores` so that neighbours are in different zones for as long as possible: the first store of each zone,
+/// then the second of each, and so on. `zone_of` gives a store's zone. A store with an empty zone name counts as its
+/// own zone.
 pub fn zones_in_turn<T>(stores: Vec<T>, zone_of: impl Fn(&T) -> &str) -> Vec<T> {
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     let mut turns: Vec<(usize, T)> = Vec::with_capacity(stores.len());
@@ -38,7 +37,7 @@ pub fn zones_in_turn<T>(stores: Vec<T>, zone_of: impl Fn(&T) -> &str) -> Vec<T> 
         };
         turns.push((turn, store));
     }
-    // Stable: who came first stays first.
+    // The sort is stable, so the original order breaks ties.
     turns.sort_by_key(|(turn, _)| *turn);
     turns.into_iter().map(|(_, store)| store).collect()
 }

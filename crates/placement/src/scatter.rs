@@ -1,9 +1,9 @@
-//! Scatter: the replicas and leaders of a few ranges (what a split or a table made, say) go apart, so
-//! that load that is about to come to them does not meet on one store.
+//! The scatter scheduler: spreads the replicas and leaders of a set of ranges, such as a newly split table, so that
+//! their coming load does not land on one store.
 //!
-//! Only the ranges asked for are counted, and those that went apart before them. A replica moves from the
-//! store that holds most of them to one that holds at least two less, and so do leaders: it ends, and what
-//! it asks for then is nothing.
+//! Only the requested ranges and those scattered before them are counted. A replica moves from the store that holds
+//! most of them to one that holds at least two fewer, and leaders move by the same rule. So the scheduler converges,
+//! and then returns no decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,10 +12,10 @@ use cribwork_types::{RangeId, StoreId};
 use crate::replicas::{Books, Urgency, Wanted};
 use crate::{ClusterView, Decision, Operator, PlacementPolicy, RangeView, StoreView, repair};
 
-/// The name under which scatter signs its decisions.
+/// The name of the scatter scheduler.
 pub const SCATTER: &str = "scatter";
 
-/// A move is made only if the two stores differ by this much: with less, they would change places.
+/// The minimum difference between source and target. With less, a move would only swap their counts.
 const GAIN_MIN: u64 = 2;
 
 type Counts = BTreeMap<StoreId, u64>;
@@ -24,9 +24,9 @@ fn count(counts: &Counts, store: StoreId) -> u64 {
     counts.get(&store).copied().unwrap_or_default()
 }
 
-/// What would bring the given ranges further apart now, each range at most once. None if they are as
-/// far apart as they can be within the limits. Those `beside` them are counted too, and stay: ranges of
-/// one table are often named one after the other.
+/// The decisions that spread `ranges` further, at most one per range. Empty if they are as spread out as the limits
+/// allow. The ranges in `beside` are counted but not moved, because the ranges of one table are often submitted one
+/// after another.
 pub fn scatter(
     view: &ClusterView,
     policy: &PlacementPolicy,
@@ -64,7 +64,7 @@ pub fn scatter(
     decisions
 }
 
-/// Who holds and who leads the ranges once what is in flight is done.
+/// The replica and leader counts of the ranges per store, with operators in flight counted as done.
 fn counts(view: &ClusterView, set: &[&RangeView]) -> (Counts, Counts) {
     let (mut held, mut led) = (Counts::new(), Counts::new());
     for range in set {
@@ -78,7 +78,7 @@ fn counts(view: &ClusterView, set: &[&RangeView]) -> (Counts, Counts) {
                 remove.iter().for_each(|store| _ = holders.remove(store));
                 holders.extend(add);
             }
-            // It will be no more.
+            // The source of a merge ceases to exist.
             Some(Operator::Merge { range, .. }) if *range == id => continue,
             Some(Operator::Merge { .. }) | None => {}
         }

@@ -1,21 +1,22 @@
-//! All schedulers in one: in which order they look, and what each thinks of a range or a store.
+//! Runs all schedulers in priority order, and collects their explanations for a range or a store.
 
 use cribwork_types::{RangeId, StoreId};
 
 use crate::balance::hot;
 use crate::replica_balance::Spread;
-use crate::replicas::{Books, DISK_FULL, mib, seconds};
-use crate::slow::DISK_SLOW;
+use crate::replicas::{Books, mib, seconds};
+use crate::view::{DISK_FULL, DISK_SLOW};
 use crate::{
     ClusterView, DRAIN, Decision, HOT_RANGES, LEADER_BALANCE, MERGE, Operator, PLACEMENT_MEMBERS,
     PlacementPolicy, REPAIR, REPLICA_BALANCE, RangeView, StoreState, StoreView, ZONE_SPREAD,
     balance_leaders, drain, explain_leader, members, merge, repair, replica_balance, zones,
 };
 
-/// What is to be done now, as much as the policy lets in beside what is in flight, each for another
-/// range. What is urgent comes first: repair, then drain, then zones; loads are balanced and
-/// small neighbours are merged only while nothing needs repair, and leaders come last, where they find
-/// what the others left. What leaders serve is evened out once there is nothing else to do.
+/// The operators to start now: as many as the policy allows in addition to those in flight, and at most one per range.
+///
+/// Repair runs first, then drain, then zone spread. Replica balance and merge run only if no repair was planned. Leader
+/// balance follows, with what is left of the operator budget. Hot range scheduling runs only if there is nothing else
+/// to do.
 pub fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Decision> {
     let mut view = view.clone();
     let mut decisions = Vec::new();
@@ -44,8 +45,7 @@ fn take_in(view: &mut ClusterView, decisions: &mut Vec<Decision>, news: Vec<Deci
     decisions.extend(news);
 }
 
-/// What each scheduler thinks of a range: what it would do now, or why nothing. Empty if the range is
-/// not in the view.
+/// What each scheduler would do about a range now, or why it would do nothing. Empty if the range is not in the view.
 pub fn explain_range(
     view: &ClusterView,
     policy: &PlacementPolicy,
@@ -67,16 +67,16 @@ pub fn explain_range(
     decisions
 }
 
-/// What a scheduler thinks of a store.
+/// A scheduler's assessment of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreNote {
-    /// Which scheduler.
+    /// The name of the scheduler.
     pub scheduler: &'static str,
-    /// In one sentence.
+    /// The assessment in one sentence.
     pub summary: String,
 }
 
-/// What each scheduler thinks of a store, and what it is to the placement `group`, if that is known. Empty if
+/// Each scheduler's assessment of a store, and the store's role in the placement `group`, if that is given. Empty if
 /// the store is not in the view.
 pub fn explain_store(
     view: &ClusterView,
@@ -119,16 +119,16 @@ fn of_repair(books: &Books<'_>, store: &StoreView, held: usize) -> String {
     if let Some(why) = repair::lost(books, id) {
         return match held {
             0 => format!("store {id}: {why}, and holds no replica"),
-            _ => format!("store {id}: {why}: {held} replicas are to be replaced"),
+            _ => format!("store {id}: {why}: {held} replicas will be replaced"),
         };
     }
     let age = store.heartbeat_age_ms;
     if store.is_live(books.policy) {
-        return format!("store {id}: heard of {} ago", seconds(age));
+        return format!("store {id}: last heartbeat {} ago", seconds(age));
     }
     let left = books.policy.repair_after_ms.saturating_sub(age);
     format!(
-        "store {id}: silent for {}; its {held} replicas are replaced in {}",
+        "store {id}: down for {}; its {held} replicas will be replaced in {}",
         seconds(age),
         seconds(left)
     )
@@ -139,19 +139,19 @@ fn of_drain(store: &StoreView, held: usize, led: usize) -> String {
     match store.state {
         StoreState::Draining => format!("store {id}: is draining, {led} leaders are left"),
         StoreState::Decommissioning => {
-            format!("store {id}: is decommissioning, {held} replicas are left, {led} of them lead")
+            format!("store {id}: is decommissioning, {held} replicas are left, {led} of them leaders")
         }
         StoreState::Decommissioned => format!("store {id}: is decommissioned"),
         _ if store.disk_full => format!("store {id}: {DISK_FULL}, {led} leaders are left"),
         _ if store.slow_for_ms > 0 => {
-            let took = store.sync_ms.map_or_else(String::new, |ms| format!(" ({ms} ms a sync)"));
+            let took = store.sync_ms.map_or_else(String::new, |ms| format!(" ({ms} ms per sync)"));
             format!(
-                "store {id}: {DISK_SLOW}{took}, {led} leaders are left; it leads again once it has \
-                 been well for {}",
+                "store {id}: {DISK_SLOW}{took}, {led} leaders are left; it gets leaders again once \
+                 its disk has been fast for {}",
                 seconds(store.slow_for_ms)
             )
         }
-        StoreState::Up | StoreState::Down => format!("store {id}: was not told to go"),
+        StoreState::Up | StoreState::Down => format!("store {id}: is not being drained"),
     }
 }
 
@@ -160,5 +160,5 @@ fn of_balance(books: &Books<'_>, store: &StoreView, held: usize) -> String {
     if let Some(why) = books.unfit(store) {
         return format!("store {id}: gets no replicas: {why}");
     }
-    format!("store {id}: carries {load} in {held} replicas; {}", spread.in_words())
+    format!("store {id}: holds {load} in {held} replicas; {}", spread.in_words())
 }

@@ -1,7 +1,7 @@
-//! Slow disks: a store whose syncs take far longer than those of the others leads nothing until it has been well
-//! for a while.
+//! Slow disk detection: a store whose syncs take far longer than the others' gets no leaders until its disk has been
+//! fast for a while.
 //!
-//! Stores that share a machine share its disk, and are slow together. Nobody would gain then, and nothing moves.
+//! Stores on one machine share its disk, and are slow together. Moving leaders would not help then, so none move.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,33 +10,30 @@ use cribwork_types::StoreId;
 
 use crate::{PlacementPolicy, StoreView};
 
-/// Why such a store leads nothing.
-pub(crate) const DISK_SLOW: &str = "has a slow disk";
-
-/// How many times as long as those of the others its syncs take.
+/// A slow store's syncs take more than this many times as long as the median of the others.
 const TIMES_SLOWER: u64 = 5;
-/// How long it must have been well before it leads again.
+/// How long a disk must have been fast before its store gets leaders again.
 const REST: Duration = Duration::from_secs(60);
-/// The same at most: it is twice as long each time that the disk is slow again once the store leads. Whoever has been
-/// well for as long after its last rest begins anew.
+/// The upper limit of that period, which doubles each time the disk is slow again after the period has ended. It is
+/// reset once the disk has stayed fast for this long after the period.
 const REST_MAX: Duration = Duration::from_secs(60 * 60);
 
-/// A time without leaders.
+/// A period in which a store gets no leaders.
 #[derive(Clone, Copy, Debug)]
 struct Rest {
     until: Duration,
     length: Duration,
 }
 
-/// Which stores have slow disks, or had them a moment ago.
+/// Tracks the stores whose disks are slow, or recently were.
 #[derive(Clone, Debug, Default)]
 pub struct SlowDisks {
     rests: BTreeMap<StoreId, Rest>,
 }
 
 impl SlowDisks {
-    /// Looks at what stores have said of their syncs, and notes in each for how long it is to lead nothing. `now` is a
-    /// monotonic clock.
+    /// Checks the stores' reported sync times, and sets [`StoreView::slow_for_ms`] in each. `now` is the monotonic
+    /// clock.
     pub fn look(&mut self, stores: &mut [StoreView], policy: &PlacementPolicy, now: Duration) {
         if policy.slow_sync_ms == 0 {
             self.rests.clear();
@@ -56,13 +53,13 @@ impl SlowDisks {
         }
     }
 
-    /// How many lead nothing at `now` because of their disks.
+    /// The number of stores that get no leaders at `now` because of their disks.
     pub fn count(&self, now: Duration) -> usize {
         self.rests.values().filter(|rest| now < rest.until).count()
     }
 }
 
-/// Stores with longer syncs than the policy allows, and much longer ones than most others.
+/// The stores whose syncs take longer than the policy allows, and much longer than those of most other stores.
 fn slow(stores: &[StoreView], policy: &PlacementPolicy) -> Vec<StoreId> {
     if policy.slow_sync_ms == 0 {
         return Vec::new();
@@ -77,7 +74,7 @@ fn slow(stores: &[StoreView], policy: &PlacementPolicy) -> Vec<StoreId> {
         let others = times.iter().filter(|(other, _)| other != store);
         let mut others: Vec<u64> = others.map(|(_, took)| *took).collect();
         others.sort_unstable();
-        // Of two the slower one: where two of three are slow, nobody knows what is usual.
+        // The upper median: if two of three stores are slow, there is no baseline.
         let usual = others.get(others.len() / 2);
         usual.is_some_and(|usual| *took > usual.saturating_mul(TIMES_SLOWER))
     };
@@ -88,7 +85,7 @@ fn slow(stores: &[StoreView], policy: &PlacementPolicy) -> Vec<StoreId> {
 mod tests {
     use super::*;
 
-    /// Stores from 1 on whose syncs take so many milliseconds; `None` for one that says nothing.
+    /// Stores with ids from 1 and these sync times in milliseconds; `None` for a store that reports none.
     fn stores(times: &[Option<u64>]) -> Vec<StoreView> {
         let store = |(sync_ms, id): (&Option<u64>, u64)| StoreView {
             id: StoreId(id),
@@ -114,7 +111,7 @@ mod tests {
         assert_eq!(found(&[None, Some(4), Some(400)]), [3]);
         let mut silent = stores(&[Some(4), Some(4), Some(400)]);
         silent[2].heartbeat_age_ms = 60_000;
-        assert!(slow(&silent, &policy).is_empty(), "what it said is old");
+        assert!(slow(&silent, &policy).is_empty(), "its report is stale");
         let never = PlacementPolicy { slow_sync_ms: 0, ..policy };
         assert!(slow(&stores(&[Some(4), Some(4), Some(400)]), &never).is_empty());
     }
@@ -141,7 +138,7 @@ mod tests {
         }
         now += REST_MAX;
         assert_eq!(look(now, 4, &policy), 0);
-        assert_eq!(look(now, 400, &policy), 60, "it was well for long");
+        assert_eq!(look(now, 400, &policy), 60, "it was fast for long enough");
         let never = PlacementPolicy { slow_sync_ms: 0, ..policy.clone() };
         assert_eq!(look(now, 400, &never), 0);
     }

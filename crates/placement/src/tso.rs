@@ -1,36 +1,36 @@
-//! Timestamp arithmetic, as in TiKV's placement driver: a window of physical time is persisted ahead,
-//! and timestamps inside it are handed out from memory.
+//! The arithmetic of the timestamp oracle, as in TiKV's placement driver: a window of physical time is persisted in
+//! advance, and timestamps within it are allocated from memory.
 //!
-//! Invariant: of one history of recoveries, every timestamp is larger than all before it. Handed-out
-//! physical parts are below the persisted window, and a recovery starts at the persisted window, so
-//! what an earlier leader handed out lies below, whatever the clocks say. (Keeping two leaders from
-//! handing out at the same time is the host's business: it checks its lease after [`Tso::take`].)
+//! Invariant: across any sequence of recoveries, every timestamp is larger than all earlier ones. Allocated physical
+//! parts are below the persisted window, and a recovery starts at that window, so this holds whatever the clocks say.
+//! The caller must keep two leaders from allocating concurrently: it checks its leader lease after [`Tso::take`].
 //!
-//! The wall clock only pulls the physical part up. While it is behind, [`Tso::advance`] keeps timestamps moving. A clock
-//! that is far ahead would move them there permanently, so the host reads it through a [`ClusterClock`](crate::ClusterClock).
+//! The wall clock only ever raises the physical part. While the clock is behind, [`Tso::advance`] keeps timestamps
+//! moving. A clock that is far ahead would move them forward permanently, so the caller reads it through a
+//! [`ClusterClock`](crate::ClusterClock).
 
 use cribwork_types::Timestamp;
 use cribwork_types::seeded::{Bug, has};
 
-/// How far ahead a window is persisted, milliseconds. A new one is due when less than half is left,
-/// so this costs the placement group one write each 1.5 s.
+/// How far ahead a window is persisted, in milliseconds. It is renewed when less than half is left, which costs the
+/// placement group one write every 1.5 s.
 pub const WINDOW_MS: u64 = 3_000;
-/// First physical part that no longer fits into a timestamp, milliseconds: in the year 4199.
+/// The first physical part that does not fit into a timestamp, in Unix milliseconds. It is in the year 4199.
 pub const PHYSICAL_LIMIT_MS: u64 = 1 << (u64::BITS - Timestamp::LOGICAL_BITS);
 
-/// Why no timestamps were handed out. The state is as before.
+/// Why no timestamps were allocated. The oracle's state is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TsoError {
-    /// Zero timestamps, or more than one physical part has.
+    /// The count is zero, or more than fit into one millisecond.
     #[error(
-        "cannot hand out {asked} timestamps at once: between 1 and {}",
+        "cannot allocate {asked} timestamps at once: the count must be between 1 and {}",
         Timestamp::LOGICAL_LIMIT
     )]
     BadCount {
-        /// How many were asked for.
+        /// The requested count.
         asked: u32,
     },
-    /// All of the persisted window is used up; a new one must be persisted first. Retryable.
+    /// The persisted window is exhausted, and a new one must be persisted first. Retryable.
     #[error("timestamps up to {window_ms} ms are used up and no later window is persisted")]
     WindowExhausted {
         /// Upper end (exclusive) of the persisted window, Unix milliseconds.
@@ -38,14 +38,14 @@ pub enum TsoError {
     },
 }
 
-/// Timestamps `first()..=last()`, handed out together; all in one physical part.
+/// The timestamps `first()..=last()`, allocated together. All have the same physical part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// Physical part of all, Unix milliseconds.
+    /// The physical part, in Unix milliseconds.
     pub physical_ms: u64,
-    /// Logical part of the last.
+    /// The logical part of the last timestamp.
     pub logical_last: u64,
-    /// How many.
+    /// The number of timestamps.
     pub count: u32,
 }
 
@@ -64,17 +64,17 @@ impl Batch {
 /// The state of the timestamp oracle on the placement leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tso {
-    /// Physical part of the next timestamp, unless the clock pulls it up.
+    /// Physical part of the next timestamp, unless the wall clock is later.
     physical_ms: u64,
-    /// Logical part of the next timestamp; may be the limit, then the physical part moves first.
+    /// Logical part of the next timestamp. If it is at the limit, the physical part advances first.
     logical: u64,
-    /// Physical parts must stay below.
+    /// Exclusive upper bound on physical parts.
     window_ms: u64,
 }
 
 impl Tso {
-    /// Starts after a restart or a change of leader. `persisted_window_ms` is the last window that the
-    /// group persisted. Nothing can be handed out before [`Self::window_persisted`].
+    /// Recovers after a restart or a change of leader. `persisted_window_ms` is the last window that the group
+    /// persisted. Nothing can be allocated before [`Self::window_persisted`] is called.
     pub fn recover(persisted_window_ms: Option<u64>, now_wall_ms: u64) -> Self {
         let window_ms = persisted_window_ms.unwrap_or(0).min(PHYSICAL_LIMIT_MS);
         let wall_ms = fitting(now_wall_ms);
@@ -82,8 +82,8 @@ impl Tso {
         Self { physical_ms, logical: 0, window_ms }
     }
 
-    /// The upper end of the window to persist now, Unix milliseconds, if less than half of a window is
-    /// left. Call it on a short timer; report success with [`Self::window_persisted`].
+    /// The end of the window to persist now, in Unix milliseconds, if less than half of a window is left. Call it on a
+    /// short timer, and report success with [`Self::window_persisted`].
     pub fn window_needed(&self, now_wall_ms: u64) -> Option<u64> {
         let from_ms = self.physical_ms.max(fitting(now_wall_ms));
         let left_ms = self.window_ms.saturating_sub(from_ms);
@@ -91,16 +91,15 @@ impl Tso {
         (left_ms < WINDOW_MS / 2 && wanted_ms > self.window_ms).then_some(wanted_ms)
     }
 
-    /// A window up to `upper_ms` (exclusive) is durable on a majority.
+    /// Records that a window up to `upper_ms` (exclusive) is durable on a quorum.
     pub fn window_persisted(&mut self, upper_ms: u64) {
         self.window_ms = self.window_ms.max(upper_ms.min(PHYSICAL_LIMIT_MS));
     }
 
-    /// Hands out `count` timestamps within one physical part. Timestamps keep close to the wall clock
-    /// as far as the window allows.
+    /// Allocates `count` timestamps with the same physical part, as close to the wall clock as the window allows.
     ///
     /// # Errors
-    /// [`TsoError`]; nothing was handed out.
+    /// [`TsoError`]; nothing was allocated.
     pub fn take(&mut self, count: u32, now_wall_ms: u64) -> Result<Batch, TsoError> {
         let wanted = u64::from(count);
         if count == 0 || wanted > Timestamp::LOGICAL_LIMIT {
@@ -121,9 +120,9 @@ impl Tso {
         Ok(Batch { physical_ms, logical_last: self.logical - 1, count })
     }
 
-    /// Moves the physical part on after `elapsed_ms` of monotonic time, if it is ahead of the clock. Locks expire by
-    /// timestamps, so these must not stand still. They advance more slowly than real time, so the clock catches up: at half
-    /// speed over the lead that failovers cause, and at nine tenths beyond it.
+    /// Advances the physical part after `elapsed_ms` of monotonic time, if it is ahead of the wall clock. Locks expire
+    /// by timestamps, so these must not stand still. They advance more slowly than real time, so that the clock catches
+    /// up: at half speed within the offset that failovers cause, and at nine tenths beyond it.
     pub fn advance(&mut self, elapsed_ms: u64, now_wall_ms: u64) {
         let ahead_ms = self.physical_ms.saturating_sub(fitting(now_wall_ms));
         if ahead_ms == 0 || has(Bug::TimestampsFrozen) {
@@ -142,7 +141,7 @@ impl Tso {
         self.physical_ms
     }
 
-    /// Nothing below this timestamp is handed out any more.
+    /// The lowest timestamp that may still be allocated.
     pub fn floor(&self) -> Timestamp {
         // The logical part may have reached its limit, which is the next millisecond.
         Timestamp((self.physical_ms << Timestamp::LOGICAL_BITS) + self.logical)
@@ -260,7 +259,7 @@ mod tests {
         assert_eq!(tso.window_needed(last), None);
         assert!(tso.take(u32::from(u16::MAX) * 4, last).is_ok());
         assert!(matches!(tso.take(9, last), Err(TsoError::WindowExhausted { .. })));
-        assert!(tso.take(1, u64::MAX).is_ok(), "a clock that shows no time counts for none");
+        assert!(tso.take(1, u64::MAX).is_ok(), "an out-of-range wall clock is ignored");
     }
 
     #[derive(Clone, Debug)]
@@ -296,7 +295,7 @@ mod tests {
                     Step::Renew { succeeds } => {
                         if let Some(upper) = tso.window_needed(wall) {
                             prop_assert!(upper > tso.window_ms());
-                            // A write whose outcome is unknown may be durable all the same.
+                            // A write with an unknown outcome may still be durable.
                             persisted = Some(upper);
                             if succeeds { tso.window_persisted(upper); }
                         }

@@ -1,35 +1,37 @@
-//! What the schedulers know of the cluster, at one instant.
+//! The schedulers' input: a snapshot of the cluster's stores, ranges and operators.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor, StoreId};
 
-use crate::replicas::DISK_FULL;
-use crate::slow::DISK_SLOW;
 use crate::{Operator, PlacementPolicy};
 
-/// Why a replica does not lead, whatever its store could.
-const DIFFERS: &str = "holds something else than the others";
+/// The reason why a store gets no new replicas and no leaders.
+pub(crate) const DISK_FULL: &str = "has a full disk";
+/// The reason why a store's leaders are evicted until its disk recovers.
+pub(crate) const DISK_SLOW: &str = "has a slow disk";
+/// The reason why a replica must not lead, even on a healthy store.
+const DIFFERS: &str = "holds an inconsistent replica";
 
-/// Where a store is in its life.
+/// A store's lifecycle state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum StoreState {
     /// In service.
     #[default]
     Up,
-    /// Not heard of for too long.
+    /// It has not sent a heartbeat for too long.
     Down,
-    /// About to stop: leaders move away.
+    /// About to be stopped: its leaders move away.
     Draining,
-    /// About to leave for good: replicas move away.
+    /// Being removed permanently: its replicas move away.
     Decommissioning,
-    /// Gone for good.
+    /// Removed permanently.
     Decommissioned,
 }
 
 impl StoreState {
-    /// The word used by the command line.
+    /// The name that the CLI shows.
     pub const fn name(self) -> &'static str {
         match self {
             StoreState::Up => "up",
@@ -52,32 +54,32 @@ pub struct StoreView {
     pub http: String,
     /// Failure domain; empty for none.
     pub zone: String,
-    /// Where it is in its life.
+    /// Lifecycle state.
     pub state: StoreState,
-    /// Time since its last heartbeat, or since placement's leader began to listen, milliseconds.
+    /// Milliseconds since its last heartbeat, or since the placement leader took over.
     pub heartbeat_age_ms: u64,
-    /// Ranges that it said it leads. Schedulers count in [`ClusterView::ranges`] instead, which they
-    /// see at one instant.
+    /// The number of leaders that it reported. Schedulers count in [`ClusterView::ranges`] instead, which is a
+    /// consistent snapshot.
     pub leaders: u64,
-    /// Replicas that it said it holds.
+    /// The number of replicas that it reported.
     pub replicas: u64,
-    /// Bytes of the store's files.
+    /// Size of the store's files, in bytes.
     pub used_bytes: u64,
     /// Size of its file system, or 0 if unknown.
     pub capacity_bytes: u64,
-    /// It takes no new data: its disk is full.
+    /// Its disk is full, so it rejects new data.
     pub disk_full: bool,
-    /// How long its syncs take lately, milliseconds, if it said so.
+    /// Recent duration of a disk sync in milliseconds, if reported.
     pub sync_ms: Option<u64>,
-    /// For how long it leads nothing because its disk is slow, if it is well from now on, milliseconds; 0 if it may
-    /// lead. From [`SlowDisks`](crate::SlowDisks).
+    /// For how many more milliseconds it gets no leaders because of a slow disk, assuming that the disk is fast from
+    /// now on; 0 if it may lead. Set by [`SlowDisks`](crate::SlowDisks).
     pub slow_for_ms: u64,
-    /// Its wall clock has jumped and is not believed.
+    /// Its wall clock is wrong and is not used.
     pub wrong_clock: bool,
 }
 
 impl StoreView {
-    /// True if it was heard of a moment ago, whatever it is about to do.
+    /// True if it has sent a heartbeat recently, even if it is draining or decommissioning.
     pub fn is_live(&self, policy: &PlacementPolicy) -> bool {
         !matches!(self.state, StoreState::Down | StoreState::Decommissioned)
             && self.heartbeat_age_ms <= policy.leaders.heartbeat_age_max_ms
@@ -88,12 +90,12 @@ impl StoreView {
         self.state == StoreState::Up && self.is_live(policy)
     }
 
-    /// True if leaders that move here may stay.
+    /// True if leaders that move here would not be evicted again.
     pub(crate) fn keeps_leaders(&self, policy: &PlacementPolicy) -> bool {
         self.may_lead(policy) && self.disk_trouble().is_none()
     }
 
-    /// What is wrong with its disk, so that leaders leave it.
+    /// The disk problem because of which its leaders are evicted, if any.
     pub(crate) fn disk_trouble(&self) -> Option<&'static str> {
         if self.disk_full {
             return Some(DISK_FULL);
@@ -105,34 +107,34 @@ impl StoreView {
 /// One range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeView {
-    /// The range.
+    /// The range's descriptor.
     pub descriptor: Arc<RangeDescriptor>,
     /// Its leader, if known.
     pub leader: Option<ReplicaDescriptor>,
     /// The term of that leader.
     pub term: u64,
-    /// Bytes of its data, estimated.
+    /// Estimated size of its data, in bytes.
     pub size_bytes: u64,
-    /// What its leader serves: requests a second, where every 4 KiB that come or go count as one more.
+    /// Its leader's load in requests per second. Every 4 KiB read or written count as one more request.
     pub load: u64,
-    /// Time since its descriptor last changed, or since it is known, milliseconds.
+    /// Milliseconds since its descriptor last changed, or since the placement leader first saw it.
     pub unchanged_ms: u64,
-    /// Time since it was last split, or came to be by a split, or since it is known, milliseconds.
+    /// Milliseconds since it was last split or created by a split, or since the placement leader first saw it.
     pub uncut_ms: u64,
 }
 
-/// All that the schedulers decide by. No store and no range is listed twice.
+/// Everything that the schedulers base their decisions on. No store or range is listed twice.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterView {
-    /// All stores that were not forgotten.
+    /// All registered stores.
     pub stores: Vec<StoreView>,
-    /// All ranges of the key space (not the placement group).
+    /// All ranges of the keyspace, which excludes the placement group.
     pub ranges: Vec<RangeView>,
-    /// Operators that run now.
+    /// Operators in flight.
     pub operators: Vec<Operator>,
-    /// Ranges to leave alone for a while, because something was done or failed to be done to them.
+    /// Ranges to skip for a while, because an operator on them has just finished or failed.
     pub recently_moved: BTreeSet<RangeId>,
-    /// Replicas that hold something else than the others of their ranges: they are not to lead.
+    /// Replicas that failed a consistency check. They must not lead.
     pub differing: BTreeSet<(RangeId, StoreId)>,
 }
 
@@ -142,7 +144,7 @@ impl ClusterView {
         self.stores.iter().find(|store| store.id == id)
     }
 
-    /// Why the replica of `range` on `store` is not to lead it, if so.
+    /// Why the replica of `range` on `store` must not lead, if it must not.
     pub(crate) fn unsound(&self, range: RangeId, store: StoreId) -> Option<&'static str> {
         self.differing.contains(&(range, store)).then_some(DIFFERS)
     }

@@ -1,49 +1,49 @@
-//! Who waits for whom: finds transactions that wait for each other.
+//! The wait-for graph of the deadlock detector.
 //!
-//! Every wait for a lock anywhere in the cluster is told here when it begins and when it ends. It is an edge from
-//! the transaction that waits to the one that holds the lock, and closes a cycle if the holder waits for the waiter
-//! already, directly or through others. Then the youngest transaction of the cycle has to give way, for it has most
-//! likely done the least: its wait is taken out, whether it is the one that has just begun or another.
+//! Every lock wait in the cluster is recorded here when it starts and when it ends. A wait is an edge from the waiting
+//! transaction to the lock's holder. It closes a cycle if the holder already waits for the waiter, directly or
+//! indirectly. The victim is the youngest transaction in the cycle, because it has probably done the least work. Its
+//! wait is removed, whether or not it is the one that just started.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use cribwork_types::Timestamp;
 
-/// Most waits that are remembered. Those beyond it are not: their time limits end what is not found.
+/// Maximum number of tracked waits. A deadlock among untracked waits is ended by their timeouts.
 const WAITS_MAX: usize = 16 * 1024;
-/// Most transactions looked at for one wait.
+/// Maximum number of transactions visited in the search for one cycle.
 const VISITED_MAX: usize = 4096;
 
-/// One transaction waits for another. Transactions are named by their start timestamps.
+/// One transaction waits for another. Transactions are identified by their start timestamps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wait {
-    /// Who waits.
+    /// The waiting transaction.
     pub waiter: Timestamp,
-    /// Who holds the lock.
+    /// The transaction that holds the lock.
     pub holder: Timestamp,
-    /// The locked key (plain).
+    /// The locked key, not encoded.
     pub key: Bytes,
 }
 
-/// Names a wait that goes on. Those of younger transactions are greater.
+/// Identifies a wait. The ids of younger transactions' waits are greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WaitId {
     waiter: Timestamp,
-    /// Tells the waits of one transaction apart.
+    /// Distinguishes the waits of one transaction.
     number: u64,
 }
 
-/// A wait that would never have ended.
+/// The victim of a deadlock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
-    /// The wait. It is not remembered any more.
+    /// The victim's wait, which has been removed from the graph.
     pub id: WaitId,
     /// The waits that lead from its holder back to its waiter.
     pub cycle: Vec<Wait>,
 }
 
-/// The waits of a cluster.
+/// The wait-for graph of a cluster.
 #[derive(Debug, Default)]
 pub struct WaitGraph {
     /// By waiter.
@@ -53,8 +53,9 @@ pub struct WaitGraph {
 }
 
 impl WaitGraph {
-    /// `wait` begins, and goes on until [`WaitGraph::end`], or until it is refused. Says which waits have to end at
-    /// once because of it, itself or others: one of each cycle that it closes. None if there is no room for it.
+    /// Adds `wait`, which lasts until [`WaitGraph::end`] or until it is chosen as a victim. Returns its id and one
+    /// victim for each cycle that it closes, possibly itself. Returns `None` if the graph is full, or a transaction
+    /// waits for itself.
     pub fn begin(&mut self, wait: Wait) -> Option<(WaitId, Vec<Refused>)> {
         if self.count >= WAITS_MAX || wait.waiter == wait.holder {
             return None;
@@ -80,7 +81,7 @@ impl WaitGraph {
         Some((id, refused))
     }
 
-    /// A wait has ended. May be told of one that was refused.
+    /// Removes a wait. It may already have been removed as a victim.
     pub fn end(&mut self, id: WaitId) {
         let Some(waits) = self.waits.get_mut(&id.waiter) else { return };
         let before = waits.len();
@@ -93,7 +94,7 @@ impl WaitGraph {
 
     /// The shortest chain of waits from the holder of `wait` to its waiter; empty if there is none.
     fn path(&self, wait: &Wait) -> Vec<(WaitId, Wait)> {
-        // By transaction: the wait through which it was reached.
+        // For each visited transaction, the wait through which it was reached.
         let mut by: BTreeMap<Timestamp, &(WaitId, Wait)> = BTreeMap::new();
         let mut queue = VecDeque::from([wait.holder]);
         while let Some(from) = queue.pop_front().filter(|_| !by.contains_key(&wait.waiter)) {
@@ -149,7 +150,7 @@ mod tests {
         let younger = goes_on(&mut graph, 2, 1);
         let (_, refused) = begin(&mut graph, 1, 2);
         assert_eq!(refused, [Refused { id: younger, cycle: vec![wait(1, 2)] }]);
-        // The other one goes on.
+        // The other wait remains.
         assert_eq!(graph.count, 1);
         assert_eq!(begin(&mut graph, 2, 1).1.len(), 1);
     }
@@ -160,7 +161,7 @@ mod tests {
             let mut graph = WaitGraph::default();
             let mut waits = [(1, 9), (9, 2), (2, 1)];
             waits.rotate_left(last);
-            // Somebody else waits for them, and they for somebody else.
+            // Unrelated waits lead into and out of the cycle.
             goes_on(&mut graph, 20, 9);
             goes_on(&mut graph, 2, 30);
             let ids = [waits[0], waits[1]].map(|(from, to)| (from, goes_on(&mut graph, from, to)));
@@ -189,9 +190,9 @@ mod tests {
         let (one, other) = (goes_on(&mut graph, 1, 2), goes_on(&mut graph, 1, 2));
         graph.end(one);
         let (id, refused) = begin(&mut graph, 2, 1);
-        assert_eq!(refused.len(), 1, "another one for the same key goes on");
+        assert_eq!(refused.len(), 1, "another wait for the same key remains");
         graph.end(other);
-        // Who was refused tells that its wait has ended, too.
+        // A victim also reports the end of its wait.
         graph.end(id);
         assert_eq!((graph.count, graph.waits.len()), (0, 0));
         goes_on(&mut graph, 2, 1);
@@ -209,7 +210,7 @@ mod tests {
         goes_on(&mut graph, 1, 0);
     }
 
-    /// True if `from` waits for `to`, through whomever.
+    /// True if `from` waits for `to`, directly or indirectly.
     fn reaches(waits: &BTreeMap<WaitId, (u64, u64)>, from: u64, to: u64) -> bool {
         let (mut known, mut queue) = (vec![from], vec![from]);
         while let Some(next) = queue.pop() {

@@ -1,15 +1,15 @@
-//! Zone spread: no zone holds more replicas of a range than it must.
+//! The zone spread scheduler: no zone holds more replicas of a range than necessary.
 //!
-//! A move takes a voter from a zone to one with fewer others of the range, so the sum over zones of
-//! the squared number of voters falls with every move, and it ends.
+//! A move takes a voter to a zone with fewer other voters of its range. The sum over zones of the squared number of
+//! voters therefore falls with every move, so the scheduler converges.
 
 use crate::replicas::{Books, Urgency, Wanted};
 use crate::{Decision, Operator, RangeView, StoreView, repair};
 
-/// The name under which zone spread signs its decisions.
+/// The name of the zone spread scheduler.
 pub const ZONE_SPREAD: &str = "zone-spread";
 
-/// Plans moves for ranges that share a zone without need.
+/// Plans moves for ranges whose replicas share a zone unnecessarily.
 pub(crate) fn schedule(books: &mut Books<'_>) -> Vec<Decision> {
     let mut decisions = Vec::new();
     for range in &books.view.ranges {
@@ -28,27 +28,27 @@ pub(crate) fn schedule(books: &mut Books<'_>) -> Vec<Decision> {
     decisions
 }
 
-/// The most other voters that any voter shares its zone with.
+/// The largest number of other voters that any voter shares its zone with.
 pub(crate) fn crowding(books: &Books<'_>, range: &RangeView) -> usize {
     let voters = range.descriptor.voters();
     voters.map(|voter| books.zone_mates(range, voter.store, None)).max().unwrap_or_default()
 }
 
-/// What zone spread thinks of a store.
+/// The zone spread scheduler's assessment of a store.
 pub(crate) fn of_store(books: &Books<'_>, store: &StoreView) -> String {
     let (id, zone) = (store.id, &store.zone);
     if zone.is_empty() {
-        return format!("store {id}: is in no zone");
+        return format!("store {id}: has no zone");
     }
     let votes = |range: &&RangeView| range.descriptor.voters().any(|voter| voter.store == id);
     let held = books.view.ranges.iter().filter(votes);
     let crowded = held.filter(|range| books.zone_mates(range, id, None) > 0).count();
     format!(
-        "store {id}: is in zone {zone}; of its replicas, {crowded} share that with others of their range"
+        "store {id}: is in zone {zone}; {crowded} of its replicas share the zone with another replica of their range"
     )
 }
 
-/// What zone spread does about a range, or why nothing.
+/// The zone spread scheduler's decision for one range.
 pub(crate) fn look(books: &Books<'_>, range: &RangeView, scheduler: &'static str) -> Decision {
     let id = range.descriptor.id;
     let nothing = |candidates, why: String| Decision::nothing(id, scheduler, candidates, why);
@@ -63,7 +63,7 @@ pub(crate) fn look(books: &Books<'_>, range: &RangeView, scheduler: &'static str
         return nothing(Vec::new(), why.to_owned());
     }
     if !books.has_room(Urgency::Balance) {
-        return nothing(Vec::new(), "as many changes as allowed are in flight".to_owned());
+        return nothing(Vec::new(), "the limit on replica changes is reached".to_owned());
     }
     let crowded = range.descriptor.voters().filter(|voter| {
         books.zone_mates(range, voter.store, None) == crowding
@@ -77,7 +77,7 @@ pub(crate) fn look(books: &Books<'_>, range: &RangeView, scheduler: &'static str
     };
     let refuse = |store: &StoreView| {
         let mates = books.zone_mates(range, store.id, Some(leaving.store));
-        (mates >= crowding).then(|| "its zone holds as many of the range's replicas".to_owned())
+        (mates >= crowding).then(|| "its zone holds at least as many of the range's replicas".to_owned())
     };
     let leaves = Some(leaving.store);
     let wanted = Wanted { range, leaving: leaves, urgency: Urgency::Balance, refuse: &refuse };
@@ -93,7 +93,7 @@ pub(crate) fn look(books: &Books<'_>, range: &RangeView, scheduler: &'static str
         chosen: Some(store),
         candidates: choice.candidates,
         summary: format!(
-            "range {id}: store {} shares its zone ({crowding} other replicas there): moved to store {store}",
+            "range {id}: store {} shares its zone ({crowding} other replicas there): move to store {store}",
             leaving.store
         ),
     }

@@ -1,4 +1,4 @@
-//! Who leads what, with transfers in flight counted as done.
+//! The leader counts and loads of the stores, with transfers in flight counted as done.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,31 +9,31 @@ use crate::{BalancePolicy, ClusterView, Operator, RangeView, StoreState, StoreVi
 /// Which ranges are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// Those of a group, by its place in [`Books::groups`].
+    /// The ranges of one group, by its index in [`Books::groups`].
     Group(usize),
-    /// All.
+    /// All ranges.
     All,
 }
 
-/// The stores that take part are numbered from 0 in the order of their ids, to index vectors by.
+/// The eligible stores are numbered from 0 in the order of their ids, for use as vector indexes.
 pub(super) type StoreIndex = usize;
 
-/// A range that counts.
+/// A range that is subject to balancing.
 #[derive(Debug)]
 pub(super) struct Item<'a> {
     pub(super) range: &'a RangeView,
     pub(super) descriptor: &'a RangeDescriptor,
-    /// The store that leads, if it takes part.
+    /// The leader's store, if it is eligible.
     pub(super) leader: Option<StoreIndex>,
-    /// The store that leads, or will once the transfer in flight is done.
+    /// The leader's store, or the target of the transfer in flight.
     pub(super) leader_store: Option<StoreId>,
-    /// Stores that take part and hold a voter that may lead.
+    /// The eligible stores that hold a voter which may lead.
     pub(super) voters: Vec<StoreIndex>,
     /// Index into [`Books::groups`].
     pub(super) group: Option<usize>,
     /// [`RangeView::load`].
     pub(super) load: u64,
-    /// False while something is done to it or was recently.
+    /// False while the range has an operator or a joint configuration, or was moved recently.
     pub(super) movable: bool,
 }
 
@@ -43,7 +43,7 @@ pub(super) struct Group {
     pub(super) tag: [u8; 4],
     /// Indexes into [`Books::items`].
     pub(super) items: Vec<usize>,
-    /// How many each store leads.
+    /// How many of the group's ranges each store leads.
     pub(super) leaders: Vec<u64>,
 }
 
@@ -55,20 +55,20 @@ pub(super) struct Hop {
     pub(super) to: StoreIndex,
 }
 
-/// The state that planning works on; changes with each transfer planned.
+/// The planner's working state. Updated as each transfer is planned.
 #[derive(Debug)]
 pub(super) struct Books<'a> {
     pub(super) view: &'a ClusterView,
     pub(super) policy: &'a BalancePolicy,
-    /// Stores that take part.
+    /// The eligible stores.
     pub(super) stores: Vec<StoreId>,
     pub(super) items: Vec<Item<'a>>,
     pub(super) groups: Vec<Group>,
     /// How many ranges each store leads.
     pub(super) leaders: Vec<u64>,
-    /// What the ranges that each store leads serve.
+    /// The total load of the ranges that each store leads.
     pub(super) loads: Vec<u64>,
-    /// Operators in flight or planned that each store takes part in.
+    /// The number of operators in flight or planned that involve each store.
     pub(super) operators: Vec<usize>,
     pub(super) operators_total: usize,
 }
@@ -100,7 +100,7 @@ impl<'a> Books<'a> {
     }
 
     fn enter_ranges(&mut self) {
-        // Where leaders go; none for operators of another kind.
+        // The target of each transfer; `None` for other operators.
         let mut in_flight: BTreeMap<RangeId, Option<StoreId>> = BTreeMap::new();
         for operator in &self.view.operators {
             let to = match operator {
@@ -177,7 +177,7 @@ impl<'a> Books<'a> {
         }
     }
 
-    /// By how many more of the range's group `from` leads than `to`; 1 for a range without group.
+    /// How many more ranges of the item's group `from` leads than `to`; 1 for an ungrouped range.
     pub(super) fn group_lead(&self, item: &Item<'_>, from: StoreIndex, to: StoreIndex) -> i64 {
         item.group.map_or(1, |group| {
             let leaders = &self.groups[group].leaders;
@@ -185,7 +185,7 @@ impl<'a> Books<'a> {
         })
     }
 
-    /// Notes a planned transfer.
+    /// Counts a planned transfer as done.
     pub(super) fn carry_out(&mut self, hop: Hop) {
         let item = &mut self.items[hop.item];
         item.leader = Some(hop.to);
@@ -205,7 +205,7 @@ impl<'a> Books<'a> {
     }
 }
 
-/// Why a store takes no part, if it does not.
+/// Why a store is not eligible for leaders, if so.
 pub(super) fn absent(store: &StoreView, policy: &BalancePolicy) -> Option<String> {
     if store.state != StoreState::Up {
         return Some(format!("is {}", store.state.name()));

@@ -1,4 +1,4 @@
-//! Decisions in words.
+//! Explanations of the leader balance scheduler's decisions.
 
 use cribwork_types::{RangeId, key};
 
@@ -7,7 +7,7 @@ use super::path::GAIN_MIN;
 use super::{LEADER_BALANCE, balance_leaders};
 use crate::{BalancePolicy, Candidate, ClusterView, Decision, Operator, StoreView};
 
-/// The decision to make `hop`, which is number `step` of a path of `steps`, in the state before it.
+/// The decision for `hop`, described in the state before it. It is number `step` in a path of `steps` hops.
 pub(super) fn decision(
     books: &Books<'_>,
     scope: Scope,
@@ -30,7 +30,7 @@ pub(super) fn decision(
         counts[hop.to],
     );
     if steps > 1 {
-        summary += &format!(", transfer {} of {steps} that even them out together", step + 1);
+        summary += &format!(", transfer {} of {steps} in a chain that evens them out", step + 1);
     }
     Decision {
         subject: item.descriptor.id,
@@ -42,8 +42,8 @@ pub(super) fn decision(
     }
 }
 
-/// What leader balance thinks of one range: the decision it would make now, or one without an
-/// operator that says why the leader stays. `None` if the range is not in the view.
+/// The leader balance scheduler's decision for one range. A decision without an operator says why the leader stays.
+/// `None` if the range is not in the view.
 pub fn explain_leader(
     view: &ClusterView,
     policy: &BalancePolicy,
@@ -71,13 +71,13 @@ pub fn explain_leader(
     let why = if view.operators.iter().flat_map(Operator::ranges).any(|busy| busy == range) {
         "an operator for it is in flight".to_owned()
     } else if seen.descriptor.is_joint() {
-        "its members are changing".to_owned()
+        "a conf change is in progress".to_owned()
     } else if !item.movable {
         "it was moved recently".to_owned()
     } else {
         match (item.leader_store, item.leader) {
             (None, _) => "its leader is not known".to_owned(),
-            (Some(store), None) => format!("its leader, store {store}, takes no part in balancing"),
+            (Some(store), None) => format!("its leader, store {store}, is excluded from balancing"),
             (Some(store), Some(leader)) if planned == 0 => format!(
                 "store {store} leads {} of {}, and no transfer within the operator limits would even \
                  them out",
@@ -95,7 +95,7 @@ pub fn explain_leader(
     Some(stays(candidates, why))
 }
 
-/// A store as a possible taker of `item`.
+/// Assesses a store as a target for the leadership of `item`.
 fn candidate(
     books: &Books<'_>,
     scope: Scope,
@@ -106,7 +106,7 @@ fn candidate(
     let index = books.index(store.id);
     let score = match index {
         Some(index) => books.counts(scope)[index],
-        // Not in the books: count what it leads by name.
+        // An ineligible store has no counter, so count its leaders by store id.
         None => {
             let led = |item: &&Item<'_>| item.leader_store == Some(store.id);
             let compared = |item: &&Item<'_>| match scope {
@@ -141,22 +141,22 @@ fn rejection(
         return "holds no voter of the range".to_owned();
     };
     if !books.has_room(to, 1) {
-        return format!("takes part in {} operators, which is the limit", books.operators[to]);
+        return format!("has reached its limit of {} operators", books.operators[to]);
     }
     let Some(from) = item.leader else {
-        return "the present leader takes no part in balancing".to_owned();
+        return "the current leader is excluded from balancing".to_owned();
     };
     let counts = books.counts(scope);
     if counts[to] + GAIN_MIN > counts[from] {
         return format!(
-            "leads {} of {}, the present leader {}: a move would gain nothing",
+            "leads {} of {}, the current leader {}: a move would gain nothing",
             counts[to],
             describe(books, scope),
             counts[from]
         );
     }
     if scope == Scope::All && books.group_lead(item, from, to) < 1 {
-        return "leads as many of the ranges that share the first 4 bytes as the present leader"
+        return "leads as many of the ranges that share the first 4 bytes as the current leader"
             .to_owned();
     }
     match chosen {

@@ -1,13 +1,13 @@
-//! Hot ranges: what the leaders of each store serve comes to be about as much as elsewhere.
+//! The hot range scheduler: evens out the request load of the stores' leaders.
 //!
-//! Where two stores differ by much, a leadership moves from the busy one to the idle one, alone or in
-//! exchange for one that serves less: the one that comes closest to making them even. If none can move, because
-//! the idle store holds no replica of what is busy, one of the followers changes to it first.
+//! If two stores differ by much, a leader moves from the busy store to the idle one, alone or in exchange for a less
+//! loaded leader. The move that brings the stores closest together is chosen. If no leader can move because the idle
+//! store has no replica of a hot range, one of that range's followers moves there first.
 //!
-//! **It settles.** Let `G` and `C` be the sums of squares that [leader balance](super) makes small, and `H` the
-//! sum of squares of what each store serves. A transfer goes alone only if neither `G` nor `C` grows by it, and an
-//! exchange leaves both as they are; both make `H` smaller. So `(G, C, H)` falls lexicographically with every
-//! decision of either scheduler, and neither undoes what the other did.
+//! **Convergence.** Let `G` and `C` be the sums of squares that [leader balance](super) minimises, and `H` the sum of
+//! the squared store loads. A single transfer is made only if it increases neither `G` nor `C`, and an exchange changes
+//! neither. Both reduce `H`. So `(G, C, H)` falls lexicographically with every decision of either scheduler, and they
+//! do not undo each other's work.
 
 mod explain;
 
@@ -22,7 +22,7 @@ use crate::{ClusterView, Decision, PlacementPolicy, repair};
 
 pub(crate) use explain::{look, of_store};
 
-/// The name under which this scheduler signs its decisions.
+/// The name of the hot range scheduler.
 pub const HOT_RANGES: &str = "hot-ranges";
 
 /// A transfer, and one in the opposite direction if it is an exchange.
@@ -32,10 +32,9 @@ struct Cooling {
     back: Option<Hop>,
 }
 
-/// Plans transfers from stores whose leaders serve much to stores whose leaders serve little, or else the move
-/// of a replica that makes one possible.
+/// Plans transfers from busy stores to idle ones, or else a replica move that enables such a transfer.
 pub(crate) fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Decision> {
-    // Most clusters, most of the time.
+    // The common case: the whole cluster's load is below the threshold.
     if view.ranges.iter().map(|range| range.load).sum::<u64>() <= policy.leaders.hot_load_min {
         return Vec::new();
     }
@@ -48,14 +47,14 @@ pub(crate) fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Deci
             books.carry_out(hop);
         }
     }
-    // What is under way may be what makes a transfer possible.
+    // An operator in flight may already enable a transfer.
     if decisions.is_empty() && view.operators.is_empty() {
         decisions.extend(bring_closer(&books, policy));
     }
     decisions
 }
 
-/// Has a follower of a busy range change to an idle store, so that the leadership can go there next.
+/// Moves a follower of a hot range to an idle store, so that the leadership can follow.
 fn bring_closer(books: &Books<'_>, policy: &PlacementPolicy) -> Option<Decision> {
     let held = replicas::Books::new(books.view, policy);
     let spread = Spread::of(&held);
@@ -66,7 +65,7 @@ fn bring_closer(books: &Books<'_>, policy: &PlacementPolicy) -> Option<Decision>
     Some(explain::replica(books, found, from))
 }
 
-/// The store whose replica of a range, a follower, could go to `to` without more to do for replica balance.
+/// A store whose follower of the range can move to `to` without creating work for replica balance.
 fn follower(
     held: &replicas::Books<'_>,
     spread: &Spread,
@@ -92,15 +91,15 @@ fn follower(
 }
 
 impl Books<'_> {
-    /// What stores serve on average, and how far two may differ.
+    /// The mean store load, and the tolerated difference between two stores.
     fn load_spread(&self) -> (u64, u64) {
         let mean = self.loads.iter().sum::<u64>() / self.loads.len().max(1) as u64;
         let allowed = mean.saturating_mul(self.policy.hot_spread_percent) / 100;
         (mean, allowed.max(self.policy.hot_load_min))
     }
 
-    /// What evens out the most different stores that can be evened out, if a store could lead what
-    /// `could_lead` says.
+    /// Finds a move for the most unequal pair of stores that has one. `could_lead` says whether a store could lead a
+    /// range.
     fn cool(&self, could_lead: &dyn Fn(&Item<'_>, StoreIndex) -> bool) -> Option<Cooling> {
         let (_, allowed) = self.load_spread();
         let mut stores: Vec<StoreIndex> = (0..self.stores.len()).collect();
@@ -121,9 +120,9 @@ impl Books<'_> {
         if !rooms(1) {
             return None;
         }
-        // With so much less to serve on the one and more on the other, they are even.
+        // Moving this much load makes the two stores equal.
         let ideal = (self.loads[from] - self.loads[to]) / 2;
-        // A little is not worth a transfer, and with much more they would change places.
+        // Much less does not justify a transfer, and much more would only swap the stores' roles.
         let worth = (self.policy.hot_load_min / 10).max(1)..=ideal + ideal / 2;
         let returns = if rooms(2) { self.returns(to, from) } else { Returns::new() };
         let mut best: Option<((u64, bool, usize), Cooling)> = None;
@@ -140,7 +139,7 @@ impl Books<'_> {
             for (load, other) in alone.into_iter().chain(others) {
                 let gain = item.load.saturating_sub(load);
                 let rank = (gain.abs_diff(ideal), other.is_some(), index);
-                // By less than a quarter, their loads may differ by chance, and again the other way round.
+                // A difference of less than a quarter between two ranges may be noise, and may reverse.
                 let pays = worth.contains(&gain) && gain >= item.load / 4;
                 if pays && best.as_ref().is_none_or(|(best, _)| rank < *best) {
                     let back = other.map(|item| Hop { item, from: to, to: from });
@@ -151,13 +150,13 @@ impl Books<'_> {
         best.map(|(_, cooling)| cooling)
     }
 
-    /// The ranges that a store leads and that may move.
+    /// The movable ranges that a store leads.
     fn led(&self, store: StoreIndex) -> impl Iterator<Item = (usize, &Item<'_>)> {
         let items = self.items.iter().enumerate();
         items.filter(move |(_, item)| item.movable && item.leader == Some(store))
     }
 
-    /// What `from` leads and `to` could lead, for exchanges.
+    /// The ranges that `from` leads and `to` could lead, as candidates for an exchange.
     fn returns(&self, from: StoreIndex, to: StoreIndex) -> Returns {
         let mut returns = Returns::new();
         for (index, item) in self.led(from).filter(|(_, item)| item.voters.contains(&to)) {
@@ -173,6 +172,6 @@ impl Books<'_> {
     }
 }
 
-/// Load and item, in order; by group for ranges of the same group, and under `None` for any other whose group
-/// stays as even as it is, too.
+/// Sorted lists of (load, item). A group's list has the ranges of that group. The list under `None` has all ranges
+/// whose transfer keeps their own group as even as it is.
 type Returns = BTreeMap<Option<usize>, Vec<(u64, usize)>>;

@@ -1,14 +1,13 @@
-//! The search for a cost-reducing path; `balance` says what that is and why it is enough.
+//! The search for a cost-reducing path. The parent module defines the term and explains why such paths suffice.
 
 use super::books::{Books, Hop, Scope, StoreIndex};
 
-/// A move is made only if giver and taker differ by this much: with less, they would change places.
+/// The minimum difference between source and target. With less, a move would only swap their counts.
 pub(super) const GAIN_MIN: u64 = 2;
 
 impl Books<'_> {
-    /// A shortest path from the store that leads most of the compared ranges (from the next one if
-    /// that one has none, and so on) to one that leads at least two less. `None` if there is none, or
-    /// none that the operator limits admit.
+    /// A shortest path from the store with the most leaders in `scope` to one with at least two fewer. If that store
+    /// has no such path, the next one is tried, and so on. `None` if there is no path within the operator limits.
     pub(super) fn cost_reducing_path(&self, scope: Scope) -> Option<Vec<Hop>> {
         let counts = self.counts(scope);
         let least = *counts.iter().min()?;
@@ -22,18 +21,18 @@ impl Books<'_> {
         sources.into_iter().find_map(|source| self.path_from(source, counts, &edges))
     }
 
-    /// How many more operators the policy lets in.
+    /// How many more operators the policy allows.
     pub(super) fn room(&self) -> usize {
         self.policy.operators_max.saturating_sub(self.operators_total)
     }
 
-    /// True if the store may take part in `more` more operators.
+    /// True if the store may be involved in `more` additional operators.
     pub(super) fn has_room(&self, store: StoreIndex, more: usize) -> bool {
         self.operators[store] + more <= self.policy.operators_per_store_max
     }
 
-    /// For each pair of stores (giver * number of stores + taker) a range that may move, the one
-    /// whose group gains most.
+    /// For each pair of stores, at index `source * number of stores + target`, the movable range whose group gains
+    /// most.
     fn edges(&self, scope: Scope) -> Vec<Option<usize>> {
         let count = self.stores.len();
         let mut edges = vec![None; count * count];
@@ -59,8 +58,8 @@ impl Books<'_> {
         edges
     }
 
-    /// Breadth first. Of the takers at the same distance the one that leads least is chosen, of the
-    /// compared ranges and then of all.
+    /// Breadth-first search. Among targets at the same distance, it chooses the one with the fewest leaders in scope,
+    /// and then overall.
     fn path_from(
         &self,
         source: StoreIndex,
@@ -73,7 +72,7 @@ impl Books<'_> {
         for _ in 0..self.room().min(count) {
             let mut reached = Vec::new();
             for from in frontier {
-                // A store in between takes part in two operators.
+                // An intermediate store is involved in two operators.
                 if from != source && !self.has_room(from, 2) {
                     continue;
                 }

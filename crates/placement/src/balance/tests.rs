@@ -1,4 +1,4 @@
-//! Scenarios, and simulations that must settle.
+//! Scenarios, and simulations that must converge.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -81,7 +81,7 @@ fn transfer(view: &mut ClusterView, operator: Operator) {
     assert_eq!(range.leader.unwrap().role, ReplicaRole::Voter);
 }
 
-/// Decides and carries out at once.
+/// Plans transfers and applies them at once.
 fn round(view: &mut ClusterView, policy: &BalancePolicy) -> usize {
     let decisions = balance_leaders(view, policy);
     for decision in &decisions {
@@ -159,7 +159,7 @@ fn a_store_that_comes_back_gets_its_share() {
     assert_eq!(leaders(&view), BTreeMap::from([(1, 8), (2, 8), (3, 0)]));
     view.stores[2].state = StoreState::Up;
     view.stores[2].heartbeat_age_ms = crate::HEARTBEAT_AGE_MAX_MS + 1;
-    assert!(balance_leaders(&view, &BalancePolicy::default()).is_empty(), "not heard of yet");
+    assert!(balance_leaders(&view, &BalancePolicy::default()).is_empty(), "no heartbeat yet");
     view.stores[2].heartbeat_age_ms = 10;
     settle(&mut view);
     assert_eq!(spread(&leaders(&view)), 1);
@@ -223,7 +223,7 @@ fn random_clusters_settle_and_never_turn_back() {
     }
 }
 
-/// Transfers take a while, some fail, stores come and go; then the noise stops and it settles.
+/// Transfers are slow, some fail, and stores go down and up. Once that stops, the cluster converges.
 #[test]
 fn settles_with_slow_and_failing_transfers() {
     for seed in 0..20 {
@@ -269,7 +269,7 @@ fn check_limits(view: &ClusterView, policy: &BalancePolicy) {
     assert!(per_store.values().all(|count| *count <= policy.operators_per_store_max));
 }
 
-/// The evenest choice of leaders, by trying them all.
+/// The cost of the most even assignment of leaders, by exhaustive search.
 fn brute_force(view: &ClusterView) -> u64 {
     let members: Vec<Vec<u64>> = view
         .ranges
@@ -421,10 +421,10 @@ fn ranges_whose_members_change_keep_their_leader() {
     view.operators = vec![Operator::ChangeReplicas { range, add, remove }];
     let subjects: Vec<_> =
         balance_leaders(&view, &policy).iter().map(|decision| decision.subject.get()).collect();
-    assert_eq!(subjects, [2], "range 1 is in other hands");
+    assert_eq!(subjects, [2], "range 1 has another operator");
     view.operators.clear();
     Arc::make_mut(&mut view.ranges[0].descriptor).replicas[1].role = ReplicaRole::Outgoing;
     assert_eq!(balance_leaders(&view, &policy)[0].subject, RangeId(2));
     let why = explain_leader(&view, &policy, RangeId(1)).unwrap();
-    assert!(why.summary.ends_with("its members are changing"), "{}", why.summary);
+    assert!(why.summary.ends_with("a conf change is in progress"), "{}", why.summary);
 }

@@ -1,4 +1,4 @@
-//! Decisions of replica balance in words.
+//! Explanations of the replica balance scheduler's decisions.
 
 use cribwork_types::StoreId;
 
@@ -6,7 +6,7 @@ use super::{Move, REPLICA_BALANCE, Spread, schedule};
 use crate::replicas::{Books, Urgency, Wanted, mib};
 use crate::{Candidate, Decision, Operator, RangeView, StoreView, repair};
 
-/// The decision for a move, in the state before it; `other` is what comes back in exchange.
+/// The decision for a move, described in the state before it. In an exchange, `other` is the range that moves back.
 pub(super) fn decision(books: &Books<'_>, found: &Move<'_>, other: Option<&RangeView>) -> Decision {
     let Move { range, from, to } = *found;
     let id = range.descriptor.id;
@@ -47,9 +47,9 @@ fn candidates(
         } else if spread.numbers_differ(held, holds) {
             None
         } else if excess <= spread.allowed {
-            Some("carries about as much".to_owned())
+            Some("has about the same load".to_owned())
         } else if books.weight(range).saturating_mul(2) > excess {
-            Some("carries too much for a move to make loads more even".to_owned())
+            Some("has too much load for a move to improve the balance".to_owned())
         } else if !spread.numbers_allow(held, holds) {
             Some(format!("holds {holds} replicas, and store {from} only {held}"))
         } else {
@@ -72,7 +72,7 @@ fn candidates(
     candidates
 }
 
-/// What replica balance does about a range, or why nothing.
+/// The replica balance scheduler's decision for one range.
 pub(crate) fn look(books: &Books<'_>, range: &RangeView) -> Decision {
     let id = range.descriptor.id;
     let nothing = |candidates, why: String| Decision::nothing(id, REPLICA_BALANCE, candidates, why);
@@ -101,10 +101,10 @@ pub(crate) fn look(books: &Books<'_>, range: &RangeView) -> Decision {
 }
 
 impl Spread {
-    /// The mean, and how far stores may be from it and from each other.
+    /// Describes the mean and the tolerances.
     pub(crate) fn in_words(&self) -> String {
         format!(
-            "the mean of {} stores is {}, differences of {} are left alone, and so are {} to {} replicas",
+            "the mean of {} stores is {}, differences of {} and counts of {} to {} replicas are tolerated",
             self.stores,
             mib(self.mean),
             mib(self.allowed),

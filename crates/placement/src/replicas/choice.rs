@@ -1,4 +1,4 @@
-//! The choice of a store for one more replica of a range.
+//! Chooses the store for a new replica of a range.
 
 use std::cmp::Reverse;
 
@@ -7,30 +7,30 @@ use cribwork_types::{ReplicaRole, StoreId};
 use super::{Books, Urgency};
 use crate::{Candidate, RangeView, StoreView};
 
-/// What a store is wanted for.
+/// The requirements for a new replica's store.
 pub(crate) struct Wanted<'a> {
     pub(crate) range: &'a RangeView,
-    /// The store whose replica goes in exchange.
+    /// The store whose replica is being replaced.
     pub(crate) leaving: Option<StoreId>,
     pub(crate) urgency: Urgency,
-    /// Why a store that could take the replica should not, if so.
+    /// The caller's reason to reject an otherwise eligible store, if any.
     pub(crate) refuse: &'a dyn Fn(&StoreView) -> Option<String>,
 }
 
-/// The outcome.
+/// The result of choosing a store.
 pub(crate) struct Choice {
     pub(crate) chosen: Option<StoreId>,
-    /// Every store but the leaving one, by id.
+    /// Every store except the leaving one, ordered by id.
     pub(crate) candidates: Vec<Candidate>,
-    /// If none was chosen.
+    /// The reason, if no store was chosen.
     pub(crate) why_none: String,
 }
 
-/// A store that could take the replica. The least is the best.
+/// The sort key of an eligible store. The smallest is the best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Fit {
     zone_mates: usize,
-    /// A store that has begun to take it, for whatever reason, need not begin again.
+    /// A store that already has a learner of the range is preferred, because it needs no new snapshot.
     begun: Reverse<bool>,
     load: u64,
     store: StoreId,
@@ -62,9 +62,9 @@ impl Books<'_> {
                 continue;
             }
             let why = if Some(fit.zone_mates) != fewest_mates {
-                "its zone holds more of the range's replicas than that of another store".to_owned()
+                "its zone holds more of the range's replicas than another store's zone".to_owned()
             } else if !has_room(&fit) {
-                format!("takes part in {} changes, which is the limit", self.changes(fit.store))
+                format!("has reached its limit of {} replica changes", self.changes(fit.store))
             } else {
                 format!("store {} is at least as good", chosen.map_or(0, StoreId::get))
             };
@@ -75,7 +75,7 @@ impl Books<'_> {
         }
         let why_none = match best.min() {
             None => "no store could take a replica".to_owned(),
-            Some(fit) => format!("store {}, the best place, is busy", fit.store),
+            Some(fit) => format!("store {}, the best target, is busy", fit.store),
         };
         Choice { chosen, candidates, why_none }
     }
@@ -92,7 +92,7 @@ impl Books<'_> {
     fn reject(&self, wanted: &Wanted<'_>, store: &StoreView) -> Option<String> {
         let held = wanted.range.descriptor.replica_on(store.id);
         if held.is_some_and(|replica| replica.role != ReplicaRole::Learner) {
-            return Some("holds a replica already".to_owned());
+            return Some("already holds a replica".to_owned());
         }
         self.unfit(store).or_else(|| (wanted.refuse)(store))
     }

@@ -1,4 +1,4 @@
-//! What is done about a replica that differs from the others.
+//! The handling of an inconsistent replica.
 
 use cribwork_placement::{Decision, Differing, HEAL, Operator, REPAIR, StoreState, heal, schedule};
 use cribwork_types::{RangeId, ReplicaId, StoreId};
@@ -11,7 +11,7 @@ fn model() -> Model {
     Model::new(stores(3), vec![range(1, &[1, 2, 3], 1), range(2, &[1, 2, 3], 1)])
 }
 
-/// The replica of range 1 on `store` differs from the two others.
+/// Marks the replica of range 1 on `store` as inconsistent with the other two.
 fn found(model: &Model, store: u64) -> Differing {
     let descriptor = &model.view.range(RangeId(1)).unwrap().descriptor;
     let replica = descriptor.replica_on(StoreId(store)).unwrap();
@@ -22,7 +22,7 @@ fn found(model: &Model, store: u64) -> Differing {
 fn decide(model: &Model, store: u64, replaces: bool) -> Decision {
     let decision = heal(&model.view, &model.policy, &found(model, store), replaces);
     assert_eq!((decision.subject, decision.scheduler), (RangeId(1), HEAL));
-    assert!(decision.summary.contains("differs from the others at index 9"), "{decision:?}");
+    assert!(decision.summary.contains("is inconsistent at index 9"), "{decision:?}");
     decision
 }
 
@@ -50,13 +50,13 @@ fn it_does_not_lead_whoever_may_replace_it() {
     }
     model.store_mut(2).slow_for_ms = 1;
     let chosen = decide(&model, 1, false).operator;
-    assert_eq!(chosen, Some(to(3)), "store 2 would have to give it away again");
-    // Nothing is deleted by that: one sound replica is enough.
+    assert_eq!(chosen, Some(to(3)), "store 2 would evict it again");
+    // A transfer deletes nothing, so one consistent replica is enough.
     model.kill(2);
     assert_eq!(decide(&model, 1, false).operator, Some(to(3)));
 }
 
-/// Store 1 leads nothing, so that everybody would choose it.
+/// Store 1 leads no ranges, so every scheduler would choose it.
 #[test]
 fn nobody_gives_it_back_what_it_led() {
     let decide = |leaders: [u64; 2], drained: Option<u64>| -> Vec<Operator> {

@@ -1,4 +1,4 @@
-//! Random loads: stores come to serve about as much as each other, as far as that goes, and nothing returns.
+//! With random loads, the stores' loads even out as far as possible, and no leader moves back.
 
 use std::collections::BTreeSet;
 
@@ -68,7 +68,7 @@ fn busy_stores_get_relief_and_nothing_returns() {
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
-    /// Loads tremble all the time, by as much as averages of real ones do.
+    /// Loads fluctuate constantly, by as much as averages of real loads do.
     #[test]
     fn any_loads_settle(
         loads in prop::collection::vec(prop_oneof![3 => 0..100u64, 2 => 500..4_000u64, 1 => 0..20_000u64], 5..60),

@@ -1,5 +1,5 @@
-//! Stores join a cluster whose ranges are of very unequal sizes: afterwards all hold, lead and carry about
-//! as much as each other, few replicas have moved more than once, and nothing goes on.
+//! Stores join a cluster with ranges of very unequal sizes. Afterwards all stores have about the same replicas, leaders
+//! and bytes, few replicas have moved twice, and scheduling stops.
 
 use cribwork_placement::{Operator, RangeView};
 use cribwork_types::StoreId;
@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use crate::model::{Fate, Model, ROUND_MS, range, stores};
 
-/// Two new stores have their share of 130 ranges within this time. As long again nothing may happen.
+/// Two new stores get their share of 130 ranges within this time. Nothing may happen for as long afterwards.
 const DEADLINE_MS: u64 = 60_000;
 
 /// By how much a store may differ from the mean: ten percent, or one.
@@ -22,12 +22,12 @@ fn sum(model: &Model, count: impl Fn(&RangeView, StoreId) -> u64) -> (Vec<u64>, 
     (all, mean)
 }
 
-/// What comes of a join.
+/// The result of a join.
 struct Joined {
-    /// Bytes that each store carries.
+    /// The bytes on each store.
     carried: Vec<u64>,
     mean: f64,
-    /// Replicas that moved, beside one for each that the new stores hold.
+    /// Replica moves beyond one for each replica on the new stores.
     detours: u64,
 }
 
@@ -42,7 +42,7 @@ fn join(sizes: &[u64], new: u64, deadline_ms: u64) -> Joined {
     for at in 0..2 * deadline_ms / ROUND_MS {
         let round = model.round(&mut || Fate::Done);
         for operator in round.decisions.iter().filter_map(|it| it.operator) {
-            assert!(at * ROUND_MS < deadline_ms, "still at it: {operator:?}");
+            assert!(at * ROUND_MS < deadline_ms, "still scheduling: {operator:?}");
             moves += u64::from(matches!(operator, Operator::ChangeReplicas { .. }));
         }
     }
@@ -61,7 +61,7 @@ fn join(sizes: &[u64], new: u64, deadline_ms: u64) -> Joined {
 
 #[test]
 fn stores_that_join_a_loaded_cluster_hold_and_carry_their_share() {
-    // What 2 GiB come to that were loaded with a split size of 16 MiB, beside ranges that are empty.
+    // The result of loading 2 GiB with a split size of 16 MiB, plus some empty ranges.
     let sizes = (0..130).map(|id| if id % 8 == 0 { 0 } else { (8 + id * 5 % 9) << 20 });
     let Joined { carried, mean, detours } = join(&sizes.collect::<Vec<_>>(), 2, DEADLINE_MS);
     assert!(carried.iter().all(|bytes| is_near(*bytes, mean, 0.0)), "bytes: {carried:?}");

@@ -1,4 +1,4 @@
-//! Tests of the schedulers from outside: stories in text, single steps, and simulations that must settle.
+//! Black-box tests of the schedulers: text scenarios, single steps, and simulations that must converge.
 
 // The lint exempts test functions but not their helpers.
 #![allow(clippy::unwrap_used)]

@@ -14,7 +14,7 @@ use crate::steps::walk;
 
 const MIB: u64 = 1 << 20;
 
-/// Range 2 goes into range 1.
+/// Merges range 2 into range 1.
 fn merge() -> Operator {
     Operator::Merge { range: RangeId(2), into: RangeId(1) }
 }
@@ -32,13 +32,13 @@ fn descriptor(model: &mut Model, id: u64) -> &mut cribwork_types::RangeDescripto
     Arc::make_mut(&mut model.range_mut(RangeId(id)).descriptor)
 }
 
-/// What is to be done to range 2 now.
+/// The next step for range 2.
 fn next(model: &Model) -> String {
     let range = model.view.range(RangeId(2)).unwrap();
     describe(&next_step(&merge(), range, &model.view, &model.policy))
 }
 
-/// Which ranges go into which.
+/// The planned merges, as (source, target).
 fn merges(decisions: &[Decision]) -> Vec<(u64, u64)> {
     let ids = |decision: &Decision| match decision.operator? {
         Operator::Merge { range, into } => Some((range.get(), into.get())),
@@ -114,7 +114,7 @@ fn learners_of_the_source_go_or_get_their_vote() {
     let mut begun = pair(5, &[1, 4, 5], &[1, 2, 3]);
     learner(&mut begun, 5);
     let steps = walk(&mut begun, merge());
-    assert_eq!(steps[0], "replica 2005 votes, 2002 goes", "what has begun goes on");
+    assert_eq!(steps[0], "replica 2005 votes, 2002 goes", "the existing learner is used");
     let mut stray = pair(5, &[1, 2, 4], &[1, 2, 3]);
     learner(&mut stray, 5);
     assert_eq!(walk(&mut stray, merge())[..2], ["replica 2005 goes", "learner on store 4"]);
@@ -124,12 +124,12 @@ fn learners_of_the_source_go_or_get_their_vote() {
 fn it_waits_for_what_passes() {
     let mut model = pair(4, &[1, 2, 3], &[1, 2, 4]);
     descriptor(&mut model, 2).replicas[1].role = ReplicaRole::Incoming;
-    assert_eq!(next(&model), "waits: its leader is finishing a change of members");
+    assert_eq!(next(&model), "waits: its leader is finishing a conf change");
     descriptor(&mut model, 2).replicas[1].role = ReplicaRole::Voter;
     descriptor(&mut model, 1).replicas[1].role = ReplicaRole::Incoming;
-    assert_eq!(next(&model), "waits: range 1: its leader is finishing a change of members");
+    assert_eq!(next(&model), "waits: range 1: its leader is finishing a conf change");
     descriptor(&mut model, 1).replicas[1].role = ReplicaRole::Learner;
-    assert_eq!(next(&model), "waits: range 1: a learner waits to become a voter");
+    assert_eq!(next(&model), "waits: range 1: a learner is waiting for promotion");
     descriptor(&mut model, 1).replicas[1].role = ReplicaRole::Voter;
     let leader = model.range_mut(RangeId(1)).leader.take();
     assert_eq!(next(&model), "waits: range 1: it has no leader");
@@ -148,14 +148,14 @@ fn it_is_given_up_if_a_store_is_silent() {
             descriptor(&mut model, 2).replicas[0].role = ReplicaRole::Outgoing;
             model.range_mut(RangeId(2)).leader = None;
         }
-        assert_eq!(next(&model), format!("given up: store {store} does not answer"));
+        assert_eq!(next(&model), format!("cancelled: store {store} is down"));
         model.revive(store);
         model.store_mut(store).heartbeat_age_ms = model.policy.leaders.heartbeat_age_max_ms + 1;
-        assert_eq!(next(&model), format!("given up: store {store} does not answer"));
+        assert_eq!(next(&model), format!("cancelled: store {store} is down"));
     }
     let mut model = pair(4, &[1, 2, 3], &[1, 2, 4]);
     model.view.stores.retain(|store| store.id != StoreId(3));
-    assert_eq!(next(&model), "given up: store 3 does not answer", "it was forgotten");
+    assert_eq!(next(&model), "cancelled: store 3 is down", "it was forgotten");
 }
 
 #[test]
@@ -163,16 +163,16 @@ fn it_is_given_up_if_they_are_no_neighbours_any_more() {
     let mut model = pair(3, &[1, 2, 3], &[1, 2, 3]);
     // The left one was split, and the new range lies between.
     descriptor(&mut model, 1).span.end = key::encode(&[0, 1, 5]).into();
-    assert_eq!(next(&model), "given up: range 1 is not its left neighbour any more");
-    // The source was merged into it: whoever still sees both is done.
+    assert_eq!(next(&model), "cancelled: range 1 is no longer its left neighbour");
+    // The source was merged into it, so the operator is done even if the view still has both.
     descriptor(&mut model, 1).span.end = bytes::Bytes::new();
     model.range_mut(RangeId(2)).leader = None;
     assert_eq!(next(&model), "done");
     model.view.ranges.remove(0);
-    assert_eq!(next(&model), "given up: range 1 is no more");
+    assert_eq!(next(&model), "cancelled: range 1 no longer exists");
     let mut model = pair(3, &[1, 2, 3], &[1, 2, 3]);
     let backwards = Operator::Merge { range: RangeId(1), into: RangeId(2) };
-    let wanted = ["given up: range 2 is not its left neighbour any more"];
+    let wanted = ["cancelled: range 2 is no longer its left neighbour"];
     assert_eq!(walk(&mut model, backwards), wanted);
 }
 
@@ -182,9 +182,9 @@ fn the_empty_range_above_all_user_keys_stays() {
     descriptor(&mut model, 2).span.start = key::top_bound();
     descriptor(&mut model, 1).span.end = key::top_bound();
     assert_eq!(planned(&model), []);
-    let wanted = "range 1: not with range 2: the empty range above all user keys stays";
+    let wanted = "range 1: not merged with range 2: the empty range above all user keys is never merged";
     assert_eq!(why(&model, 1), wanted);
-    assert_eq!(next(&model), "given up: the empty range above all user keys stays");
+    assert_eq!(next(&model), "cancelled: the empty range above all user keys is never merged");
 }
 
 #[test]
@@ -196,38 +196,38 @@ fn it_makes_no_zone_fuller() {
     // Else zone spread would move the left one first.
     (model.store_mut(3).used_bytes, model.store_mut(3).capacity_bytes) = (99, 100);
     assert_eq!(planned(&model), []);
-    let wanted = "range 2: not with range 1: range 1 has more replicas in a zone than range 2";
+    let wanted = "range 2: not merged with range 1: range 1 has more replicas in a zone than range 2";
     assert_eq!(why(&model, 2), wanted);
     model.store_mut(4).zone = "c".to_owned();
     assert_eq!(planned(&model), [(2, 1)]);
 }
 
-/// What explanations say while something else is in the way.
+/// What `explain` says while a merge is blocked.
 #[test]
 fn it_says_what_comes_first() {
     let mut model = pair(3, &[1, 2, 3], &[1, 2, 3]);
     assert_eq!(planned(&model), [(2, 1)]);
-    let of_both = "0 MiB and 0 MiB are together less than 8 MiB; they lie on the same stores";
-    assert_eq!(why(&model, 1), format!("range 1: absorbs range 2: {of_both}"));
-    assert_eq!(why(&model, 2), format!("range 2: goes into range 1: {of_both}"));
+    let of_both = "0 MiB and 0 MiB together are below 8 MiB; they are on the same stores";
+    assert_eq!(why(&model, 1), format!("range 1: absorb range 2: {of_both}"));
+    assert_eq!(why(&model, 2), format!("range 2: merge into range 1: {of_both}"));
     model.view.recently_moved.insert(RangeId(1));
-    assert!(why(&model, 2).ends_with("range 1: it was moved a moment ago, or could not be"));
+    assert!(why(&model, 2).ends_with("range 1: it is cooling down after a recent operator"));
     assert_eq!(planned(&model), []);
     model.view.recently_moved.clear();
     model.policy.merges_max = 0;
-    let wanted = "range 2: not with range 1: as many merges as allowed are in flight";
+    let wanted = "range 2: not merged with range 1: the limit on merges is reached";
     assert_eq!(why(&model, 2), wanted);
     model.policy.merges_max = 1;
     model.view.ranges.push(range(3, &[1, 2], 1));
     model.tile();
     assert_eq!(planned(&model), [], "range 3 lacks a replica");
-    assert!(why(&model, 1).ends_with("not with range 2: repairs come first"));
-    assert!(why(&model, 2).ends_with("not with range 3: range 3: it needs repair first"));
+    assert!(why(&model, 1).ends_with("not merged with range 2: repairs come first"));
+    assert!(why(&model, 2).ends_with("not merged with range 3: range 3: it needs repair first"));
     model.view.ranges.truncate(1);
     assert_eq!(why(&model, 1), "range 1: it has no neighbour");
 }
 
-/// A learner that an attempt left behind is taken up by the next one; one of the target is waited for.
+/// A source's learner from an earlier attempt is reused. A target's learner is waited for.
 #[test]
 fn only_the_target_must_have_no_learner() {
     for (id, wanted) in [(1, vec![]), (2, vec![(2, 1)])] {
@@ -251,14 +251,14 @@ fn the_cheapest_pairs_come_first() {
     });
     let mut model = Model::new(stores(4), ranges.collect());
     model.policy.merge_below_bytes = 8 * MIB;
-    assert_eq!(planned(&model), [], "they have come to be just now");
+    assert_eq!(planned(&model), [], "they were only just created");
     model.pass(model.policy.merge_unchanged_ms);
     // Loads are even enough.
     model.policy.load_spread_percent = 1000;
     assert_eq!(planned(&model), [(4, 3), (2, 1), (7, 6)]);
     model.policy.merges_max = 1;
     assert_eq!(planned(&model), [(4, 3)]);
-    let wanted = "range 1: not with range 2: other merges come first";
+    let wanted = "range 1: not merged with range 2: other merges come first";
     assert_eq!(why(&model, 1), wanted);
     model.range_mut(RangeId(4)).descriptor = {
         let mut moved = range(4, &[1, 2, 4], 1).descriptor;
@@ -268,7 +268,7 @@ fn the_cheapest_pairs_come_first() {
     assert_eq!(planned(&model), [(3, 2)], "range 4 would have to move first");
 }
 
-/// While a merge is in flight, both its ranges are left alone, and its number is bounded.
+/// While a merge is in flight, other schedulers skip both its ranges. The number of merges is limited.
 #[test]
 fn nobody_else_touches_what_is_merged() {
     let ranges: Vec<_> = (1..=4).map(|id| range(id, &[1, 2, 3], 1)).collect();
@@ -304,12 +304,12 @@ fn nobody_else_touches_what_is_merged() {
         let notes = explain_store(&model.view, &model.policy, None, StoreId(store));
         notes.into_iter().find(|note| note.scheduler == MERGE).expect("a note").summary
     };
-    assert_eq!(told(1), "store 1: is not in service, so that no range that it holds is merged");
-    assert_eq!(told(2), "store 2: merges in flight that it takes part in: 1");
-    assert_eq!(told(5), "store 5: merges in flight that it takes part in: 0");
+    assert_eq!(told(1), "store 1: is not in service, so its ranges are not merged");
+    assert_eq!(told(2), "store 2: merges in flight that involve it: 1");
+    assert_eq!(told(5), "store 5: merges in flight that involve it: 0");
 }
 
-/// What is merged weighs what it will weigh, so nothing is moved for a difference that is about to go.
+/// A merge in flight counts as done, so no replica moves for an imbalance that the merge removes.
 #[test]
 fn balance_counts_a_merge_as_done() {
     let mut ranges: Vec<_> = (1..=2).map(|id| range(id, &[1], 1)).collect();
@@ -328,12 +328,12 @@ fn balance_counts_a_merge_as_done() {
     assert_eq!(moves(&model), 0, "12 MiB and 8 MiB");
 }
 
-/// As large a cluster as there may be, and all of it small.
+/// A cluster of the maximum size, with only small ranges.
 #[test]
 fn ten_thousand_small_ranges_become_few() {
     let ranges = (1..=10_000).map(|id| range(id, &[1, 2, 3], 1 + id % 3)).collect();
     let mut model = Model::new(stores(3), ranges);
-    assert_eq!(planned(&model), [], "off, as it is unless it is asked for");
+    assert_eq!(planned(&model), [], "off by default in the model");
     model.policy.merge_below_bytes = 1;
     model.policy.merges_max = 5_000;
     (model.policy.merge_unchanged_ms, model.policy.merge_after_ms) = (0, 0);
@@ -341,7 +341,7 @@ fn ten_thousand_small_ranges_become_few() {
     assert_eq!(merges(&decisions).len(), 5_000, "every one with its neighbour");
 }
 
-/// What is small is merged as far as that goes, wherever it lies, and nothing happens after that.
+/// Small ranges are merged as far as possible, wherever they are, and then scheduling stops.
 #[test]
 fn it_ends() {
     for seed in 0..20_u64 {
@@ -365,7 +365,7 @@ fn it_ends() {
             assert!(at < 1_000, "seed {seed} does not settle");
         }
         let left = model.view.ranges.len();
-        assert_eq!(30 - merged, left, "seed {seed}: no merge was begun in vain");
+        assert_eq!(30 - merged, left, "seed {seed}: every merge that started has committed");
         let sizes: Vec<u64> = model.view.ranges.iter().map(|range| range.size_bytes).collect();
         assert!(sizes.windows(2).all(|pair| pair[0] + pair[1] >= 16 * MIB), "{sizes:?}");
     }

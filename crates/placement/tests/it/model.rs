@@ -1,4 +1,4 @@
-//! A cluster on which operators are carried out, step by step, and what must hold after each step.
+//! A model cluster that executes operators step by step, and checks invariants after each step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -17,16 +17,16 @@ use cribwork_types::{
 
 /// Time that a round takes, milliseconds.
 pub(crate) const ROUND_MS: u64 = 500;
-/// Rounds after which an operator is given up.
+/// Rounds after which an operator times out.
 const PATIENCE: u32 = 60;
 
-/// What becomes of a step.
+/// The outcome of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     Done,
-    /// Nothing yet.
+    /// The step has no effect yet.
     Slow,
-    /// A change of members stays joint until the next round.
+    /// A conf change stays in the joint configuration until the next round.
     Joint,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Model {
     running: Vec<Running>,
     /// The operator whose step is being carried out.
     stepping: Option<Operator>,
-    /// Ranges whose latest operator began above the replication factor, or replaces a differing replica.
+    /// Ranges whose latest operator began above the replication factor, or replaces an inconsistent replica.
     shrinking: BTreeSet<RangeId>,
     next_replica: u64,
     slow_disks: SlowDisks,
@@ -84,7 +84,7 @@ pub(crate) fn range(id: u64, stores: &[u64], leader: u64) -> RangeView {
 impl Model {
     pub(crate) fn new(stores: Vec<StoreView>, ranges: Vec<RangeView>) -> Self {
         let view = ClusterView { stores, ranges, ..ClusterView::default() };
-        // Merging is for the tests that ask for it, and soon.
+        // Merges are off unless a test enables them, and then need only a short wait.
         let policy =
             PlacementPolicy { merge_below_bytes: 0, merge_after_ms: 0, ..Default::default() };
         let mut model = Self {
@@ -126,7 +126,7 @@ impl Model {
         ranges.into_iter().find(|range| range.descriptor.id == id).expect("a range of this id")
     }
 
-    /// Time passes: silent stores have been silent for longer.
+    /// Advances time, and with it the heartbeat age of stores that are down.
     pub(crate) fn pass(&mut self, ms: u64) {
         self.now_ms += ms;
         for store in &mut self.view.stores {
@@ -140,13 +140,13 @@ impl Model {
         }
     }
 
-    /// Finds out which disks are slow, as placement does each time before it decides.
+    /// Detects slow disks, as the placement driver does before each scheduling pass.
     pub(crate) fn look_at_disks(&mut self) {
         let now = Duration::from_millis(self.now_ms);
         self.slow_disks.look(&mut self.view.stores, &self.policy, now);
     }
 
-    /// Silence begins; it may be that the store was told to go before.
+    /// Stops a store's heartbeats. It may already be draining or decommissioning.
     pub(crate) fn kill(&mut self, id: u64) {
         let store = self.store_mut(id);
         store.heartbeat_age_ms = store.heartbeat_age_ms.max(1);
@@ -163,7 +163,7 @@ impl Model {
         }
     }
 
-    /// Ranges elect leaders on stores that answer, if a majority does.
+    /// Ranges with a live quorum elect leaders on live stores.
     pub(crate) fn elect(&mut self) {
         let live: Vec<StoreId> =
             self.view.stores.iter().map(|store| store.id).filter(|id| self.is_live(*id)).collect();
@@ -180,8 +180,7 @@ impl Model {
         }
     }
 
-    /// One round: time passes, leaders are elected, every operator takes a step, and the schedulers
-    /// look once.
+    /// One round: time advances, leaders are elected, every operator takes a step, and the schedulers run once.
     pub(crate) fn round(&mut self, fate: &mut dyn FnMut() -> Fate) -> Round {
         let steps = self.steps(fate);
         self.look_at_disks();
@@ -218,7 +217,7 @@ impl Model {
                 }
                 _ if running.rounds > PATIENCE => {
                     self.view.recently_moved.extend(running.operator.ranges());
-                    steps.push((id, "took too long".to_owned()));
+                    steps.push((id, "timed out".to_owned()));
                 }
                 (Step::Wait { .. }, _) | (_, Fate::Slow) => self.running.push(running),
                 (_, fate) => {
@@ -234,7 +233,7 @@ impl Model {
         steps
     }
 
-    /// Begins what was decided.
+    /// Starts the operators of these decisions.
     pub(crate) fn start(&mut self, decisions: &[Decision]) {
         decisions.iter().for_each(|decision| self.note_decision(decision));
         for operator in decisions.iter().filter_map(|decision| decision.operator) {
@@ -272,7 +271,7 @@ impl Model {
         }
     }
 
-    /// A step, done at once, or half of it if the membership is to stay joint.
+    /// Executes a step at once, or its first half if the configuration is to stay joint.
     pub(crate) fn carry_out(&mut self, id: RangeId, step: &Step, joint: bool) {
         if let Step::Merge { into } = step {
             return self.merge(id, *into);
@@ -324,9 +323,9 @@ impl Model {
         live as i64 - (voters.len() / 2 + 1) as i64
     }
 
-    /// After every step a range survives as many store failures as before, and if it gained voters, it
-    /// survives the failure of any new one. Only what a user asked for is exempt: a lower replication factor,
-    /// the replacement of a differing replica, or moving a range that has a single voter.
+    /// After every step a range survives as many store failures as before, and if it gained voters, it survives the
+    /// failure of any new one. Only what a user asked for is exempt: a lower replication factor, the replacement of an
+    /// inconsistent replica, or moving a range that has a single voter.
     fn check_availability(&self, before: &RangeDescriptor) {
         let stores = |range: &RangeDescriptor| -> BTreeSet<StoreId> {
             let stay = range.voters().filter(|voter| voter.role != ReplicaRole::Outgoing);
@@ -355,7 +354,7 @@ impl Model {
         assert!(new.len() <= old.len() || is > 0 || moves, "a new store can stop it: {after:?}");
     }
 
-    /// The left neighbour absorbs a range, all at once. What a merge needs of both must hold.
+    /// Merges a range into its left neighbour in one step, and checks the preconditions on both.
     fn merge(&mut self, id: RangeId, into: RangeId) {
         let place = self.view.ranges.iter().position(|range| range.descriptor.id == id);
         let source = self.view.ranges.remove(place.expect("a range of this id"));
@@ -381,7 +380,7 @@ impl Model {
         self.check_tiles();
     }
 
-    /// Every key behind the first start is in one range.
+    /// Checks that the ranges cover the keyspace from the first start key, without overlap.
     fn check_tiles(&self) {
         let mut spans: Vec<_> = self.view.ranges.iter().map(|it| &it.descriptor.span).collect();
         spans.sort_by_key(|span| &span.start);
@@ -392,7 +391,7 @@ impl Model {
         assert!(spans.last().is_some_and(|last| last.end.is_empty()));
     }
 
-    /// Leaders finish the joint memberships that they find.
+    /// Leaders leave their joint configurations.
     fn end_joint(&mut self) {
         for range in self.view.ranges.iter_mut().filter(|range| range.descriptor.is_joint()) {
             let descriptor = Arc::make_mut(&mut range.descriptor);
@@ -407,7 +406,7 @@ impl Model {
         }
     }
 
-    /// What holds of a range after every step that was taken for an operator.
+    /// Checks a range's invariants after a step of an operator.
     fn check_range(&self, id: RangeId) {
         let range = self.view.range(id).unwrap();
         let descriptor = &range.descriptor;
@@ -415,11 +414,11 @@ impl Model {
         stores.sort_unstable();
         stores.dedup();
         assert_eq!(stores.len(), descriptor.replicas.len(), "two replicas on a store: {range:?}");
-        // Steps are taken only where there is a leader, that is, where a majority answered before.
+        // Steps need a leader, so a quorum was live before this one.
         for gone in [ReplicaRole::Incoming, ReplicaRole::Outgoing] {
             let voters: Vec<_> = descriptor.voters().filter(|voter| voter.role != gone).collect();
             let live = voters.iter().filter(|voter| self.is_live(voter.store)).count();
-            assert!(live > voters.len() / 2, "range {id} has lost its majority: {range:?}");
+            assert!(live > voters.len() / 2, "range {id} has lost its quorum: {range:?}");
         }
         let leader = range.leader.expect("it had one before the step");
         let leads = descriptor.replica(leader.id).is_some_and(|replica| replica.role.votes());
@@ -436,13 +435,13 @@ impl Model {
         }
         let merges = self.view.operators.iter().filter(|it| matches!(it, Operator::Merge { .. }));
         assert!(merges.count() <= self.policy.merges_max);
-        // A store that came back to life may find itself over the bound for what began before.
+        // A store that has come back may be over its limit because of operators that started earlier.
         let most = changes.values().max().copied().unwrap_or_default();
         assert!(most <= 2 * self.policy.replica_changes_per_store_max, "{changes:?}");
     }
 }
 
-/// A step in words.
+/// Describes a step.
 pub(crate) fn describe(step: &Step) -> String {
     let ids = |ids: &[ReplicaId]| ids.iter().map(|id| id.to_string()).collect::<Vec<_>>().join(",");
     match step {
@@ -456,6 +455,6 @@ pub(crate) fn describe(step: &Step) -> String {
         Step::Merge { into } => format!("absorbed by range {into}"),
         Step::Wait { why } => format!("waits: {why}"),
         Step::Done => "done".to_owned(),
-        Step::Abort { why } => format!("given up: {why}"),
+        Step::Abort { why } => format!("cancelled: {why}"),
     }
 }

@@ -1,4 +1,4 @@
-//! Scatter of ranges that are named one after the other. More of it is told in `scenarios/scatter.txt`.
+//! Scattering ranges that are submitted one after another. See also `scenarios/scatter.txt`.
 
 use std::collections::BTreeSet;
 
@@ -7,10 +7,10 @@ use cribwork_types::{RangeId, StoreId};
 
 use crate::model::{Fate, Model, range, stores};
 
-/// Most rounds that one range may take.
+/// Maximum number of rounds that one range may take.
 const ROUNDS_MAX: u32 = 100;
 
-/// Drain would take them away again, and so on for ever.
+/// Otherwise the drain scheduler would evict them again, in an endless loop.
 #[test]
 fn a_store_with_a_slow_or_full_disk_gets_no_leaders() {
     let ranges = (1..=6).map(|id| range(id, &[1, 2, 3], 2 + id % 2)).collect();
@@ -26,7 +26,7 @@ fn a_store_with_a_slow_or_full_disk_gets_no_leaders() {
     assert!(is_done(&model));
 }
 
-/// Alone, none of them would have a reason to go anywhere.
+/// Counted alone, none of them would have a reason to move.
 #[test]
 fn ranges_named_one_after_the_other_go_apart_too() {
     let ranges = (1..=6).map(|id| range(id, &[1, 2, 3], 1)).collect();
@@ -42,7 +42,7 @@ fn ranges_named_one_after_the_other_go_apart_too() {
             model.steps(&mut || Fate::Done);
             ended
         });
-        assert!(ended, "range {id} does not come to rest");
+        assert!(ended, "range {id} does not settle");
         beside.insert(id);
     }
     for store in (1..=6).map(StoreId) {

@@ -1,4 +1,4 @@
-//! Random clusters in random trouble for a while; then the trouble ends and all must come to rest.
+//! Random clusters suffer random faults for a while. After the faults end, scheduling must converge.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,11 +11,11 @@ use proptest::prelude::*;
 
 use crate::model::{Fate, Model, Round, range, stores};
 
-/// Rounds with trouble, rounds in which loads only tremble, and all rounds.
+/// Rounds with faults, rounds in which loads only fluctuate, and all rounds.
 const TROUBLE: u32 = 400;
 const TREMBLING: u32 = 700;
 const ROUNDS: u32 = 1_000;
-/// Rounds that a cluster may take to repair and balance what the trouble left.
+/// Rounds that a cluster may take to repair and rebalance after the faults.
 const RECOVERY: u32 = 200;
 
 /// A small linear congruential generator: the same numbers on every run.
@@ -98,7 +98,7 @@ fn crowding(model: &Model, range: RangeId) -> u64 {
     zones.values().map(|count| count * count).sum()
 }
 
-/// Moves for the sake of balance never crowd a zone more than before.
+/// Balancing moves never worsen a range's zone spread.
 fn check_zones(model: &mut Model, round: &Round) {
     for decision in &round.decisions {
         let Some(Operator::ChangeReplicas { add: Some(add), remove: Some(remove), .. }) =
@@ -222,8 +222,8 @@ fn run(seed: u64) -> usize {
     assert!(merged_at < TREMBLING + 100, "seed {seed}: still merging in round {merged_at}");
     let merged = left - model.view.ranges.len();
     assert!(merges <= merged, "seed {seed}: {merges} merges begun, {merged} done");
-    assert!(model.is_idle() && last < rest, "seed {seed}: still at it in round {last}");
-    assert!(moves <= 3, "seed {seed}: {moves} replicas moved for sizes that only tremble");
+    assert!(model.is_idle() && last < rest, "seed {seed}: still scheduling in round {last}");
+    assert!(moves <= 3, "seed {seed}: {moves} replicas moved for sizes that only fluctuate");
     check_at_rest(&model, seed);
     count - model.view.ranges.len()
 }
@@ -242,7 +242,7 @@ proptest! {
     }
 }
 
-/// New stores fill up, and that is the end of it: nothing goes back to where it came from.
+/// New stores fill up, and then scheduling stops: no replica moves back.
 #[test]
 fn stores_that_join_get_their_share_and_nothing_returns() {
     let ranges = (1..=30).map(|id| range(id, &[1, 2, 3], 1 + id % 3)).collect();

@@ -20,8 +20,7 @@ fn model(store_count: u64, members: &[u64]) -> Model {
     Model::new(stores(store_count), vec![range(1, members, 1)])
 }
 
-/// The steps that an operator takes, in words, while each is carried out at once; until its range is
-/// merged away, if it is.
+/// Describes the steps of an operator, executing each at once. Stops early if its range is merged away.
 pub(crate) fn walk(model: &mut Model, operator: Operator) -> Vec<String> {
     let mut steps = Vec::new();
     let id = operator.range();
@@ -57,7 +56,7 @@ fn a_leader_hands_over_before_it_goes() {
     three.store_mut(2).leaders = 9;
     three.store_mut(3).slow_for_ms = 1;
     let steps = walk(&mut three, change(Some(4), Some(1)));
-    assert_eq!(steps[1], "leader to store 2", "store 3 would have to give it away again");
+    assert_eq!(steps[1], "leader to store 2", "store 3 would evict it again");
     let steps = walk(&mut model(2, &[1]), change(Some(2), Some(1)));
     let alone = [
         "learner on store 2",
@@ -77,7 +76,7 @@ fn what_is_half_done_is_taken_up_where_it_is() {
     assert_eq!(walk(&mut model, change(None, Some(4))), ["done"]);
     Arc::make_mut(&mut model.view.ranges[0].descriptor).replicas[2].role = ReplicaRole::Outgoing;
     let steps = walk(&mut model, change(Some(4), Some(2)));
-    assert_eq!(steps, ["waits: its leader is finishing a change of members"]);
+    assert_eq!(steps, ["waits: its leader is finishing a conf change"]);
     model.view.ranges[0].leader = None;
     assert!(walk(&mut model, change(Some(4), Some(2)))[0].starts_with("waits"));
 }
@@ -90,15 +89,15 @@ fn what_makes_no_sense_any_more_is_given_up() {
         model
     };
     let steps = walk(&mut dead(4), change(Some(4), Some(2)));
-    assert_eq!(steps, ["given up: store 4 does not answer any more"]);
+    assert_eq!(steps, ["cancelled: store 4 is down"]);
     let steps = walk(&mut dead(3), change(None, Some(2)));
-    assert_eq!(steps, ["given up: too few of its voters would be left that answer"]);
+    assert_eq!(steps, ["cancelled: too few live voters would remain"]);
     assert_eq!(walk(&mut dead(3), change(None, Some(3))), ["replica 1003 goes", "done"]);
     let steps = walk(&mut model(1, &[1]), change(None, Some(1)));
-    assert_eq!(steps, ["given up: its leader would have to go and nobody could follow it"]);
+    assert_eq!(steps, ["cancelled: its leader must be removed, but no other voter can take over"]);
     let mut model = model(4, &[1, 2, 3]);
     assert_eq!(walk(&mut model, transfer(1, 2)), ["leader to store 2", "done"]);
-    assert_eq!(walk(&mut model, transfer(1, 3)), ["given up: store 2 leads it by now"]);
+    assert_eq!(walk(&mut model, transfer(1, 3)), ["cancelled: store 2 is now the leader"]);
     let steps = walk(&mut model, transfer(2, 4));
-    assert_eq!(steps, ["given up: store 4 holds no voter of it any more"]);
+    assert_eq!(steps, ["cancelled: store 4 no longer holds a voter"]);
 }

@@ -1,26 +1,27 @@
-//! Stories: text files in `tests/scenarios`. Blocks are separated by blank lines; each is a comment, or
-//! commands, a line `----` and what they print. `CRIBWORK_REWRITE=1` writes what they print now.
+//! Data-driven scenarios: the text files in `tests/scenarios`. Blocks are separated by blank lines. Each is either a
+//! comment, or commands followed by `----` and their output. `CRIBWORK_REWRITE=1` updates the output.
 //!
 //! ```text
 //! store 1-4 [zone=Z] [state=S] [used=N capacity=N] [full=1] [sync=N]
-//!                                                                makes or changes stores
-//! range 1-8 on=1,2,3 [leader=1] [size=10MiB] [load=500] makes ranges, which lie side by side by id
+//!                       creates or changes stores
+//! range 1-8 on=1,2,3 [leader=1] [size=10MiB] [load=500]
+//!                       creates ranges, adjacent in the order of their ids
 //! policy [factor=3] [repair_after=5m] [changes=8] [merge_below=8MiB] [merge_after=10s] [merges=4]
-//!                                                                changes the policy
-//! size 1-8 10MiB        what ranges hold from now on
-//! load 1-8 500          what they serve a second from now on
-//! learner 3 on=4        a learner that no operator owns
-//! joint 3               a change of members that is not finished
-//! down 3, up 3          a store falls silent, or is heard again
-//! wait 10s              time passes and nothing happens
-//! decide                what the schedulers decide, with all candidates; nothing is done
-//! round [N]             decide and carry out, a step of each operator a round
-//! settle                rounds until nothing is left to do
-//! show                  stores and ranges
+//!                       changes the policy
+//! size 1-8 10MiB        sets the size of ranges
+//! load 1-8 500          sets their requests per second
+//! learner 3 on=4        adds a learner without an operator
+//! joint 3               leaves a range in a joint configuration
+//! down 3, up 3          stops or resumes a store's heartbeats
+//! wait 10s              advances time without scheduling
+//! decide                prints the decisions with all candidates, without executing them
+//! round [N]             decides and executes, one step of each operator per round
+//! settle                runs rounds until nothing is left to do
+//! show                  prints the stores
 //! explain range 3, explain store 3
 //! scatter 1-8           scatters ranges, round by round
-//! members on=1,2,3      what becomes of the placement group with these members
-//! group on=1,2,3        the same, carried out until nothing is left to do
+//! members on=1,2,3      prints the decision for a placement group with these members
+//! group on=1,2,3        the same, executed until nothing is left to do
 //! ```
 
 use std::collections::BTreeSet;
@@ -36,7 +37,7 @@ use cribwork_types::{RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole, StoreId
 use crate::model::{Fate, Model, Round, range};
 use crate::story_text::{Line, number};
 
-/// Most rounds that a story may take to settle.
+/// Maximum number of rounds that a scenario may take to settle.
 const ROUNDS_MAX: u32 = 300;
 
 #[test]
@@ -223,13 +224,13 @@ fn settle(model: &mut Model, out: &mut String) {
         let round = model.round(&mut || Fate::Done);
         steps += round.steps.len();
         decisions += round.decisions.len();
-        let failed = round.steps.iter().filter(|(_, step)| step.starts_with("given up"));
+        let failed = round.steps.iter().filter(|(_, step)| step.starts_with("cancelled"));
         failed.for_each(|(range, step)| writeln!(out, "range {range}: {step}").unwrap());
         if round.decisions.is_empty() && round.steps.is_empty() && model.is_idle() {
             writeln!(out, "settled: {decisions} decisions, {steps} steps, {rounds} rounds")
                 .unwrap();
             for store in decommissioned_stores(&model.view) {
-                writeln!(out, "store {store} is free to go").unwrap();
+                writeln!(out, "store {store} can be removed").unwrap();
             }
             return;
         }
@@ -252,7 +253,7 @@ fn show(model: &Model, out: &mut String) {
             .unwrap();
         match held.iter().filter(leads).map(|it| it.load).sum::<u64>() {
             0 => writeln!(out).unwrap(),
-            load => writeln!(out, ", serves {load} a second").unwrap(),
+            load => writeln!(out, ", serves {load} requests/s").unwrap(),
         }
     }
 }
@@ -271,7 +272,7 @@ fn explain(model: &mut Model, line: &Line, out: &mut String) {
     }
 }
 
-/// The members of the placement group change, one operator after the other.
+/// Changes the members of the placement group, one operator at a time.
 fn group(model: &mut Model, on: &[u64], out: &mut String) {
     let mut group = range(0, on, on[0]);
     for _ in 0..ROUNDS_MAX {
@@ -285,7 +286,7 @@ fn group(model: &mut Model, on: &[u64], out: &mut String) {
             return;
         };
         writeln!(out, "{}: {}", decision.scheduler, decision.summary).unwrap();
-        // The model changes ranges of its view, which the group is no part of otherwise.
+        // The model only changes ranges in its view, so add the group temporarily.
         model.view.ranges.push(group);
         loop {
             let seen = model.view.range(RangeId::PLACEMENT).unwrap();

@@ -1,8 +1,8 @@
-//! The words of the stories: `word name=value name=value`, lists as `1,2,3` or `1-3`.
+//! The syntax of scenario commands: `word name=value name=value`, with lists as `1,2,3` or `1-3`.
 
 use std::collections::BTreeMap;
 
-/// One command line, taken apart.
+/// One parsed command line.
 pub(crate) struct Line {
     pub(crate) words: Vec<String>,
     options: BTreeMap<String, String>,
@@ -24,7 +24,7 @@ impl Line {
         &self.words[0]
     }
 
-    /// The ids of the first word behind the command.
+    /// The ids in the first word after the command.
     pub(crate) fn ids(&self) -> Vec<u64> {
         ids(&self.words[1])
     }
@@ -41,7 +41,7 @@ impl Line {
         self.text(name).map(number)
     }
 
-    /// Fails for an option that no command reads: a typing error would make a story tell another one.
+    /// Fails on an unknown option, because a typo would silently change the scenario.
     pub(crate) fn check(&self, known: &[&str]) {
         for name in self.options.keys() {
             assert!(known.contains(&name.as_str()), "{}: unknown option {name}", self.words[0]);

@@ -111,7 +111,7 @@ fn a_store_with_a_slow_disk_transfers_all_its_leaders() {
     });
     assert_eq!(reported, third(&node, 1).len());
     let explained = node.driver.explain_store(StoreId(1)).unwrap().decisions;
-    let says_why = |it: &DecisionInfo| it.summary.contains("has a slow disk (400 ms a sync)");
+    let says_why = |it: &DecisionInfo| it.summary.contains("has a slow disk (400 ms per sync)");
     assert!(explained.iter().any(says_why), "{explained:?}");
 }
 

@@ -1,4 +1,4 @@
-//! Decisions about hot ranges in words.
+//! Explanations of the hot range scheduler's decisions.
 
 use cribwork_types::StoreId;
 
@@ -6,12 +6,12 @@ use super::{Cooling, HOT_RANGES, schedule};
 use crate::balance::books::{Books, Hop, Item, absent};
 use crate::{Candidate, ClusterView, Decision, Operator, PlacementPolicy, RangeView, StoreView};
 
-/// The decision to make `hop`, in the state before it; `other` goes in the opposite direction.
+/// The decision for `hop`, described in the state before it. In an exchange, `other` is the opposite transfer.
 pub(super) fn transfer(books: &Books<'_>, hop: Hop, other: Option<Hop>) -> Decision {
     let item = &books.items[hop.item];
     let (id, from, to) = (item.descriptor.id, books.stores[hop.from], books.stores[hop.to]);
     let mut summary = format!(
-        "range {id}, which serves {} a second: leader from store {from} ({}) to store {to} ({})",
+        "range {id}, which serves {} requests/s: leader from store {from} ({}) to store {to} ({})",
         item.load, books.loads[hop.from], books.loads[hop.to]
     );
     if let Some(other) = other {
@@ -27,7 +27,7 @@ pub(super) fn transfer(books: &Books<'_>, hop: Hop, other: Option<Hop>) -> Decis
     }
 }
 
-/// The decision to move the replica on `from`, a follower, to where the leadership is wanted.
+/// The decision to move the follower on `from` to the store that should lead the range.
 pub(super) fn replica(books: &Books<'_>, found: Cooling, from: StoreId) -> Decision {
     let Hop { item, from: busy, to } = found.hop;
     let (item, to) = (&books.items[item], books.stores[to]);
@@ -39,7 +39,7 @@ pub(super) fn replica(books: &Books<'_>, found: Cooling, from: StoreId) -> Decis
         chosen: Some(to),
         candidates: candidates(books, item, Some(to)),
         summary: format!(
-            "range {id}, which serves {} a second: replica from store {from} to store {to}, which is to lead it \
+            "range {id}, which serves {} requests/s: replica from store {from} to store {to}, so that it can lead \
              instead of store {} ({})",
             item.load, books.stores[busy], books.loads[busy]
         ),
@@ -62,7 +62,7 @@ fn candidates(books: &Books<'_>, item: &Item<'_>, chosen: Option<StoreId>) -> Ve
         } else if let Some(chosen) = chosen {
             format!("store {chosen} is at least as good")
         } else {
-            "a transfer of this range would not even out what they serve".to_owned()
+            "a transfer of this range would not even out the load".to_owned()
         }
     };
     let others = books.view.stores.iter().filter(|store| Some(store.id) != item.leader_store);
@@ -77,8 +77,7 @@ fn candidates(books: &Books<'_>, item: &Item<'_>, chosen: Option<StoreId>) -> Ve
     candidates
 }
 
-/// What is done about a range that is hot or on a busy store, or why nothing. `None` for the empty range above all
-/// user keys.
+/// The hot range scheduler's decision for one range. `None` for the empty range above all user keys.
 pub(crate) fn look(
     view: &ClusterView,
     policy: &PlacementPolicy,
@@ -92,19 +91,19 @@ pub(crate) fn look(
             id,
             HOT_RANGES,
             candidates,
-            format!("serves {} a second: {why}", item.load),
+            format!("serves {} requests/s: {why}", item.load),
         ))
     };
     let Some(leader) = item.leader else {
-        return nothing(Vec::new(), "no store that takes part leads it".to_owned());
+        return nothing(Vec::new(), "it has no leader on a store that is balanced".to_owned());
     };
     let (store, load) = (books.stores[leader], books.loads[leader]);
     let (mean, allowed) = books.load_spread();
     let least = books.loads.iter().min().copied().unwrap_or_default();
     if load <= least + allowed {
         let why = format!(
-            "store {store}, which leads it, serves {load}, the mean is {mean}, and differences of {allowed} are \
-             left alone"
+            "its leader, store {store}, serves {load}, the mean is {mean}, and differences of {allowed} are \
+             tolerated"
         );
         return nothing(Vec::new(), why);
     }
@@ -114,10 +113,10 @@ pub(crate) fn look(
         return Some(decision);
     }
     let why = match count {
-        _ if !item.movable => "something is done to it, or was a moment ago".to_owned(),
+        _ if !item.movable => "it has an operator in flight, or had one recently".to_owned(),
         0 if item.load * 2 > load - least => format!(
-            "that is most of what store {store} serves more than others; wherever it is led is busy until it is \
-             split"
+            "this range is most of the excess load of store {store}; any store that leads it stays busy until it \
+             is split"
         ),
         0 => format!(
             "store {store} serves {load}, the mean is {mean}, but no move would even that out"
@@ -127,15 +126,15 @@ pub(crate) fn look(
     nothing(candidates(&books, item, None), why)
 }
 
-/// What a store serves.
+/// The hot range scheduler's assessment of a store.
 pub(crate) fn of_store(view: &ClusterView, policy: &PlacementPolicy, store: &StoreView) -> String {
     let (id, books) = (store.id, Books::new(view, &policy.leaders));
     let (mean, allowed) = books.load_spread();
     match books.index(id) {
-        None => format!("store {id}: is not compared"),
+        None => format!("store {id}: is excluded from balancing"),
         Some(index) => format!(
-            "store {id}: its leaders serve {} a second; the mean of {} stores is {mean}, differences of {allowed} are \
-             left alone",
+            "store {id}: its leaders serve {} requests/s; the mean of {} stores is {mean}, differences of {allowed} \
+             are tolerated",
             books.loads[index],
             books.stores.len()
         ),
