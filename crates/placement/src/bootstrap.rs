@@ -1,6 +1,8 @@
 //! The bootstrap plan of a new cluster. The node that receives `init` computes it once, stores it, and sends it to all
 //! other nodes. After a crash, it resumes with the same plan.
 
+mod round_robin;
+
 use std::collections::BTreeSet;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -11,7 +13,9 @@ use cribwork_types::{
     ReplicaId, ReplicaRole, StoreId, key,
 };
 
-use crate::{IdAllocator, IdKind, PLACEMENT_MEMBERS_MIN, PlacementError, replica_round_robin};
+use crate::{IdAllocator, IdKind, PLACEMENT_MEMBERS_MIN, PlacementError};
+
+pub use round_robin::{replica_round_robin, zones_in_turn};
 
 /// The initial number of replicas per range, if there are enough stores.
 pub const REPLICAS_PER_RANGE: usize = 3;

@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn believes_by_epoch_and_term() {
+    fn accepts_reports_by_epoch_and_term() {
         let mut directory = Directory::new();
         let first = range(1, "", 1);
         let (one, two) = (Some(first.replicas[0]), Some(first.replicas[1]));
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_shape_from_an_older_term_counts_without_its_leader() {
+    fn a_newer_descriptor_from_an_older_term_counts_without_its_leader() {
         let mut directory = Directory::new();
         let (one, two) = (range(1, "", 1).replicas[0], range(1, "", 1).replicas[1]);
         directory.report(range(1, "", 1), Some(two), 6);

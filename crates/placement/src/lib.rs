@@ -1,84 +1,64 @@
-//! What the placement group decides, without doing any of it.
+//! The placement driver's logic as pure functions, with no I/O, clock or randomness. `cribwork-pd` passes in the time
+//! and the cluster's state, and persists or executes the results.
 //!
-//! * [`schedule`] turns a [`ClusterView`] and a [`PlacementPolicy`] into [`Decision`]s, each with its
-//!   candidates and why the others were rejected; [`explain_range`] and [`explain_store`] also say why
-//!   nothing happens. Each scheduler is a module: repair, drain, zones, replica balance, merge, leader
-//!   balance, hot ranges.
-//! * [`next_step`] says what brings an [`Operator`] closer to its end. [`scatter`], [`heal`] and
-//!   [`placement_members`] are asked for by name.
-//! * [`Tso`] is the arithmetic of timestamps, [`IdAllocator`] that of ids, [`Directory`] the rule by
-//!   which reports about ranges are believed, [`CheckedClock`] the one by which a clock is.
-//! * [`SlowDisks`] says which stores lead nothing because their disks are slow.
-//! * [`common_level`] says which features a cluster of different builds may use.
-//! * [`WaitGraph`] finds transactions that wait for each other, and says which of them gives way.
-//! * [`BootstrapPlan`] is what a fresh cluster looks like.
+//! Modules, lowest first. Each imports only from those before it.
 //!
-//! Pure: no I/O, no clock, no randomness. The placement host feeds in time and persists what comes out.
+//! - `time`: the timestamp oracle's arithmetic ([`Tso`]) and checked wall clocks ([`ClusterClock`]).
+//! - `id_kind`, `error`, `id_allocator`: [`PlacementError`] and the id counters ([`IdAllocator`]).
+//! - `features`: the feature level of a cluster with mixed builds ([`common_level`]).
+//! - `directory`: the range [`Directory`], built from store heartbeats.
+//! - `wait_graph`: deadlock detection ([`WaitGraph`]).
+//! - `cluster`: the schedulers' inputs and outputs: [`ClusterView`], [`PlacementPolicy`], [`Decision`], [`Operator`].
+//! - `schedulers`: [`schedule`] makes decisions, [`explain_range`] and [`explain_store`] give their reasons, and
+//!   [`next_step`] turns an operator into steps.
+//! - `bootstrap`: the [`BootstrapPlan`] of a new cluster.
+//! - `compat`: deprecated names.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]
 
-mod balance;
 mod bootstrap;
-mod clock;
-mod cluster_clock;
-mod decision;
+mod cluster;
+mod compat;
 mod directory;
-mod drain;
 mod error;
 mod features;
 #[cfg(test)]
 mod fuzz;
-mod growth;
-mod heal;
 mod id_allocator;
-mod members;
-mod merge;
-mod operator;
-mod policy;
-mod repair;
-mod replica_balance;
-mod replicas;
-mod round_robin;
-mod scatter;
-mod schedule;
-mod slow;
-mod tso;
-mod view;
+mod id_kind;
+mod schedulers;
+mod time;
 mod wait_graph;
-mod zones;
 
-pub use balance::{HOT_RANGES, LEADER_BALANCE, balance_leaders, explain_leader};
-pub use bootstrap::{BootstrapPlan, PlannedStore, REPLICAS_PER_RANGE};
-pub use clock::CheckedClock;
-pub use cluster_clock::{ClusterClock, ClusterTime};
-pub use decision::{Candidate, Decision};
-pub use directory::{Directory, Reported};
-pub use drain::{DRAIN, decommissioned_stores};
-pub use error::PlacementError;
-pub use features::common_level;
-pub use heal::{Differing, HEAL, heal};
-pub use id_allocator::{IdAllocator, IdKind};
-pub use members::{
-    PLACEMENT_MEMBERS, PLACEMENT_MEMBERS_MAX, PLACEMENT_MEMBERS_MIN, placement_handover,
-    placement_members,
+pub use bootstrap::{
+    BootstrapPlan, PlannedStore, REPLICAS_PER_RANGE, replica_round_robin, zones_in_turn,
 };
-pub use merge::MERGE;
-pub use operator::{Operator, Step, next_step};
-pub use policy::{
+pub use cluster::policy::{
     BalancePolicy, DISK_USED_MAX_PERCENT, GROUP_RANGES_MIN, HEARTBEAT_AGE_MAX_MS, HOT_LOAD_MIN,
     HOT_SPREAD_PERCENT, LOAD_SPREAD_PERCENT, MERGE_AFTER_MS, MERGE_BELOW_BYTES, MERGE_LOAD_MAX,
     MERGE_UNCHANGED_MS, MERGES_MAX, OPERATORS_MAX, OPERATORS_PER_STORE_MAX, PlacementPolicy,
     REPAIR_AFTER_MS, REPLICA_CHANGES_MAX, REPLICA_CHANGES_PER_STORE_MAX, REPLICA_WEIGHT_BYTES,
     ReplicationFactor, SLOW_SYNC_MS, STRAY_LEARNER_MS,
 };
-pub use repair::REPAIR;
-pub use replica_balance::REPLICA_BALANCE;
-pub use round_robin::{replica_round_robin, zones_in_turn};
-pub use scatter::{SCATTER, scatter};
-pub use schedule::{StoreNote, explain_range, explain_store, schedule};
-pub use slow::SlowDisks;
-pub use tso::{Batch, PHYSICAL_LIMIT_MS, Tso, TsoError, WINDOW_MS};
-pub use view::{ClusterView, RangeView, StoreState, StoreView};
-pub use wait_graph::{Refused, Wait, WaitGraph, WaitId};
-pub use zones::ZONE_SPREAD;
+pub use cluster::{
+    Candidate, ClusterView, Decision, Operator, RangeView, SlowDisks, StoreState, StoreView,
+};
+#[allow(deprecated, reason = "the released names stay exported")]
+pub use compat::{Differing, Refused, heal, placement_handover};
+pub use directory::{Directory, Reported};
+pub use error::PlacementError;
+pub use features::common_level;
+pub use id_allocator::IdAllocator;
+pub use id_kind::IdKind;
+pub use schedulers::{
+    DRAIN, HEAL, HOT_RANGES, InconsistentReplica, LEADER_BALANCE, MERGE, PLACEMENT_MEMBERS,
+    PLACEMENT_MEMBERS_MAX, PLACEMENT_MEMBERS_MIN, REPAIR, REPLICA_BALANCE, SCATTER, Step,
+    StoreNote, ZONE_SPREAD, balance_leaders, decommissioned_stores, explain_leader, explain_range,
+    explain_store, next_step, placement_leader_transfer, placement_members, replace_inconsistent,
+    scatter, schedule,
+};
+pub use time::{
+    Batch, CheckedClock, ClusterClock, ClusterTime, PHYSICAL_LIMIT_MS, Tso, TsoError, WINDOW_MS,
+};
+pub use wait_graph::{DeadlockVictim, Wait, WaitGraph, WaitId};

@@ -36,7 +36,7 @@ pub struct WaitId {
 
 /// The victim of a deadlock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct DeadlockVictim {
     /// The victim's wait, which has been removed from the graph.
     pub id: WaitId,
     /// The waits that lead from its holder back to its waiter.
@@ -56,7 +56,7 @@ impl WaitGraph {
     /// Adds `wait`, which lasts until [`WaitGraph::end`] or until it is chosen as a victim. Returns its id and one
     /// victim for each cycle that it closes, possibly itself. Returns `None` if the graph is full, or a transaction
     /// waits for itself.
-    pub fn begin(&mut self, wait: Wait) -> Option<(WaitId, Vec<Refused>)> {
+    pub fn begin(&mut self, wait: Wait) -> Option<(WaitId, Vec<DeadlockVictim>)> {
         if self.count >= WAITS_MAX || wait.waiter == wait.holder {
             return None;
         }
@@ -64,8 +64,8 @@ impl WaitGraph {
         let id = WaitId { waiter: wait.waiter, number: self.last_number };
         self.waits.entry(wait.waiter).or_default().push((id, wait.clone()));
         self.count += 1;
-        let mut refused: Vec<Refused> = Vec::new();
-        while refused.last().is_none_or(|last| last.id != id) {
+        let mut victims: Vec<DeadlockVictim> = Vec::new();
+        while victims.last().is_none_or(|last| last.id != id) {
             let mut cycle = self.path(&wait);
             if cycle.is_empty() {
                 break;
@@ -76,9 +76,9 @@ impl WaitGraph {
             let (id, _) = cycle.remove(0);
             self.end(id);
             let cycle = cycle.into_iter().map(|(_, wait)| wait).collect();
-            refused.push(Refused { id, cycle });
+            victims.push(DeadlockVictim { id, cycle });
         }
-        Some((id, refused))
+        Some((id, victims))
     }
 
     /// Removes a wait. It may already have been removed as a victim.
@@ -129,27 +129,27 @@ mod tests {
         Wait { waiter: Timestamp(waiter), holder: Timestamp(holder), key }
     }
 
-    fn begin(graph: &mut WaitGraph, waiter: u64, holder: u64) -> (WaitId, Vec<Refused>) {
+    fn begin(graph: &mut WaitGraph, waiter: u64, holder: u64) -> (WaitId, Vec<DeadlockVictim>) {
         graph.begin(wait(waiter, holder)).unwrap()
     }
 
     /// A wait that closes no cycle.
-    fn goes_on(graph: &mut WaitGraph, waiter: u64, holder: u64) -> WaitId {
-        let (id, refused) = begin(graph, waiter, holder);
-        assert_eq!(refused, [], "{waiter} waits for {holder}");
+    fn begin_without_cycle(graph: &mut WaitGraph, waiter: u64, holder: u64) -> WaitId {
+        let (id, victims) = begin(graph, waiter, holder);
+        assert_eq!(victims, [], "{waiter} waits for {holder}");
         id
     }
 
     #[test]
-    fn of_two_the_younger_gives_way_whoever_came_last() {
+    fn the_younger_of_two_is_the_victim_in_either_order() {
         let mut graph = WaitGraph::default();
-        let older = goes_on(&mut graph, 1, 2);
-        let (younger, refused) = begin(&mut graph, 2, 1);
-        assert_eq!(refused, [Refused { id: younger, cycle: vec![wait(1, 2)] }]);
+        let older = begin_without_cycle(&mut graph, 1, 2);
+        let (younger, victims) = begin(&mut graph, 2, 1);
+        assert_eq!(victims, [DeadlockVictim { id: younger, cycle: vec![wait(1, 2)] }]);
         graph.end(older);
-        let younger = goes_on(&mut graph, 2, 1);
-        let (_, refused) = begin(&mut graph, 1, 2);
-        assert_eq!(refused, [Refused { id: younger, cycle: vec![wait(1, 2)] }]);
+        let younger = begin_without_cycle(&mut graph, 2, 1);
+        let (_, victims) = begin(&mut graph, 1, 2);
+        assert_eq!(victims, [DeadlockVictim { id: younger, cycle: vec![wait(1, 2)] }]);
         // The other wait remains.
         assert_eq!(graph.count, 1);
         assert_eq!(begin(&mut graph, 2, 1).1.len(), 1);
@@ -162,52 +162,55 @@ mod tests {
             let mut waits = [(1, 9), (9, 2), (2, 1)];
             waits.rotate_left(last);
             // Unrelated waits lead into and out of the cycle.
-            goes_on(&mut graph, 20, 9);
-            goes_on(&mut graph, 2, 30);
-            let ids = [waits[0], waits[1]].map(|(from, to)| (from, goes_on(&mut graph, from, to)));
-            let (id, refused) = begin(&mut graph, waits[2].0, waits[2].1);
+            begin_without_cycle(&mut graph, 20, 9);
+            begin_without_cycle(&mut graph, 2, 30);
+            let ids = [waits[0], waits[1]]
+                .map(|(from, to)| (from, begin_without_cycle(&mut graph, from, to)));
+            let (id, victims) = begin(&mut graph, waits[2].0, waits[2].1);
             let youngest = ids.into_iter().chain([(waits[2].0, id)]).find(|(from, _)| *from == 9);
             let cycle = vec![wait(2, 1), wait(1, 9)];
-            assert_eq!(refused, [Refused { id: youngest.unwrap().1, cycle }]);
+            assert_eq!(victims, [DeadlockVictim { id: youngest.unwrap().1, cycle }]);
         }
     }
 
     #[test]
     fn one_wait_may_close_several_cycles() {
         let mut graph = WaitGraph::default();
-        let (first, second) = (goes_on(&mut graph, 5, 1), goes_on(&mut graph, 6, 1));
-        goes_on(&mut graph, 2, 5);
-        goes_on(&mut graph, 2, 6);
-        let (_, refused) = begin(&mut graph, 1, 2);
-        let mut ids: Vec<WaitId> = refused.iter().map(|it| it.id).collect();
+        let (first, second) =
+            (begin_without_cycle(&mut graph, 5, 1), begin_without_cycle(&mut graph, 6, 1));
+        begin_without_cycle(&mut graph, 2, 5);
+        begin_without_cycle(&mut graph, 2, 6);
+        let (_, victims) = begin(&mut graph, 1, 2);
+        let mut ids: Vec<WaitId> = victims.iter().map(|it| it.id).collect();
         ids.sort_unstable();
         assert_eq!(ids, [first, second]);
     }
 
     #[test]
-    fn a_wait_that_has_ended_is_in_nobodys_way() {
+    fn an_ended_wait_closes_no_cycle() {
         let mut graph = WaitGraph::default();
-        let (one, other) = (goes_on(&mut graph, 1, 2), goes_on(&mut graph, 1, 2));
+        let (one, other) =
+            (begin_without_cycle(&mut graph, 1, 2), begin_without_cycle(&mut graph, 1, 2));
         graph.end(one);
-        let (id, refused) = begin(&mut graph, 2, 1);
-        assert_eq!(refused.len(), 1, "another wait for the same key remains");
+        let (id, victims) = begin(&mut graph, 2, 1);
+        assert_eq!(victims.len(), 1, "another wait for the same key remains");
         graph.end(other);
         // A victim also reports the end of its wait.
         graph.end(id);
         assert_eq!((graph.count, graph.waits.len()), (0, 0));
-        goes_on(&mut graph, 2, 1);
+        begin_without_cycle(&mut graph, 2, 1);
     }
 
     #[test]
     fn it_stays_bounded() {
         let mut graph = WaitGraph::default();
-        let first = goes_on(&mut graph, 0, 1);
+        let first = begin_without_cycle(&mut graph, 0, 1);
         for number in 1..WAITS_MAX as u64 {
-            goes_on(&mut graph, number, number + 1);
+            begin_without_cycle(&mut graph, number, number + 1);
         }
         assert_eq!(graph.begin(wait(1, 0)), None);
         graph.end(first);
-        goes_on(&mut graph, 1, 0);
+        begin_without_cycle(&mut graph, 1, 0);
     }
 
     /// True if `from` waits for `to`, directly or indirectly.
@@ -226,7 +229,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn waits_that_go_on_never_close_a_cycle(
+        fn remaining_waits_never_form_a_cycle(
             steps in proptest::collection::vec((0u64..12, 0u64..12, any::<bool>()), 1..80),
         ) {
             let mut graph = WaitGraph::default();
@@ -236,10 +239,10 @@ mod tests {
                     graph.end(id);
                 }
                 let closes = reaches(&waits, holder, waiter);
-                let (id, refused) = begin(&mut graph, waiter, holder);
+                let (id, victims) = begin(&mut graph, waiter, holder);
                 waits.insert(id, (waiter, holder));
-                prop_assert_eq!(closes, !refused.is_empty());
-                for Refused { id, cycle } in refused {
+                prop_assert_eq!(closes, !victims.is_empty());
+                for DeadlockVictim { id, cycle } in victims {
                     let (waiter, holder) = waits.remove(&id).unwrap();
                     prop_assert_eq!(cycle[0].waiter.get(), holder);
                     prop_assert_eq!(cycle.last().unwrap().holder.get(), waiter);

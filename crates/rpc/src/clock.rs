@@ -58,7 +58,7 @@ impl HybridClock {
 
     /// Records a reading of a peer's clock, in Unix milliseconds.
     pub fn observe_peer(&self, peer: StoreId, time_ms: u64) {
-        self.cluster.lock().hear(peer, time_ms, self.runtime.now());
+        self.cluster.lock().observe_peer(peer, time_ms, self.runtime.now());
         self.check();
     }
 

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cribwork_placement::{Refused, Wait, WaitGraph, WaitId};
+use cribwork_placement::{DeadlockVictim, Wait, WaitGraph, WaitId};
 use cribwork_proto::cribwork::admin::{BeginWaitRequest, BeginWaitResponse, LockWait};
 use cribwork_rpc::ServerError;
 use cribwork_types::{RuntimeExt, Timestamp};
@@ -54,16 +54,16 @@ impl DeadlockDetector {
     /// Tracks `wait` until the future is dropped. If the waiter is chosen as a deadlock victim, returns the other waits
     /// of the cycle. Returns an empty list if the graph is full.
     pub async fn wait(&self, wait: Wait) -> Vec<Wait> {
-        let (sender, refused) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let Some(_open) = self.open(wait, sender) else { return Vec::new() };
-        refused.await.unwrap_or_default()
+        receiver.await.unwrap_or_default()
     }
 
     fn open(&self, wait: Wait, sender: oneshot::Sender<Vec<Wait>>) -> Option<WaitGuard<'_>> {
         let Table { graph, open } = &mut *self.0.lock();
-        let (id, refused) = graph.begin(wait)?;
+        let (id, victims) = graph.begin(wait)?;
         open.insert(id, sender);
-        for Refused { id, cycle } in refused {
+        for DeadlockVictim { id, cycle } in victims {
             if let Some(sender) = open.remove(&id) {
                 // If the receiver is gone, its wait has already ended.
                 drop(sender.send(cycle));

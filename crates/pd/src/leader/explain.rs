@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use cribwork_placement::{
-    Candidate, Decision, SCATTER, explain_range, explain_store, heal, placement_members,
+    Candidate, Decision, SCATTER, explain_range, explain_store, placement_members,
+    replace_inconsistent,
 };
 use cribwork_proto::cribwork::admin::{CandidateInfo, DecisionInfo, ExplainResponse};
 use cribwork_rpc::ServerError;
@@ -41,7 +42,10 @@ impl PlacementDriver {
             }
             if let Some(found) = state.inconsistent.get(&range) {
                 let replaces = state.settings.replaces_inconsistent();
-                decisions.push(decision(wall_ms, &heal(&view, &policy, found, replaces)));
+                decisions.push(decision(
+                    wall_ms,
+                    &replace_inconsistent(&view, &policy, found, replaces),
+                ));
             }
             if state.scattering.moves(range) {
                 let summary =

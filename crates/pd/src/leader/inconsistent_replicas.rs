@@ -3,7 +3,10 @@
 //! The list is in memory only: on the placement leader, and on all stores, which report it to a new leader. Replicas of
 //! the placement group are not replaced, because the leader that would decide is itself one of them.
 
-use cribwork_placement::{ClusterView, Decision, Differing, HEAL, Operator, PlacementPolicy, heal};
+use cribwork_placement::{
+    ClusterView, Decision, HEAL, InconsistentReplica, Operator, PlacementPolicy,
+    replace_inconsistent,
+};
 use cribwork_proto::cribwork::admin::{ReportDifferingRequest, ReportDifferingResponse};
 use cribwork_rpc::ServerError;
 use cribwork_types::{RangeId, ReplicaId};
@@ -18,7 +21,7 @@ const TRACKED_MAX: usize = 1024;
 const PER_PASS_MAX: usize = 64;
 
 /// The wire form of an inconsistent replica.
-fn to_wire(found: &Differing) -> ReportDifferingRequest {
+fn to_wire(found: &InconsistentReplica) -> ReportDifferingRequest {
     ReportDifferingRequest {
         cluster_id: 0,
         range: found.range.get(),
@@ -42,7 +45,7 @@ impl LeaderState {
             return Err(ServerError::Busy { what: "the list of inconsistent replicas" });
         }
         let agreeing = request.agreeing.iter().copied().map(ReplicaId).collect();
-        let found = Differing { range, replica, agreeing, index: request.index };
+        let found = InconsistentReplica { range, replica, agreeing, index: request.index };
         self.inconsistent.insert(range, found);
         Ok(())
     }
@@ -64,7 +67,7 @@ impl LeaderState {
 
     /// Returns the decisions for inconsistent replicas, and adds their operators to `view`. Only one replica is
     /// replaced at a time.
-    pub(super) fn heal(
+    pub(super) fn replace_inconsistent(
         &mut self,
         view: &mut ClusterView,
         policy: &PlacementPolicy,
@@ -77,7 +80,7 @@ impl LeaderState {
         let is_replacing = self.operators.iter().any(|running| running.scheduler == HEAL);
         let mut replaces = self.settings.replaces_inconsistent() && !is_replacing;
         let mut decisions = Vec::new();
-        let leads = |found: &&Differing| {
+        let leads = |found: &&InconsistentReplica| {
             let leader = map.get_by_id(found.range).and_then(|entry| entry.leader);
             leader.is_some_and(|leader| leader.id == found.replica.id)
         };
@@ -86,7 +89,7 @@ impl LeaderState {
             if !replaces && !leads(&found) {
                 break;
             }
-            let decision = heal(view, policy, found, replaces);
+            let decision = replace_inconsistent(view, policy, found, replaces);
             let Some(operator) = decision.operator else {
                 continue;
             };
@@ -106,7 +109,10 @@ impl PlacementDriver {
     ///
     /// # Errors
     /// [`ServerError`] if there is no placement leader for too long, or it does not know the replica.
-    pub async fn report_inconsistent(&self, found: &Differing) -> Result<(), ServerError> {
+    pub async fn report_inconsistent(
+        &self,
+        found: &InconsistentReplica,
+    ) -> Result<(), ServerError> {
         let request = ReportDifferingRequest { cluster_id: self.cluster().get(), ..to_wire(found) };
         self.serve_report_differing(request, false).await.map(drop)
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use cribwork_multiraft::Replica;
 use cribwork_placement::{
     ClusterView, Decision, Operator, PlacementPolicy, RangeView, StoreState, StoreView,
-    decommissioned_stores, placement_handover, placement_members, schedule,
+    decommissioned_stores, placement_leader_transfer, placement_members, schedule,
 };
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{RangeId, StoreId};
@@ -73,7 +73,7 @@ impl LeaderState {
     pub(super) fn view(&mut self, now: Duration) -> ClusterView {
         let stores = self.stores.values().map(|info| self.store_view(info, now));
         let (mut stores, policy) = (stores.collect::<Vec<_>>(), self.policy());
-        self.slow_disks.look(&mut stores, &policy, now);
+        self.slow_disks.update(&mut stores, &policy, now);
         let ranges = self.directory.map().iter().map(|entry| {
             let id = entry.descriptor.id;
             let changed = self.changed_at.get(&id).copied().unwrap_or(self.took_over_at);
@@ -104,11 +104,11 @@ impl LeaderState {
         view.operators = self.operators.iter().map(|running| running.operator).collect();
         view.recently_moved = self.recently_moved(now);
         let group = self.group.iter().flat_map(|group| {
-            let handover = placement_handover(&view, group);
+            let handover = placement_leader_transfer(&view, group);
             [handover.unwrap_or_else(|| placement_members(&view, group, &policy))]
         });
         let mut decisions: Vec<Decision> = group.filter(|it| it.operator.is_some()).collect();
-        decisions.extend(self.heal(&mut view, &policy));
+        decisions.extend(self.replace_inconsistent(&mut view, &policy));
         // Requested scatters come before routine scheduling, but leave half of the operator budget to repairs.
         decisions.extend(self.scatter(&mut view, &policy, now));
         let planned = schedule(&view, &policy).into_iter();

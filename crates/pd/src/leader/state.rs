@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_placement::{
-    Decision, Differing, Directory, IdAllocator, Operator, RangeView, SlowDisks, Tso,
+    Decision, Directory, IdAllocator, InconsistentReplica, Operator, RangeView, SlowDisks, Tso,
 };
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::seeded::{Bug, has};
@@ -141,7 +141,7 @@ pub(super) struct LeaderState {
     /// Recently moved ranges, with the end of their cool-down.
     pub(super) cool_downs: BTreeMap<RangeId, Duration>,
     /// Inconsistent replicas, at most one per range.
-    pub(super) inconsistent: BTreeMap<RangeId, Differing>,
+    pub(super) inconsistent: BTreeMap<RangeId, InconsistentReplica>,
     /// Replacements of inconsistent replicas that have started but are not yet counted in the metric.
     pub(super) replacements: u64,
     /// The ranges that are being scattered.

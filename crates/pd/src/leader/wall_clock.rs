@@ -2,7 +2,7 @@
 //!
 //! The node's [`HybridClock`](cribwork_rpc::HybridClock) keeps running without a wrong wall clock. The node then logs
 //! an error and reports the problem in its heartbeats. If it is the placement leader, it transfers leadership to a
-//! member whose clock is correct (`cribwork_placement::placement_handover`).
+//! member whose clock is correct (`cribwork_placement::placement_leader_transfer`).
 
 use std::time::Duration;
 

@@ -13,14 +13,14 @@ use crate::{PlacementPolicy, StoreView};
 /// A slow store's syncs take more than this many times as long as the median of the others.
 const TIMES_SLOWER: u64 = 5;
 /// How long a disk must have been fast before its store gets leaders again.
-const REST: Duration = Duration::from_secs(60);
+const BACKOFF: Duration = Duration::from_secs(60);
 /// The upper limit of that period, which doubles each time the disk is slow again after the period has ended. It is
 /// reset once the disk has stayed fast for this long after the period.
-const REST_MAX: Duration = Duration::from_secs(60 * 60);
+const BACKOFF_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// A period in which a store gets no leaders.
 #[derive(Clone, Copy, Debug)]
-struct Rest {
+struct Backoff {
     until: Duration,
     length: Duration,
 }
@@ -28,34 +28,35 @@ struct Rest {
 /// Tracks the stores whose disks are slow, or recently were.
 #[derive(Clone, Debug, Default)]
 pub struct SlowDisks {
-    rests: BTreeMap<StoreId, Rest>,
+    backoffs: BTreeMap<StoreId, Backoff>,
 }
 
 impl SlowDisks {
     /// Checks the stores' reported sync times, and sets [`StoreView::slow_for_ms`] in each. `now` is the monotonic
     /// clock.
-    pub fn look(&mut self, stores: &mut [StoreView], policy: &PlacementPolicy, now: Duration) {
+    pub fn update(&mut self, stores: &mut [StoreView], policy: &PlacementPolicy, now: Duration) {
         if policy.slow_sync_ms == 0 {
-            self.rests.clear();
+            self.backoffs.clear();
         }
         for store in slow(stores, policy) {
-            let first = Rest { until: now + REST, length: REST };
-            let rest = self.rests.entry(store).or_insert(first);
-            if now >= rest.until {
-                rest.length = (rest.length * 2).min(REST_MAX);
+            let first = Backoff { until: now + BACKOFF, length: BACKOFF };
+            let backoff = self.backoffs.entry(store).or_insert(first);
+            if now >= backoff.until {
+                backoff.length = (backoff.length * 2).min(BACKOFF_MAX);
             }
-            rest.until = now + rest.length;
+            backoff.until = now + backoff.length;
         }
-        self.rests.retain(|_, rest| now < rest.until + REST_MAX);
+        self.backoffs.retain(|_, backoff| now < backoff.until + BACKOFF_MAX);
         for store in stores {
-            let left = self.rests.get(&store.id).map(|rest| rest.until.saturating_sub(now));
+            let left =
+                self.backoffs.get(&store.id).map(|backoff| backoff.until.saturating_sub(now));
             store.slow_for_ms = left.unwrap_or_default().as_millis() as u64;
         }
     }
 
     /// The number of stores that get no leaders at `now` because of their disks.
     pub fn count(&self, now: Duration) -> usize {
-        self.rests.values().filter(|rest| now < rest.until).count()
+        self.backoffs.values().filter(|backoff| now < backoff.until).count()
     }
 }
 
@@ -117,29 +118,29 @@ mod tests {
     }
 
     #[test]
-    fn who_is_slow_again_and_again_rests_longer_and_longer() {
+    fn a_repeatedly_slow_disk_backs_off_exponentially() {
         let (mut disks, mut now) = (SlowDisks::default(), Duration::ZERO);
-        let mut look = |now: Duration, took: u64, policy: &PlacementPolicy| {
+        let mut update = |now: Duration, took: u64, policy: &PlacementPolicy| {
             let mut stores = stores(&[Some(took), Some(4), Some(4)]);
-            disks.look(&mut stores, policy, now);
+            disks.update(&mut stores, policy, now);
             assert_eq!((stores[1].slow_for_ms, stores[2].slow_for_ms), (0, 0));
             assert_eq!(disks.count(now), usize::from(stores[0].slow_for_ms > 0));
             stores[0].slow_for_ms / 1000
         };
         let policy = PlacementPolicy::default();
-        for rest in [60, 120, 240, 480, 960, 1920, 3600, 3600] {
-            assert_eq!(look(now, 400, &policy), rest);
+        for backoff in [60, 120, 240, 480, 960, 1920, 3600, 3600] {
+            assert_eq!(update(now, 400, &policy), backoff);
             now += Duration::from_secs(1);
-            assert_eq!(look(now, 400, &policy), rest, "from the last time that it is slow");
-            now += Duration::from_secs(rest - 1);
-            assert_eq!(look(now, 4, &policy), 1);
+            assert_eq!(update(now, 400, &policy), backoff, "from the last time that it is slow");
+            now += Duration::from_secs(backoff - 1);
+            assert_eq!(update(now, 4, &policy), 1);
             now += Duration::from_secs(1);
-            assert_eq!(look(now, 4, &policy), 0);
+            assert_eq!(update(now, 4, &policy), 0);
         }
-        now += REST_MAX;
-        assert_eq!(look(now, 4, &policy), 0);
-        assert_eq!(look(now, 400, &policy), 60, "it was fast for long enough");
+        now += BACKOFF_MAX;
+        assert_eq!(update(now, 4, &policy), 0);
+        assert_eq!(update(now, 400, &policy), 60, "it was fast for long enough");
         let never = PlacementPolicy { slow_sync_ms: 0, ..policy.clone() };
-        assert_eq!(look(now, 400, &never), 0);
+        assert_eq!(update(now, 400, &never), 0);
     }
 }

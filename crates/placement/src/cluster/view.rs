@@ -12,7 +12,7 @@ pub(crate) const DISK_FULL: &str = "has a full disk";
 /// The reason why a store's leaders are evicted until its disk recovers.
 pub(crate) const DISK_SLOW: &str = "has a slow disk";
 /// The reason why a replica must not lead, even on a healthy store.
-const DIFFERS: &str = "holds an inconsistent replica";
+const INCONSISTENT: &str = "holds an inconsistent replica";
 
 /// A store's lifecycle state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -92,11 +92,11 @@ impl StoreView {
 
     /// True if leaders that move here would not be evicted again.
     pub(crate) fn keeps_leaders(&self, policy: &PlacementPolicy) -> bool {
-        self.may_lead(policy) && self.disk_trouble().is_none()
+        self.may_lead(policy) && self.disk_problem().is_none()
     }
 
     /// The disk problem because of which its leaders are evicted, if any.
-    pub(crate) fn disk_trouble(&self) -> Option<&'static str> {
+    pub(crate) fn disk_problem(&self) -> Option<&'static str> {
         if self.disk_full {
             return Some(DISK_FULL);
         }
@@ -145,8 +145,8 @@ impl ClusterView {
     }
 
     /// Why the replica of `range` on `store` must not lead, if it must not.
-    pub(crate) fn unsound(&self, range: RangeId, store: StoreId) -> Option<&'static str> {
-        self.differing.contains(&(range, store)).then_some(DIFFERS)
+    pub(crate) fn inconsistency(&self, range: RangeId, store: StoreId) -> Option<&'static str> {
+        self.differing.contains(&(range, store)).then_some(INCONSISTENT)
     }
 
     /// The range with this id.

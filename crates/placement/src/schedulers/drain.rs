@@ -14,7 +14,7 @@ use crate::{
 pub const DRAIN: &str = "drain";
 
 /// Leader counts per store, with transfers in flight or planned counted as done.
-struct Leaders<'a> {
+struct LeaderCounts<'a> {
     view: &'a ClusterView,
     policy: &'a PlacementPolicy,
     led: BTreeMap<StoreId, u64>,
@@ -25,18 +25,18 @@ struct Leaders<'a> {
 
 /// Plans transfers away from the stores that must not have leaders.
 pub(crate) fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Decision> {
-    if !view.stores.iter().any(|store| why_leave(store).is_some()) {
+    if !view.stores.iter().any(|store| eviction_reason(store).is_some()) {
         return Vec::new();
     }
-    let mut leaders = Leaders::new(view, policy);
+    let mut leaders = LeaderCounts::new(view, policy);
     let mut decisions = Vec::new();
     for range in &view.ranges {
         if leaders.operators_total >= policy.leaders.operators_max {
             break;
         }
-        let decision = leaders.look(range);
+        let decision = leaders.decide(range);
         if let Some(operator) = &decision.operator {
-            leaders.note(operator);
+            leaders.record(operator);
             decisions.push(decision);
         }
     }
@@ -44,22 +44,22 @@ pub(crate) fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Deci
 }
 
 /// The drain scheduler's decision for one range.
-pub(crate) fn look(view: &ClusterView, policy: &PlacementPolicy, range: &RangeView) -> Decision {
-    Leaders::new(view, policy).look(range)
+pub(crate) fn decide(view: &ClusterView, policy: &PlacementPolicy, range: &RangeView) -> Decision {
+    LeaderCounts::new(view, policy).decide(range)
 }
 
 /// Why a store's leaders must be evicted, if they must.
-fn why_leave(store: &StoreView) -> Option<String> {
+fn eviction_reason(store: &StoreView) -> Option<String> {
     match store.state {
         StoreState::Draining if has(Bug::DrainedLeads) => None,
         StoreState::Draining | StoreState::Decommissioning => {
             Some(format!("is {}", store.state.name()))
         }
-        _ => store.disk_trouble().map(str::to_owned),
+        _ => store.disk_problem().map(str::to_owned),
     }
 }
 
-impl<'a> Leaders<'a> {
+impl<'a> LeaderCounts<'a> {
     fn new(view: &'a ClusterView, policy: &'a PlacementPolicy) -> Self {
         let mut leaders = Self {
             view,
@@ -71,7 +71,7 @@ impl<'a> Leaders<'a> {
         };
         let mut moving: BTreeMap<RangeId, StoreId> = BTreeMap::new();
         for operator in &view.operators {
-            leaders.enter(operator);
+            leaders.count_operator(operator);
             if let Operator::TransferLeader { range, to, .. } = operator {
                 moving.insert(*range, *to);
             }
@@ -85,7 +85,7 @@ impl<'a> Leaders<'a> {
         leaders
     }
 
-    fn enter(&mut self, operator: &Operator) {
+    fn count_operator(&mut self, operator: &Operator) {
         self.busy.extend(operator.ranges());
         self.operators_total += 1;
         for store in operator.stores() {
@@ -94,8 +94,8 @@ impl<'a> Leaders<'a> {
     }
 
     /// Counts a newly planned operator.
-    fn note(&mut self, operator: &Operator) {
-        self.enter(operator);
+    fn record(&mut self, operator: &Operator) {
+        self.count_operator(operator);
         if let Operator::TransferLeader { from, to, .. } = *operator {
             let from = self.led.entry(from).or_default();
             *from = from.saturating_sub(1);
@@ -112,14 +112,14 @@ impl<'a> Leaders<'a> {
         operators >= self.policy.leaders.operators_per_store_max
     }
 
-    fn look(&self, range: &RangeView) -> Decision {
+    fn decide(&self, range: &RangeView) -> Decision {
         let id = range.descriptor.id;
         let nothing = |candidates, why: String| Decision::nothing(id, DRAIN, candidates, why);
         let Some(leader) = range.leader else {
             return nothing(Vec::new(), "it has no leader".to_owned());
         };
         let from = leader.store;
-        let Some(leaves) = self.view.store(from).and_then(why_leave) else {
+        let Some(leaves) = self.view.store(from).and_then(eviction_reason) else {
             return nothing(Vec::new(), format!("its leader, store {from}, is not being drained"));
         };
         if self.busy.contains(&id) {
@@ -154,7 +154,9 @@ impl<'a> Leaders<'a> {
             operator: Some(Operator::TransferLeader { range: id, from, to }),
             chosen: Some(to),
             candidates,
-            summary: format!("range {id}: store {from} {leaves}: transfer leadership to store {to}"),
+            summary: format!(
+                "range {id}: store {from} {leaves}: transfer leadership to store {to}"
+            ),
         }
     }
 
@@ -170,12 +172,10 @@ impl<'a> Leaders<'a> {
                 Some(seen) if !seen.may_lead(self.policy) => {
                     Some(format!("sent no heartbeat for {} ms", seen.heartbeat_age_ms))
                 }
-                Some(_) if self.is_full(store) => {
-                    Some("has reached its operator limit".to_owned())
-                }
+                Some(_) if self.is_full(store) => Some("has reached its operator limit".to_owned()),
                 Some(seen) => {
-                    let unsound = self.view.unsound(range.descriptor.id, store);
-                    unsound.or(seen.disk_trouble()).map(str::to_owned)
+                    let inconsistency = self.view.inconsistency(range.descriptor.id, store);
+                    inconsistency.or(seen.disk_problem()).map(str::to_owned)
                 }
             };
             Candidate { store, score: self.led(store), rejected_because }

@@ -7,7 +7,7 @@
 
 use cribwork_types::StoreId;
 
-use crate::replicas::{Books, Urgency};
+use crate::schedulers::replica_ledger::{ReplicaLedger, Urgency};
 use crate::{RangeView, StoreView};
 
 /// How a range gains a voter on a chosen store.
@@ -22,19 +22,19 @@ pub(crate) enum Growth {
 }
 
 /// How `range` can gain a voter on `first`, a live store that holds none of its voters.
-pub(crate) fn plan(books: &Books<'_>, range: &RangeView, first: StoreId) -> Growth {
+pub(crate) fn plan(ledger: &ReplicaLedger<'_>, range: &RangeView, first: StoreId) -> Growth {
     let voters = range.descriptor.voters().count();
     if voters.is_multiple_of(2) {
         return Growth::Single;
     }
-    if let Some(second) = second_store(books, range, first) {
+    if let Some(second) = second_store(ledger, range, first) {
         return Growth::Pair(second);
     }
     let tolerated = (voters - 1) / 2;
-    let silent = range.descriptor.voters().filter(|voter| !books.is_live(voter.store)).count();
+    let silent = range.descriptor.voters().filter(|voter| !ledger.is_live(voter.store)).count();
     let failure = if silent >= tolerated {
         format!("store {first}")
-    } else if books.zone_mates(range, first, None) == tolerated {
+    } else if ledger.zone_peers(range, first, None) == tolerated {
         format!("the zone of store {first}")
     } else {
         return Growth::Single;
@@ -47,30 +47,31 @@ pub(crate) fn plan(books: &Books<'_>, range: &RangeView, first: StoreId) -> Grow
 
 /// The stores that could gain a voter of `range`, busy or not.
 pub(crate) fn spare_stores<'a>(
-    books: &'a Books<'_>,
+    ledger: &'a ReplicaLedger<'_>,
     range: &'a RangeView,
 ) -> impl Iterator<Item = &'a StoreView> {
-    books.view.stores.iter().filter(move |store| {
+    ledger.view.stores.iter().filter(move |store| {
         let held = range.descriptor.replica_on(store.id);
-        !held.is_some_and(|replica| replica.role.votes()) && books.unfit(store).is_none()
+        !held.is_some_and(|replica| replica.role.votes()) && ledger.ineligible(store).is_none()
     })
 }
 
 /// The best store to gain a voter together with `first`: by zone, then one that has a learner, then one that
 /// is not busy, then by load. A learner comes before being busy so that a running operator keeps its choice.
-fn second_store(books: &Books<'_>, range: &RangeView, first: StoreId) -> Option<StoreId> {
-    let first_zone = books.view.store(first).map_or("", |store| store.zone.as_str());
-    let beside_first = |store: &StoreView| !first_zone.is_empty() && store.zone == first_zone;
+fn second_store(ledger: &ReplicaLedger<'_>, range: &RangeView, first: StoreId) -> Option<StoreId> {
+    let first_zone = ledger.view.store(first).map_or("", |store| store.zone.as_str());
+    let in_first_zone = |store: &StoreView| !first_zone.is_empty() && store.zone == first_zone;
     // Two more voters turn the largest possible minority into a majority.
     let voters = range.descriptor.voters().count();
-    let zone_is_full = voters >= 3 && books.zone_mates(range, first, None) == voters / 2;
+    let zone_is_full = voters >= 3 && ledger.zone_peers(range, first, None) == voters / 2;
     let is_allowed =
-        |store: &&StoreView| store.id != first && !(zone_is_full && beside_first(store));
+        |store: &&StoreView| store.id != first && !(zone_is_full && in_first_zone(store));
     let rank = |store: &&StoreView| {
-        let zone_mates = books.zone_mates(range, store.id, None) + usize::from(beside_first(store));
+        let zone_peers =
+            ledger.zone_peers(range, store.id, None) + usize::from(in_first_zone(store));
         let lacks_learner = range.descriptor.replica_on(store.id).is_none();
-        let is_busy = !books.store_has_room(store.id, Urgency::Repair);
-        (zone_mates, lacks_learner, is_busy, books.load(store.id), store.id)
+        let is_busy = !ledger.store_has_room(store.id, Urgency::Repair);
+        (zone_peers, lacks_learner, is_busy, ledger.load(store.id), store.id)
     };
-    spare_stores(books, range).filter(is_allowed).min_by_key(rank).map(|store| store.id)
+    spare_stores(ledger, range).filter(is_allowed).min_by_key(rank).map(|store| store.id)
 }

@@ -6,15 +6,16 @@
 
 use cribwork_types::{RangeId, ReplicaDescriptor, ReplicaId};
 
-use crate::replicas::{Books, Urgency};
-use crate::{ClusterView, Decision, Operator, PlacementPolicy, StoreView, repair};
+use crate::schedulers::repair;
+use crate::schedulers::replica_ledger::{ReplicaLedger, Urgency};
+use crate::{ClusterView, Decision, Operator, PlacementPolicy, StoreView};
 
 /// The name of the scheduler that replaces inconsistent replicas.
 pub const HEAL: &str = "heal";
 
 /// The result of a consistency check in which one replica's checksum differs from the others' at the same log index.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Differing {
+pub struct InconsistentReplica {
     /// The range.
     pub range: RangeId,
     /// The inconsistent replica.
@@ -26,15 +27,14 @@ pub struct Differing {
 }
 
 /// The decision for an inconsistent replica. It always loses leadership, but is only replaced if `replaces` is true.
-pub fn heal(
+pub fn replace_inconsistent(
     view: &ClusterView,
     policy: &PlacementPolicy,
-    found: &Differing,
+    found: &InconsistentReplica,
     replaces: bool,
 ) -> Decision {
     let (id, from) = (found.range, found.replica.store);
-    let differs =
-        format!("the replica on store {from} is inconsistent at index {}", found.index);
+    let differs = format!("the replica on store {from} is inconsistent at index {}", found.index);
     let nothing =
         |why: &str| Decision::nothing(id, HEAL, Vec::new(), format_args!("{differs}: {why}"));
     let Some(range) = view.range(id) else {
@@ -43,13 +43,13 @@ pub fn heal(
     if range.descriptor.replica(found.replica.id).is_none() {
         return nothing("it has been removed");
     }
-    let books = Books::new(view, policy);
-    if let Some(why) = books.blocked(range) {
+    let ledger = ReplicaLedger::new(view, policy);
+    if let Some(why) = ledger.blocked(range) {
         return nothing(&why);
     }
     let agrees = |voter: &ReplicaDescriptor| found.agreeing.contains(&voter.id);
     let sound: Vec<ReplicaDescriptor> =
-        range.descriptor.voters().filter(agrees).filter(|it| books.is_live(it.store)).collect();
+        range.descriptor.voters().filter(agrees).filter(|it| ledger.is_live(it.store)).collect();
     let decide = |operator, chosen, what: &str| Decision {
         subject: id,
         scheduler: HEAL,
@@ -82,8 +82,8 @@ pub fn heal(
     if !range.leader.is_some_and(|leader| agrees(&leader)) {
         return nothing("the leader was not part of the consistency check");
     }
-    if !books.has_room(Urgency::Repair)
-        || !view.ranges.iter().all(|range| repair::is_healthy(&books, range))
+    if !ledger.has_room(Urgency::Repair)
+        || !view.ranges.iter().all(|range| repair::is_healthy(&ledger, range))
     {
         return nothing("repairs come first");
     }

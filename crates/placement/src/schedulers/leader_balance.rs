@@ -18,12 +18,12 @@
 //! ranges than another overall then also leads more in some group (or among the ungrouped ranges), so an allowed hop
 //! always exists.
 
-mod books;
 mod explain;
 pub(crate) mod hot;
+mod ledger;
 mod path;
 
-use books::{Books, Scope};
+use ledger::{LeaderLedger, Scope};
 
 use crate::{BalancePolicy, ClusterView, Decision};
 
@@ -36,15 +36,15 @@ pub const LEADER_BALANCE: &str = "leader-balance";
 /// The transfers that improve leader balance now: as many as the policy allows in addition to those in flight, and at
 /// most one per range. Empty if the leaders are balanced. All of them may run concurrently.
 pub fn balance_leaders(view: &ClusterView, policy: &BalancePolicy) -> Vec<Decision> {
-    let mut books = Books::new(view, policy);
+    let mut ledger = LeaderLedger::new(view, policy);
     let mut decisions = Vec::new();
-    let scopes = (0..books.groups.len()).map(Scope::Group).chain([Scope::All]);
+    let scopes = (0..ledger.groups.len()).map(Scope::Group).chain([Scope::All]);
     for scope in scopes.collect::<Vec<_>>() {
-        while let Some(path) = books.cost_reducing_path(scope) {
+        while let Some(path) = ledger.cost_reducing_path(scope) {
             for (step, hop) in path.iter().enumerate() {
-                decisions.push(explain::decision(&books, scope, *hop, step, path.len()));
+                decisions.push(explain::decision(&ledger, scope, *hop, step, path.len()));
             }
-            path.iter().for_each(|hop| books.carry_out(*hop));
+            path.iter().for_each(|hop| ledger.apply(*hop));
         }
     }
     decisions

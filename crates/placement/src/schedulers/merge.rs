@@ -11,10 +11,9 @@
 
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaRole, key};
 
-use crate::replicas::{Books, mib, seconds};
-use crate::{
-    ClusterView, Decision, Operator, PlacementPolicy, RangeView, StoreView, repair, zones,
-};
+use crate::schedulers::replica_ledger::{ReplicaLedger, mib, seconds};
+use crate::schedulers::{repair, zones};
+use crate::{ClusterView, Decision, Operator, PlacementPolicy, RangeView, StoreView};
 
 /// The name of the merge scheduler.
 pub const MERGE: &str = "merge";
@@ -87,8 +86,8 @@ pub(crate) fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Deci
     if pairs.is_empty() {
         return Vec::new();
     }
-    let mut books = Books::new(view, policy);
-    pairs.retain(|pair| refusal(&books, *pair).is_none());
+    let mut ledger = ReplicaLedger::new(view, policy);
+    pairs.retain(|pair| merge_blocker(&ledger, *pair).is_none());
     pairs.sort_by_key(|pair| (pair.moves() > 0, pair.size_bytes(), pair.left.descriptor.id));
     let mut decisions = Vec::new();
     for pair in pairs {
@@ -96,10 +95,10 @@ pub(crate) fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Deci
             break;
         }
         // One of its ranges may be in a pair that was just planned.
-        if pair.ranges().iter().any(|range| books.is_busy(range.descriptor.id)) {
+        if pair.ranges().iter().any(|range| ledger.is_busy(range.descriptor.id)) {
             continue;
         }
-        books.note(&pair.operator(), Some(pair.right));
+        ledger.record(&pair.operator(), Some(pair.right));
         decisions.push(decision(policy, pair, pair.right));
     }
     decisions
@@ -147,16 +146,14 @@ fn decision(policy: &PlacementPolicy, pair: Pair<'_>, subject: &RangeView) -> De
 }
 
 /// Why a pair cannot be merged now, if so.
-fn refusal(books: &Books<'_>, pair: Pair<'_>) -> Option<String> {
-    let policy = books.policy;
+fn merge_blocker(ledger: &ReplicaLedger<'_>, pair: Pair<'_>) -> Option<String> {
+    let policy = ledger.policy;
     if is_top(&pair.right.descriptor) {
         return Some("the empty range above all user keys is never merged".to_owned());
     }
     if !pair.is_small(policy) {
         let (size, below) = (mib(pair.size_bytes()), mib(policy.merge_below_bytes));
-        return Some(format!(
-            "together they hold {size}, and the merge threshold is {below}"
-        ));
+        return Some(format!("together they hold {size}, and the merge threshold is {below}"));
     }
     let [of_left, of_right] = pair.ranges().map(|range| range.load);
     if of_left + of_right > policy.merge_load_max {
@@ -164,7 +161,7 @@ fn refusal(books: &Books<'_>, pair: Pair<'_>) -> Option<String> {
         return Some(format!("together they serve {load} requests/s, more than {most}"));
     }
     for range in pair.ranges() {
-        if let Some(why) = obstacle(books, range) {
+        if let Some(why) = obstacle(ledger, range) {
             return Some(format!("range {}: {why}", range.descriptor.id));
         }
     }
@@ -176,32 +173,32 @@ fn refusal(books: &Books<'_>, pair: Pair<'_>) -> Option<String> {
         return Some(format!("range {left}: its replica on store {} is a learner", learner.store));
     }
     // A merge must not worsen a range's zone spread.
-    let [crowding, before] = pair.ranges().map(|range| zones::crowding(books, range));
+    let [crowding, before] = pair.ranges().map(|range| zones::crowding(ledger, range));
     (crowding > before)
         .then(|| format!("range {left} has more replicas in a zone than range {right}"))
 }
 
 /// Why a range cannot be merged with any neighbour now, if so.
-fn obstacle(books: &Books<'_>, range: &RangeView) -> Option<String> {
-    if let Some(why) = books.blocked(range) {
+fn obstacle(ledger: &ReplicaLedger<'_>, range: &RangeView) -> Option<String> {
+    if let Some(why) = ledger.blocked(range) {
         return Some(why);
     }
-    if !repair::is_healthy(books, range) {
+    if !repair::is_healthy(ledger, range) {
         return Some("it needs repair first".to_owned());
     }
-    let (age, least) = (range.uncut_ms, books.policy.merge_after_ms);
+    let (age, least) = (range.uncut_ms, ledger.policy.merge_after_ms);
     if age < least {
         let (age, least) = (seconds(age), seconds(least));
         return Some(format!("it was split {age} ago, and must wait {least} before a merge"));
     }
-    let (age, least) = (range.unchanged_ms, books.policy.merge_unchanged_ms);
+    let (age, least) = (range.unchanged_ms, ledger.policy.merge_unchanged_ms);
     if age < least {
         let (age, least) = (seconds(age), seconds(least));
         return Some(format!("it changed {age} ago, and must be unchanged for {least}"));
     }
     for member in &range.descriptor.replicas {
         let store = member.store;
-        if !books.view.store(store).is_some_and(|it| it.may_lead(books.policy)) {
+        if !ledger.view.store(store).is_some_and(|it| it.may_lead(ledger.policy)) {
             return Some(format!("store {store}, which holds a replica, is not in service"));
         }
     }
@@ -209,46 +206,46 @@ fn obstacle(books: &Books<'_>, range: &RangeView) -> Option<String> {
 }
 
 /// The merge scheduler's assessment of a store.
-pub(crate) fn of_store(books: &Books<'_>, store: &StoreView) -> String {
+pub(crate) fn describe_store(ledger: &ReplicaLedger<'_>, store: &StoreView) -> String {
     let id = store.id;
-    if books.policy.merge_below_bytes == 0 {
+    if ledger.policy.merge_below_bytes == 0 {
         return format!("store {id}: merging is off");
     }
-    if !store.may_lead(books.policy) {
+    if !store.may_lead(ledger.policy) {
         return format!("store {id}: is not in service, so its ranges are not merged");
     }
     let held = |range: RangeId| {
-        books.view.range(range).is_some_and(|range| range.descriptor.replica_on(id).is_some())
+        ledger.view.range(range).is_some_and(|range| range.descriptor.replica_on(id).is_some())
     };
-    let merges = books.view.operators.iter().filter(|it| matches!(it, Operator::Merge { .. }));
+    let merges = ledger.view.operators.iter().filter(|it| matches!(it, Operator::Merge { .. }));
     let count = merges.filter(|merge| merge.ranges().any(held)).count();
     format!("store {id}: merges in flight that involve it: {count}")
 }
 
 /// The merge scheduler's decision for one range, considering both its neighbours.
-pub(crate) fn look(books: &Books<'_>, range: &RangeView) -> Decision {
+pub(crate) fn decide(ledger: &ReplicaLedger<'_>, range: &RangeView) -> Decision {
     let id = range.descriptor.id;
     let nothing = |why: &str| Decision::nothing(id, MERGE, Vec::new(), why);
-    if books.policy.merge_below_bytes == 0 {
+    if ledger.policy.merge_below_bytes == 0 {
         return nothing("merging is off");
     }
-    let others = || books.view.ranges.iter();
+    let others = || ledger.view.ranges.iter();
     let left = others().find_map(|left| Pair::new(left, range));
     let right = others().find_map(|right| Pair::new(range, right));
     let pairs: Vec<Pair<'_>> = [left, right].into_iter().flatten().collect();
     if pairs.is_empty() {
         return nothing("it has no neighbour");
     }
-    let calm = repair::schedule(&mut books.clone()).is_empty();
-    let planned = if calm { schedule(books.view, books.policy) } else { Vec::new() };
+    let no_repairs = repair::schedule(&mut ledger.clone()).is_empty();
+    let planned = if no_repairs { schedule(ledger.view, ledger.policy) } else { Vec::new() };
     let is_planned = |pair: &&Pair<'_>| {
         let operator = Some(pair.operator());
         planned.iter().any(|decision| decision.operator == operator)
     };
     if let Some(pair) = pairs.iter().find(is_planned) {
-        return decision(books.policy, *pair, range);
+        return decision(ledger.policy, *pair, range);
     }
-    let first = match (calm, room(books.view, books.policy)) {
+    let first = match (no_repairs, room(ledger.view, ledger.policy)) {
         (false, _) => "repairs come first",
         (true, 0) => "the limit on merges is reached",
         (true, _) => "other merges come first",
@@ -256,7 +253,7 @@ pub(crate) fn look(books: &Books<'_>, range: &RangeView) -> Decision {
     let reasons = pairs.iter().map(|pair| {
         let [left, right] = pair.ranges().map(|range| range.descriptor.id);
         let other = if left == id { right } else { left };
-        let why = refusal(books, *pair).unwrap_or_else(|| first.to_owned());
+        let why = merge_blocker(ledger, *pair).unwrap_or_else(|| first.to_owned());
         format!("not merged with range {other}: {why}")
     });
     nothing(&reasons.collect::<Vec<_>>().join("; "))

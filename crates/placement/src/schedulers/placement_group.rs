@@ -4,11 +4,12 @@
 
 use cribwork_types::StoreId;
 
-use crate::replicas::Books;
-use crate::view::DISK_SLOW;
+use crate::cluster::DISK_SLOW;
+use crate::schedulers::replica_ledger::ReplicaLedger;
+use crate::schedulers::{repair, zones};
 use crate::{
     ClusterView, Decision, Operator, PlacementPolicy, RangeView, ReplicationFactor, StoreState,
-    StoreView, repair, zones,
+    StoreView,
 };
 
 /// The name of the scheduler for the placement group's members.
@@ -42,10 +43,10 @@ pub fn placement_members(
     }
     let factor = ReplicationFactor::new(wanted as u64).unwrap_or_default();
     let policy = PlacementPolicy { replication_factor: factor, ..policy.clone() };
-    let books = Books::new(view, &policy);
-    match repair::unmovable(&books, group).is_none() && zones::crowding(&books, group) > 0 {
-        true => zones::look(&books, group, PLACEMENT_MEMBERS),
-        false => repair::look(&books, group, PLACEMENT_MEMBERS),
+    let ledger = ReplicaLedger::new(view, &policy);
+    match repair::unmovable(&ledger, group).is_none() && zones::crowding(&ledger, group) > 0 {
+        true => zones::decide(&ledger, group, PLACEMENT_MEMBERS),
+        false => repair::decide(&ledger, group, PLACEMENT_MEMBERS),
     }
 }
 
@@ -62,7 +63,7 @@ fn is_leaving(state: StoreState) -> bool {
 }
 
 /// Describes a store's role in the placement group.
-pub(crate) fn of_store(group: &RangeView, store: &StoreView) -> String {
+pub(crate) fn describe_store(group: &RangeView, store: &StoreView) -> String {
     let id = store.id;
     let is = match group.descriptor.replica_on(id) {
         None => "holds no replica of the placement group",
@@ -78,7 +79,7 @@ pub(crate) fn of_store(group: &RangeView, store: &StoreView) -> String {
 }
 
 /// Why another store would be a better placement leader, if so.
-fn ailment(store: &StoreView) -> Option<&'static str> {
+fn problem(store: &StoreView) -> Option<&'static str> {
     if store.wrong_clock {
         return Some(WRONG_CLOCK);
     }
@@ -87,20 +88,22 @@ fn ailment(store: &StoreView) -> Option<&'static str> {
 
 /// Transfers the placement group's leadership if the leader's store is draining or being removed. Also does so if that
 /// store has a wrong clock or a slow disk and another member is healthy.
-pub fn placement_handover(view: &ClusterView, group: &RangeView) -> Option<Decision> {
+pub fn placement_leader_transfer(view: &ClusterView, group: &RangeView) -> Option<Decision> {
     let id = group.descriptor.id;
     let leader = view.store(group.leader?.store)?;
-    let goes = !matches!(leader.state, StoreState::Up | StoreState::Down);
-    let ails = ailment(leader).filter(|_| !view.recently_moved.contains(&id));
-    let why = if goes { "is leaving service" } else { ails? };
+    let is_leaving_service = !matches!(leader.state, StoreState::Up | StoreState::Down);
+    let problem_found = problem(leader).filter(|_| !view.recently_moved.contains(&id));
+    let why = if is_leaving_service { "is leaving service" } else { problem_found? };
     let others = group.descriptor.voters().filter_map(|voter| view.store(voter.store));
     let others = others.filter(|it| it.id != leader.id && it.state == StoreState::Up);
     // A leader that is leaving service takes the first member if none is healthy.
-    let ranked = others.map(|it| (ailment(it).is_some(), it.id));
-    let (_, to) = ranked.filter(|(ails, _)| goes || !ails).min_by_key(|(ails, _)| *ails)?;
-    let under_way = view.operators.iter().flat_map(Operator::ranges).any(|it| it == id);
+    let ranked = others.map(|it| (problem(it).is_some(), it.id));
+    let (_, to) = ranked
+        .filter(|(problem_found, _)| is_leaving_service || !problem_found)
+        .min_by_key(|(problem_found, _)| *problem_found)?;
+    let in_flight = view.operators.iter().flat_map(Operator::ranges).any(|it| it == id);
     let from = leader.id;
-    (!under_way).then(|| Decision {
+    (!in_flight).then(|| Decision {
         subject: id,
         scheduler: PLACEMENT_MEMBERS,
         operator: Some(Operator::TransferLeader { range: id, from, to }),
@@ -191,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_is_told_what_it_is_to_the_group() {
+    fn explain_states_the_role_of_a_store_in_the_group() {
         let (view, group) = (view(&[Up; 4]), group(&[1, 2, 3]));
         let told = |store: u64| {
             let policy = PlacementPolicy::default();
@@ -204,9 +207,9 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_is_drained_hands_over() {
+    fn a_drained_leader_transfers_leadership() {
         let to = |view: &ClusterView, group: &RangeView| {
-            placement_handover(view, group).and_then(|decision| decision.chosen)
+            placement_leader_transfer(view, group).and_then(|decision| decision.chosen)
         };
         assert_eq!(to(&view(&[Up, Up, Up]), &group(&[1, 2, 3])), None);
         assert_eq!(to(&view(&[Draining, Up, Up]), &group(&[1, 2, 3])), Some(StoreId(2)));
@@ -215,9 +218,10 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_is_not_well_hands_over_to_one_that_is() {
+    fn an_unhealthy_leader_transfers_leadership_to_a_healthy_member() {
         let (mut view, group) = (view(&[Up; 3]), group(&[1, 2, 3]));
-        let to = |view: &ClusterView| placement_handover(view, &group).and_then(|it| it.chosen);
+        let to =
+            |view: &ClusterView| placement_leader_transfer(view, &group).and_then(|it| it.chosen);
         view.stores[0].wrong_clock = true;
         assert_eq!(to(&view), Some(StoreId(2)));
         let notes = crate::explain_store(&view, &Default::default(), Some(&group), StoreId(1));

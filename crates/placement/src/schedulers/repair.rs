@@ -14,9 +14,9 @@
 
 use cribwork_types::{ReplicaDescriptor, ReplicaRole, StoreId};
 
-use crate::growth::{self, Growth};
-use crate::operator::majority_is_live;
-use crate::replicas::{Books, Urgency, Wanted, seconds};
+use crate::schedulers::growth::{self, Growth};
+use crate::schedulers::replica_ledger::{ReplicaLedger, Requirements, Urgency, seconds};
+use crate::schedulers::steps::quorum_is_live;
 use crate::{Candidate, Decision, Operator, RangeView, StoreState};
 
 /// The name of the repair scheduler.
@@ -33,23 +33,23 @@ enum Need {
 }
 
 /// Plans the most urgent repairs, up to the limit on replica changes.
-pub(crate) fn schedule(books: &mut Books<'_>) -> Vec<Decision> {
-    let mut needy: Vec<(usize, &RangeView)> = Vec::new();
-    for range in &books.view.ranges {
-        if need(books, range).is_some() {
-            let live = range.descriptor.voters().filter(|voter| books.is_live(voter.store));
-            needy.push((live.count(), range));
+pub(crate) fn schedule(ledger: &mut ReplicaLedger<'_>) -> Vec<Decision> {
+    let mut to_repair: Vec<(usize, &RangeView)> = Vec::new();
+    for range in &ledger.view.ranges {
+        if need(ledger, range).is_some() {
+            let live = range.descriptor.voters().filter(|voter| ledger.is_live(voter.store));
+            to_repair.push((live.count(), range));
         }
     }
-    needy.sort_by_key(|(live, range)| (*live, range.descriptor.id));
+    to_repair.sort_by_key(|(live, range)| (*live, range.descriptor.id));
     let mut decisions = Vec::new();
-    for (_, range) in needy {
-        if !books.has_room(Urgency::Repair) {
+    for (_, range) in to_repair {
+        if !ledger.has_room(Urgency::Repair) {
             break;
         }
-        let decision = look(books, range, REPAIR);
+        let decision = decide(ledger, range, REPAIR);
         if let Some(operator) = &decision.operator {
-            books.note(operator, Some(range));
+            ledger.record(operator, Some(range));
             decisions.push(decision);
         }
     }
@@ -57,62 +57,69 @@ pub(crate) fn schedule(books: &mut Books<'_>) -> Vec<Decision> {
 }
 
 /// True if the range has the right number of voters, none of them is lost, and no learner needs to be removed.
-pub(crate) fn is_healthy(books: &Books<'_>, range: &RangeView) -> bool {
-    need(books, range).is_none()
+pub(crate) fn is_healthy(ledger: &ReplicaLedger<'_>, range: &RangeView) -> bool {
+    need(ledger, range).is_none()
 }
 
 /// Why a range's replicas must not be moved for balancing now, if so. A move needs a quorum of both the old and the new
 /// voters, so with one voter down, the failure of any other store involved could make the range unavailable.
-pub(crate) fn unmovable(books: &Books<'_>, range: &RangeView) -> Option<&'static str> {
-    if !is_healthy(books, range) {
+pub(crate) fn unmovable(ledger: &ReplicaLedger<'_>, range: &RangeView) -> Option<&'static str> {
+    if !is_healthy(ledger, range) {
         return Some("it needs repair first");
     }
-    let all_answer = range.descriptor.voters().all(|voter| books.is_live(voter.store));
-    (!all_answer).then_some("one of its voters is down")
+    let all_live = range.descriptor.voters().all(|voter| ledger.is_live(voter.store));
+    (!all_live).then_some("one of its voters is down")
 }
 
 /// The repair scheduler's decision for one range.
-pub(crate) fn look(books: &Books<'_>, range: &RangeView, scheduler: &'static str) -> Decision {
+pub(crate) fn decide(
+    ledger: &ReplicaLedger<'_>,
+    range: &RangeView,
+    scheduler: &'static str,
+) -> Decision {
     let id = range.descriptor.id;
     let nothing = |candidates, why: String| Decision::nothing(id, scheduler, candidates, why);
-    let Some(need) = need(books, range) else {
-        return nothing(Vec::new(), healthy(books, range));
+    let Some(need) = need(ledger, range) else {
+        return nothing(Vec::new(), healthy(ledger, range));
     };
-    if let Some(why) = books.blocked(range) {
+    if let Some(why) = ledger.blocked(range) {
         return nothing(Vec::new(), why);
     }
-    if !books.has_room(Urgency::Repair) {
+    if !ledger.has_room(Urgency::Repair) {
         return nothing(Vec::new(), "the limit on replica changes is reached".to_owned());
     }
-    let (wanted, have) = (books.policy.replication_factor.get(), range.descriptor.voters().count());
+    let (wanted, have) =
+        (ledger.policy.replication_factor.get(), range.descriptor.voters().count());
     match need {
         Need::TooMany => {
-            let worst = lost_voter(books, range).map(|(voter, _)| voter);
-            let Some(worst) = worst.or_else(|| books.worst_voter(range)) else {
+            let worst = lost_voter(ledger, range).map(|(voter, _)| voter);
+            let Some(worst) = worst.or_else(|| ledger.worst_voter(range)) else {
                 return nothing(Vec::new(), "it has no voters".to_owned());
             };
-            let why =
-                format!("{have} replicas, {wanted} wanted: remove the one on store {}", worst.store);
-            remove(books, range, scheduler, worst, why)
+            let why = format!(
+                "{have} replicas, {wanted} wanted: remove the one on store {}",
+                worst.store
+            );
+            remove(ledger, range, scheduler, worst, why)
         }
         Need::DropLearner(learner, why) => {
             let why = format!("remove the learner on store {}: {why}", learner.store);
-            remove(books, range, scheduler, learner, why)
+            remove(ledger, range, scheduler, learner, why)
         }
         Need::Replace(lost, why) => {
             let why = format!("store {} {why}", lost.store);
             // Replacing the only voter passes through two voters, which growing first avoids.
             // Growing needs two spare stores, and waits for them if they are busy.
-            let grows = have == 1 && wanted > 1 && growth::spare_stores(books, range).count() >= 2;
-            add(books, range, scheduler, (!grows).then_some(lost.store), why)
+            let grows = have == 1 && wanted > 1 && growth::spare_stores(ledger, range).count() >= 2;
+            add(ledger, range, scheduler, (!grows).then_some(lost.store), why)
         }
         Need::TooFew => {
-            let grown = add(books, range, scheduler, None, format!("{have} of {wanted} replicas"));
+            let grown = add(ledger, range, scheduler, None, format!("{have} of {wanted} replicas"));
             // A learner is kept for later growth, unless its store is lost.
-            match lost_learner(books, range).filter(|_| grown.operator.is_none()) {
+            match lost_learner(ledger, range).filter(|_| grown.operator.is_none()) {
                 Some((learner, why)) => {
                     let why = format!("remove the learner on store {}: {why}", learner.store);
-                    remove(books, range, scheduler, learner, why)
+                    remove(ledger, range, scheduler, learner, why)
                 }
                 None => grown,
             }
@@ -121,7 +128,7 @@ pub(crate) fn look(books: &Books<'_>, range: &RangeView, scheduler: &'static str
 }
 
 fn add(
-    books: &Books<'_>,
+    ledger: &ReplicaLedger<'_>,
     range: &RangeView,
     scheduler: &'static str,
     lost: Option<StoreId>,
@@ -129,32 +136,32 @@ fn add(
 ) -> Decision {
     let id = range.descriptor.id;
     let refuse = |_: &crate::StoreView| None;
-    let wanted = Wanted { range, leaving: lost, urgency: Urgency::Repair, refuse: &refuse };
-    let choice = books.choose(&wanted);
+    let wanted = Requirements { range, leaving: lost, urgency: Urgency::Repair, refuse: &refuse };
+    let choice = ledger.choose(&wanted);
     let Some(store) = choice.chosen else {
         let why = format!("{why}, but {}", choice.why_none);
         return Decision::nothing(id, scheduler, choice.candidates, why);
     };
     let stays = range.descriptor.voters().map(|voter| voter.store);
     let after = stays.filter(|stays| Some(*stays) != lost).chain([store]);
-    if !is_safe(books, range, after) {
+    if !is_safe(ledger, range, after) {
         return Decision::nothing(id, scheduler, choice.candidates, unsafe_because(&why));
     }
     let mut candidates = choice.candidates;
-    let summary = match lost.is_none().then(|| growth::plan(books, range, store)) {
+    let summary = match lost.is_none().then(|| growth::plan(ledger, range, store)) {
         None => format!("range {id}: {why}: replaced by store {store}"),
         Some(Growth::Single) => format!("range {id}: {why}: add one on store {store}"),
-        Some(Growth::Pair(second)) if books.store_has_room(second, Urgency::Repair) => {
-            judge(&mut candidates, second, None);
+        Some(Growth::Pair(second)) if ledger.store_has_room(second, Urgency::Repair) => {
+            set_verdict(&mut candidates, second, None);
             format!("range {id}: {why}: add two on stores {store} and {second}")
         }
         Some(Growth::Pair(second)) => {
-            judge(&mut candidates, store, Some("waits for a second store"));
+            set_verdict(&mut candidates, store, Some("waits for a second store"));
             let why = format!("{why}, but store {second}, the best second target, is busy");
             return Decision::nothing(id, scheduler, candidates, why);
         }
         Some(Growth::Unsafe(because)) => {
-            judge(&mut candidates, store, Some("waits for a second store"));
+            set_verdict(&mut candidates, store, Some("waits for a second store"));
             return Decision::nothing(id, scheduler, candidates, format!("{why}, but {because}"));
         }
     };
@@ -169,14 +176,14 @@ fn add(
 }
 
 /// Overrides why `store` was rejected; `None` marks it as chosen.
-fn judge(candidates: &mut [Candidate], store: StoreId, rejected_because: Option<&str>) {
+fn set_verdict(candidates: &mut [Candidate], store: StoreId, rejected_because: Option<&str>) {
     if let Some(candidate) = candidates.iter_mut().find(|candidate| candidate.store == store) {
         candidate.rejected_because = rejected_because.map(str::to_owned);
     }
 }
 
 fn remove(
-    books: &Books<'_>,
+    ledger: &ReplicaLedger<'_>,
     range: &RangeView,
     scheduler: &'static str,
     worst: ReplicaDescriptor,
@@ -184,17 +191,17 @@ fn remove(
 ) -> Decision {
     let id = range.descriptor.id;
     let after = range.descriptor.voters().map(|voter| voter.store);
-    if !is_safe(books, range, after.filter(|store| *store != worst.store)) {
+    if !is_safe(ledger, range, after.filter(|store| *store != worst.store)) {
         return Decision::nothing(id, scheduler, Vec::new(), unsafe_because(&why));
     }
     let others = range.descriptor.replicas.iter().filter(|replica| replica.id != worst.id);
     let stays = |replica: &ReplicaDescriptor| Candidate {
         store: replica.store,
-        score: books.load(replica.store),
+        score: ledger.load(replica.store),
         rejected_because: Some(format!("store {} loses its replica first", worst.store)),
     };
     let mut candidates: Vec<Candidate> = others.map(stays).collect();
-    let (store, score) = (worst.store, books.load(worst.store));
+    let (store, score) = (worst.store, ledger.load(worst.store));
     candidates.push(Candidate { store, score, rejected_because: None });
     candidates.sort_by_key(|candidate| candidate.store);
     Decision {
@@ -211,28 +218,33 @@ fn unsafe_because(why: &str) -> String {
     format!("{why}, but too few of its voters are live for a conf change")
 }
 
-fn is_safe(books: &Books<'_>, range: &RangeView, after: impl Iterator<Item = StoreId>) -> bool {
+fn is_safe(
+    ledger: &ReplicaLedger<'_>,
+    range: &RangeView,
+    after: impl Iterator<Item = StoreId>,
+) -> bool {
     let before = range.descriptor.voters().map(|voter| voter.store);
-    let is_live = |store| books.is_live(store);
-    majority_is_live(before, is_live) && majority_is_live(after, is_live)
+    let is_live = |store| ledger.is_live(store);
+    quorum_is_live(before, is_live) && quorum_is_live(after, is_live)
 }
 
-fn need(books: &Books<'_>, range: &RangeView) -> Option<Need> {
-    let (wanted, have) = (books.policy.replication_factor.get(), range.descriptor.voters().count());
+fn need(ledger: &ReplicaLedger<'_>, range: &RangeView) -> Option<Need> {
+    let (wanted, have) =
+        (ledger.policy.replication_factor.get(), range.descriptor.voters().count());
     if have > wanted {
         return Some(Need::TooMany);
     }
-    if let Some((voter, why)) = lost_voter(books, range) {
+    if let Some((voter, why)) = lost_voter(ledger, range) {
         return Some(Need::Replace(voter, why));
     }
     if have < wanted {
         return Some(Need::TooFew);
     }
-    if let Some((learner, why)) = lost_learner(books, range) {
+    if let Some((learner, why)) = lost_learner(ledger, range) {
         return Some(Need::DropLearner(learner, why));
     }
     let stray = learners(range).next();
-    let stray = stray.filter(|_| range.unchanged_ms >= books.policy.stray_learner_ms)?;
+    let stray = stray.filter(|_| range.unchanged_ms >= ledger.policy.stray_learner_ms)?;
     Some(Need::DropLearner(stray, "it was never promoted".to_owned()))
 }
 
@@ -241,27 +253,33 @@ fn learners(range: &RangeView) -> impl Iterator<Item = ReplicaDescriptor> {
 }
 
 /// A learner whose store is lost, and why.
-fn lost_learner(books: &Books<'_>, range: &RangeView) -> Option<(ReplicaDescriptor, String)> {
-    learners(range).find_map(|it| Some((it, format!("its store {}", lost(books, it.store)?))))
+fn lost_learner(
+    ledger: &ReplicaLedger<'_>,
+    range: &RangeView,
+) -> Option<(ReplicaDescriptor, String)> {
+    learners(range).find_map(|it| Some((it, format!("its store {}", lost(ledger, it.store)?))))
 }
 
 /// The lost voter to replace first, and why it is lost. Voters that are down come before those that still serve.
-fn lost_voter(books: &Books<'_>, range: &RangeView) -> Option<(ReplicaDescriptor, String)> {
+fn lost_voter(
+    ledger: &ReplicaLedger<'_>,
+    range: &RangeView,
+) -> Option<(ReplicaDescriptor, String)> {
     let voters = range.descriptor.voters();
-    let lost = voters.filter_map(|voter| Some((voter, lost(books, voter.store)?)));
-    lost.min_by_key(|(voter, _)| (books.is_live(voter.store), voter.store))
+    let lost = voters.filter_map(|voter| Some((voter, lost(ledger, voter.store)?)));
+    lost.min_by_key(|(voter, _)| (ledger.is_live(voter.store), voter.store))
 }
 
 /// Why the replicas on this store are lost, if they are.
-pub(crate) fn lost(books: &Books<'_>, store: StoreId) -> Option<String> {
-    let Some(store) = books.view.store(store) else {
+pub(crate) fn lost(ledger: &ReplicaLedger<'_>, store: StoreId) -> Option<String> {
+    let Some(store) = ledger.view.store(store) else {
         return Some("is not in this cluster".to_owned());
     };
     match store.state {
         StoreState::Decommissioning | StoreState::Decommissioned => {
             Some(format!("is {}", store.state.name()))
         }
-        _ if store.heartbeat_age_ms > books.policy.repair_after_ms => {
+        _ if store.heartbeat_age_ms > ledger.policy.repair_after_ms => {
             Some(format!("has been down for {}", seconds(store.heartbeat_age_ms)))
         }
         _ => None,
@@ -269,15 +287,15 @@ pub(crate) fn lost(books: &Books<'_>, store: StoreId) -> Option<String> {
 }
 
 /// Explains why a range needs no repair now.
-fn healthy(books: &Books<'_>, range: &RangeView) -> String {
+fn healthy(ledger: &ReplicaLedger<'_>, range: &RangeView) -> String {
     let voters = range.descriptor.voters();
-    let silent = voters.filter_map(|voter| books.view.store(voter.store));
-    let silent = silent.filter(|store| !store.is_live(books.policy)).map(|store| {
+    let silent = voters.filter_map(|voter| ledger.view.store(voter.store));
+    let silent = silent.filter(|store| !store.is_live(ledger.policy)).map(|store| {
         format!(
             "store {} has been down for {}, its replica is replaced after {}",
             store.id,
             seconds(store.heartbeat_age_ms),
-            seconds(books.policy.repair_after_ms)
+            seconds(ledger.policy.repair_after_ms)
         )
     });
     let mut notes: Vec<String> = silent.collect();
@@ -285,7 +303,7 @@ fn healthy(books: &Books<'_>, range: &RangeView) -> String {
         notes.push("a learner is waiting for promotion".to_owned());
     }
     if notes.is_empty() {
-        return format!("it has its {} replicas", books.policy.replication_factor.get());
+        return format!("it has its {} replicas", ledger.policy.replication_factor.get());
     }
     notes.join("; ")
 }

@@ -24,10 +24,11 @@ use std::collections::BTreeMap;
 use cribwork_types::StoreId;
 use cribwork_types::seeded::{Bug, has};
 
-use crate::replicas::{Books, Urgency};
-use crate::{Decision, RangeView, StoreView, repair};
+use crate::schedulers::repair;
+use crate::schedulers::replica_ledger::{ReplicaLedger, Urgency};
+use crate::{Decision, RangeView, StoreView};
 
-pub(crate) use explain::look;
+pub(crate) use explain::decide;
 
 /// The name of the replica balance scheduler.
 pub const REPLICA_BALANCE: &str = "replica-balance";
@@ -54,12 +55,12 @@ pub(crate) struct Spread {
 }
 
 impl Spread {
-    pub(crate) fn of(books: &Books<'_>) -> Self {
-        let stores: Vec<StoreId> = taking_part(books).map(|store| store.id).collect();
+    pub(crate) fn of(ledger: &ReplicaLedger<'_>) -> Self {
+        let stores: Vec<StoreId> = eligible(ledger).map(|store| store.id).collect();
         let count = stores.len().max(1) as u64;
-        let percent = books.policy.load_spread_percent;
-        let mean = stores.iter().map(|store| books.load(*store)).sum::<u64>() / count;
-        let held: u64 = stores.iter().map(|store| books.held(*store)).sum();
+        let percent = ledger.policy.load_spread_percent;
+        let mean = stores.iter().map(|store| ledger.load(*store)).sum::<u64>() / count;
+        let held: u64 = stores.iter().map(|store| ledger.held(*store)).sum();
         // Computed over all stores together, so that rounding happens only at the end.
         let off = (held * percent / 100).max(count);
         Self {
@@ -71,7 +72,7 @@ impl Spread {
     }
 
     /// True if the replica counts alone call for a move from a store with `from` replicas to one with `to`.
-    fn numbers_differ(&self, from: u64, to: u64) -> bool {
+    fn counts_differ(&self, from: u64, to: u64) -> bool {
         if has(Bug::BalanceRestless) {
             return to < from;
         }
@@ -79,46 +80,47 @@ impl Spread {
     }
 
     /// True if such a move keeps the counts fair, or makes them fairer.
-    fn numbers_allow(&self, from: u64, to: u64) -> bool {
+    fn counts_allow(&self, from: u64, to: u64) -> bool {
         to < from || (from > *self.fair.start() && to < *self.fair.end())
     }
 
     /// True if a move would give replica balance no additional work.
     pub(crate) fn stays(
         &self,
-        books: &Books<'_>,
+        ledger: &ReplicaLedger<'_>,
         range: &RangeView,
         from: StoreId,
         to: StoreId,
     ) -> bool {
-        let (weight, more, less) = (books.weight(range), books.load(from), books.load(to));
+        let (weight, more, less) = (ledger.weight(range), ledger.load(from), ledger.load(to));
         // Neither store ends up beyond the other's previous load, unless it stays within the tolerance.
         less + weight <= more.max(self.mean + self.allowed / 2)
             && more.saturating_sub(weight) >= less.min(self.mean - self.allowed / 2)
-            && self.numbers_allow(books.held(from), books.held(to))
+            && self.counts_allow(ledger.held(from), ledger.held(to))
     }
 }
 
-fn taking_part<'a>(books: &Books<'a>) -> impl Iterator<Item = &'a StoreView> {
-    let policy = books.policy;
-    books.view.stores.iter().filter(move |store| store.may_lead(policy))
+fn eligible<'a>(ledger: &ReplicaLedger<'a>) -> impl Iterator<Item = &'a StoreView> {
+    let policy = ledger.policy;
+    ledger.view.stores.iter().filter(move |store| store.may_lead(policy))
 }
 
 /// Plans moves from stores with many replicas or a high load to stores with few or a low one.
-pub(crate) fn schedule(books: &mut Books<'_>) -> Vec<Decision> {
+pub(crate) fn schedule(ledger: &mut ReplicaLedger<'_>) -> Vec<Decision> {
     let mut decisions = Vec::new();
     let mut held = Held::new();
-    for range in &books.view.ranges {
+    for range in &ledger.view.ranges {
         for voter in range.descriptor.voters() {
             held.entry(voter.store).or_default().push(range);
         }
     }
-    while books.has_room(Urgency::Balance) {
-        let spread = Spread::of(books);
-        let one = even_numbers(books, &held, &spread).or_else(|| even_loads(books, &held, &spread));
+    while ledger.has_room(Urgency::Balance) {
+        let spread = Spread::of(ledger);
+        let one =
+            even_counts(ledger, &held, &spread).or_else(|| even_loads(ledger, &held, &spread));
         let moves = match one {
             Some(found) => vec![(found, None)],
-            None => match exchange(books, &held, &spread) {
+            None => match exchange(ledger, &held, &spread) {
                 Some((heavy, light)) => {
                     vec![(heavy, Some(light.range)), (light, Some(heavy.range))]
                 }
@@ -126,9 +128,9 @@ pub(crate) fn schedule(books: &mut Books<'_>) -> Vec<Decision> {
             },
         };
         for (found, other) in moves {
-            let decision = explain::decision(books, &found, other);
+            let decision = explain::decision(ledger, &found, other);
             if let Some(operator) = &decision.operator {
-                books.note(operator, Some(found.range));
+                ledger.record(operator, Some(found.range));
             }
             decisions.push(decision);
         }
@@ -139,32 +141,35 @@ pub(crate) fn schedule(books: &mut Books<'_>) -> Vec<Decision> {
 /// The (source, target) pairs of stores with room for `changes` more replica changes, those that differ most by
 /// `measure` first.
 fn pairs(
-    books: &Books<'_>,
+    ledger: &ReplicaLedger<'_>,
     changes: usize,
     measure: impl Fn(StoreId) -> (u64, u64),
 ) -> Vec<(StoreId, StoreId)> {
-    let free = |store: &&StoreView| books.store_room(store.id, Urgency::Balance) >= changes;
-    let mut stores: Vec<&StoreView> = taking_part(books).filter(free).collect();
+    let free = |store: &&StoreView| ledger.store_room(store.id, Urgency::Balance) >= changes;
+    let mut stores: Vec<&StoreView> = eligible(ledger).filter(free).collect();
     stores.sort_by_key(|store| (measure(store.id), store.id));
-    let takers: Vec<StoreId> =
-        stores.iter().filter(|store| books.unfit(store).is_none()).map(|store| store.id).collect();
-    let givers = stores.iter().rev().map(|store| store.id);
-    let pair = |from| takers.iter().filter(move |to| **to != from).map(move |to| (from, *to));
-    givers.flat_map(pair).collect()
+    let targets: Vec<StoreId> = stores
+        .iter()
+        .filter(|store| ledger.ineligible(store).is_none())
+        .map(|store| store.id)
+        .collect();
+    let sources = stores.iter().rev().map(|store| store.id);
+    let pair = |from| targets.iter().filter(move |to| **to != from).map(move |to| (from, *to));
+    sources.flat_map(pair).collect()
 }
 
 /// The replicas on `from` that `to` could take.
 fn movable<'b, 'a>(
-    books: &'b Books<'a>,
+    ledger: &'b ReplicaLedger<'a>,
     held: &'b Held<'a>,
     from: StoreId,
     to: StoreId,
 ) -> impl Iterator<Item = &'a RangeView> + use<'b, 'a> {
     let may_move = move |range: &&RangeView| {
         range.descriptor.replica_on(to).is_none()
-            && books.zone_mates(range, to, Some(from)) <= books.zone_mates(range, from, None)
-            && books.blocked(range).is_none()
-            && repair::unmovable(books, range).is_none()
+            && ledger.zone_peers(range, to, Some(from)) <= ledger.zone_peers(range, from, None)
+            && ledger.blocked(range).is_none()
+            && repair::unmovable(ledger, range).is_none()
     };
     held.get(&from).into_iter().flatten().copied().filter(may_move)
 }
@@ -175,16 +180,20 @@ fn leads(range: &RangeView, store: StoreId) -> bool {
 }
 
 /// Finds a move between the stores whose replica counts differ most.
-fn even_numbers<'a>(books: &Books<'a>, held: &Held<'a>, spread: &Spread) -> Option<Move<'a>> {
-    for (from, to) in pairs(books, 1, |store| (books.held(store), books.load(store))) {
-        let (more, less) = (books.held(from), books.held(to));
-        if !spread.numbers_differ(more, less) {
+fn even_counts<'a>(
+    ledger: &ReplicaLedger<'a>,
+    held: &Held<'a>,
+    spread: &Spread,
+) -> Option<Move<'a>> {
+    for (from, to) in pairs(ledger, 1, |store| (ledger.held(store), ledger.load(store))) {
+        let (more, less) = (ledger.held(from), ledger.held(to));
+        if !spread.counts_differ(more, less) {
             continue;
         }
         // Counts and loads become even together if each moved replica has this weight.
-        let ideal = books.load(from).saturating_sub(books.load(to)) / (more - less);
-        let best = movable(books, held, from, to).min_by_key(|range| {
-            (leads(range, from), books.weight(range).abs_diff(ideal), range.descriptor.id)
+        let ideal = ledger.load(from).saturating_sub(ledger.load(to)) / (more - less);
+        let best = movable(ledger, held, from, to).min_by_key(|range| {
+            (leads(range, from), ledger.weight(range).abs_diff(ideal), range.descriptor.id)
         });
         if let Some(range) = best {
             return Some(Move { range, from, to });
@@ -194,15 +203,19 @@ fn even_numbers<'a>(books: &Books<'a>, held: &Held<'a>, spread: &Spread) -> Opti
 }
 
 /// Finds a move between the stores whose loads differ most.
-fn even_loads<'a>(books: &Books<'a>, held: &Held<'a>, spread: &Spread) -> Option<Move<'a>> {
-    for (from, to) in pairs(books, 1, |store| (books.load(store), 0)) {
-        let excess = books.load(from).saturating_sub(books.load(to));
-        if excess <= spread.allowed || !spread.numbers_allow(books.held(from), books.held(to)) {
+fn even_loads<'a>(
+    ledger: &ReplicaLedger<'a>,
+    held: &Held<'a>,
+    spread: &Spread,
+) -> Option<Move<'a>> {
+    for (from, to) in pairs(ledger, 1, |store| (ledger.load(store), 0)) {
+        let excess = ledger.load(from).saturating_sub(ledger.load(to));
+        if excess <= spread.allowed || !spread.counts_allow(ledger.held(from), ledger.held(to)) {
             continue;
         }
-        let evens_out = |range: &&RangeView| books.weight(range).saturating_mul(2) <= excess;
-        let best = movable(books, held, from, to).filter(evens_out).min_by_key(|range| {
-            (leads(range, from), excess - books.weight(range), range.descriptor.id)
+        let evens_out = |range: &&RangeView| ledger.weight(range).saturating_mul(2) <= excess;
+        let best = movable(ledger, held, from, to).filter(evens_out).min_by_key(|range| {
+            (leads(range, from), excess - ledger.weight(range), range.descriptor.id)
         });
         if let Some(range) = best {
             return Some(Move { range, from, to });
@@ -214,36 +227,37 @@ fn even_loads<'a>(books: &Books<'a>, held: &Held<'a>, spread: &Spread) -> Option
 /// Finds two moves in opposite directions between the stores whose loads differ most. An exchange copies two replicas,
 /// so it must gain at least a quarter of the difference, or of the heavier replica's weight.
 fn exchange<'a>(
-    books: &Books<'a>,
+    ledger: &ReplicaLedger<'a>,
     held: &Held<'a>,
     spread: &Spread,
 ) -> Option<(Move<'a>, Move<'a>)> {
-    if books.room(Urgency::Balance) < 2 {
+    if ledger.room(Urgency::Balance) < 2 {
         return None;
     }
-    let is_fit = |store| books.view.store(store).is_some_and(|store| books.unfit(store).is_none());
-    for (from, to) in pairs(books, 2, |store| (books.load(store), 0)) {
-        let excess = books.load(from).saturating_sub(books.load(to));
+    let is_fit =
+        |store| ledger.view.store(store).is_some_and(|store| ledger.ineligible(store).is_none());
+    for (from, to) in pairs(ledger, 2, |store| (ledger.load(store), 0)) {
+        let excess = ledger.load(from).saturating_sub(ledger.load(to));
         if excess <= spread.allowed || !is_fit(from) {
             continue;
         }
         let mut light: Vec<_> =
-            movable(books, held, to, from).map(|range| (books.weight(range), range)).collect();
+            movable(ledger, held, to, from).map(|range| (ledger.weight(range), range)).collect();
         light.sort_by_key(|(weight, range)| (*weight, range.descriptor.id));
         // If the returned replica is lighter by this much, both stores end up with the same load.
         let ideal = excess / 2;
         let pair = |heavy: &'a RangeView| {
-            let weight = books.weight(heavy);
+            let weight = ledger.weight(heavy);
             let place = light.partition_point(|(light, _)| light + ideal < weight);
             let near = &light[place.saturating_sub(1)..(place + 1).min(light.len())];
             let miss = |light: u64| weight.saturating_sub(light).abs_diff(ideal);
             let best = near.iter().map(|(light, range)| (miss(*light), heavy, *range));
             best.min_by_key(|(miss, ..)| *miss)
         };
-        let pairs = movable(books, held, from, to).filter_map(pair);
+        let pairs = movable(ledger, held, from, to).filter_map(pair);
         let best = pairs.min_by_key(|(miss, heavy, _)| (*miss, heavy.descriptor.id));
         let pays = |(miss, heavy, light): &(u64, &RangeView, &RangeView)| {
-            let (heavy, light) = (books.weight(heavy), books.weight(light));
+            let (heavy, light) = (ledger.weight(heavy), ledger.weight(light));
             let gain = heavy.saturating_sub(light);
             *miss <= ideal - ideal / 4 || (gain < ideal && gain >= heavy / 4)
         };

@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cribwork_types::{RangeId, ReplicaDescriptor, StoreId};
 
-use crate::growth::{self, Growth};
-use crate::view::DISK_FULL;
+use crate::cluster::DISK_FULL;
+use crate::schedulers::growth::{self, Growth};
 use crate::{ClusterView, Operator, PlacementPolicy, RangeView, StoreState, StoreView};
 
-pub(crate) use choice::Wanted;
+pub(crate) use choice::Requirements;
 
 /// How much of the limits on replica changes a scheduler may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub(crate) enum Urgency {
 
 /// The stores' loads and replica changes. Updated as each change is planned.
 #[derive(Clone, Debug)]
-pub(crate) struct Books<'a> {
+pub(crate) struct ReplicaLedger<'a> {
     pub(crate) view: &'a ClusterView,
     pub(crate) policy: &'a PlacementPolicy,
     /// The load of each store in bytes, with changes in flight counted as done.
@@ -42,7 +42,7 @@ pub(crate) struct Books<'a> {
     busy: BTreeSet<RangeId>,
 }
 
-impl<'a> Books<'a> {
+impl<'a> ReplicaLedger<'a> {
     pub(crate) fn new(view: &'a ClusterView, policy: &'a PlacementPolicy) -> Self {
         Self::counting(view, policy, view.operators.iter())
     }
@@ -61,7 +61,7 @@ impl<'a> Books<'a> {
         policy: &'a PlacementPolicy,
         operators: impl Iterator<Item = &'a Operator>,
     ) -> Self {
-        let mut books = Self {
+        let mut ledger = Self {
             view,
             policy,
             loads: view.stores.iter().map(|store| (store.id, 0)).collect(),
@@ -72,18 +72,18 @@ impl<'a> Books<'a> {
         };
         for range in &view.ranges {
             for replica in &range.descriptor.replicas {
-                *books.loads.entry(replica.store).or_default() += books.weight(range);
-                *books.held.entry(replica.store).or_default() += 1;
+                *ledger.loads.entry(replica.store).or_default() += ledger.weight(range);
+                *ledger.held.entry(replica.store).or_default() += 1;
             }
         }
         for operator in operators {
-            books.note(operator, view.range(operator.range()));
+            ledger.record(operator, view.range(operator.range()));
         }
-        books
+        ledger
     }
 
     /// Counts an operator as in flight.
-    pub(crate) fn note(&mut self, operator: &Operator, range: Option<&RangeView>) {
+    pub(crate) fn record(&mut self, operator: &Operator, range: Option<&RangeView>) {
         self.busy.extend(operator.ranges());
         let (add, remove) = match *operator {
             Operator::ChangeReplicas { add, remove, .. } => (add, remove),
@@ -203,7 +203,7 @@ impl<'a> Books<'a> {
     }
 
     /// How many other voters of `range` share the zone of `store`, not counting the one on `leaving`.
-    pub(crate) fn zone_mates(
+    pub(crate) fn zone_peers(
         &self,
         range: &RangeView,
         store: StoreId,
@@ -220,7 +220,7 @@ impl<'a> Books<'a> {
     }
 
     /// Why `store` cannot take any new replica, if so.
-    pub(crate) fn unfit(&self, store: &StoreView) -> Option<String> {
+    pub(crate) fn ineligible(&self, store: &StoreView) -> Option<String> {
         if store.state != StoreState::Up {
             return Some(format!("is {}", store.state.name()));
         }
@@ -242,7 +242,7 @@ impl<'a> Books<'a> {
         range.descriptor.voters().max_by_key(|voter| {
             (
                 !self.is_live(voter.store),
-                self.zone_mates(range, voter.store, None),
+                self.zone_peers(range, voter.store, None),
                 range.leader.map(|leader| leader.id) != Some(voter.id),
                 self.load(voter.store),
                 voter.store,

@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cribwork_types::{RangeId, StoreId};
 
-use crate::replicas::{Books, Urgency, Wanted};
-use crate::{ClusterView, Decision, Operator, PlacementPolicy, RangeView, StoreView, repair};
+use crate::schedulers::repair;
+use crate::schedulers::replica_ledger::{ReplicaLedger, Requirements, Urgency};
+use crate::{ClusterView, Decision, Operator, PlacementPolicy, RangeView, StoreView};
 
 /// The name of the scatter scheduler.
 pub const SCATTER: &str = "scatter";
@@ -33,7 +34,7 @@ pub fn scatter(
     ranges: &BTreeSet<RangeId>,
     beside: &BTreeSet<RangeId>,
 ) -> Vec<Decision> {
-    let mut books = Books::new(view, policy);
+    let mut ledger = ReplicaLedger::new(view, policy);
     let moves = |range: &&RangeView| ranges.contains(&range.descriptor.id);
     let counted = |range: &&RangeView| moves(range) || beside.contains(&range.descriptor.id);
     let all: Vec<&RangeView> = view.ranges.iter().filter(counted).collect();
@@ -41,9 +42,9 @@ pub fn scatter(
     let mut transfers_left = policy.leaders.operators_max.saturating_sub(view.operators.len());
     let mut decisions = Vec::new();
     for range in all.into_iter().filter(moves) {
-        let mut decision = move_replica(&books, range, &held);
+        let mut decision = move_replica(&ledger, range, &held);
         if decision.is_none() && transfers_left > 0 {
-            decision = move_leader(&books, range, &led);
+            decision = move_leader(&ledger, range, &led);
         }
         let Some(decision) = decision else {
             continue;
@@ -57,7 +58,7 @@ pub fn scatter(
             Some(Operator::Merge { .. }) | None => {}
         }
         if let Some(operator) = &decision.operator {
-            books.note(operator, Some(range));
+            ledger.record(operator, Some(range));
         }
         decisions.push(decision);
     }
@@ -98,21 +99,21 @@ fn shift(counts: &mut Counts, from: Option<StoreId>, to: Option<StoreId>) {
     }
 }
 
-fn move_replica(books: &Books<'_>, range: &RangeView, held: &Counts) -> Option<Decision> {
-    if books.blocked(range).is_some()
-        || repair::unmovable(books, range).is_some()
-        || !books.has_room(Urgency::Balance)
+fn move_replica(ledger: &ReplicaLedger<'_>, range: &RangeView, held: &Counts) -> Option<Decision> {
+    if ledger.blocked(range).is_some()
+        || repair::unmovable(ledger, range).is_some()
+        || !ledger.has_room(Urgency::Balance)
     {
         return None;
     }
     let id = range.descriptor.id;
     let leader = range.leader.map(|leader| leader.id);
     let voters = range.descriptor.voters();
-    let free = voters.filter(|voter| books.store_has_room(voter.store, Urgency::Balance));
+    let free = voters.filter(|voter| ledger.store_has_room(voter.store, Urgency::Balance));
     let from = free.max_by_key(|voter| (count(held, voter.store), leader != Some(voter.id)))?.store;
     let refuse = |store: &StoreView| {
-        let zone_mates = books.zone_mates(range, store.id, Some(from));
-        if zone_mates > books.zone_mates(range, from, None) {
+        let zone_peers = ledger.zone_peers(range, store.id, Some(from));
+        if zone_peers > ledger.zone_peers(range, from, None) {
             Some("its zone holds more of the range's replicas".to_owned())
         } else if count(held, store.id) + GAIN_MIN > count(held, from) {
             Some(format!("holds {} of these ranges", count(held, store.id)))
@@ -120,8 +121,9 @@ fn move_replica(books: &Books<'_>, range: &RangeView, held: &Counts) -> Option<D
             None
         }
     };
-    let wanted = Wanted { range, leaving: Some(from), urgency: Urgency::Balance, refuse: &refuse };
-    let choice = books.choose(&wanted);
+    let wanted =
+        Requirements { range, leaving: Some(from), urgency: Urgency::Balance, refuse: &refuse };
+    let choice = ledger.choose(&wanted);
     let to = choice.chosen?;
     Some(Decision {
         subject: id,
@@ -137,15 +139,15 @@ fn move_replica(books: &Books<'_>, range: &RangeView, held: &Counts) -> Option<D
     })
 }
 
-fn move_leader(books: &Books<'_>, range: &RangeView, led: &Counts) -> Option<Decision> {
-    if books.blocked(range).is_some() {
+fn move_leader(ledger: &ReplicaLedger<'_>, range: &RangeView, led: &Counts) -> Option<Decision> {
+    if ledger.blocked(range).is_some() {
         return None;
     }
     let (id, from) = (range.descriptor.id, range.leader?.store);
     let others = range.descriptor.voters().map(|voter| voter.store).filter(|store| *store != from);
     let ready = |store: &StoreId| {
-        books.view.unsound(id, *store).is_none()
-            && books.view.store(*store).is_some_and(|store| store.keeps_leaders(books.policy))
+        ledger.view.inconsistency(id, *store).is_none()
+            && ledger.view.store(*store).is_some_and(|store| store.keeps_leaders(ledger.policy))
     };
     let to = others.filter(ready).min_by_key(|store| (count(led, *store), *store))?;
     if count(led, to) + GAIN_MIN > count(led, from) {

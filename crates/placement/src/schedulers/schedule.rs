@@ -2,14 +2,15 @@
 
 use cribwork_types::{RangeId, StoreId};
 
-use crate::balance::hot;
-use crate::replica_balance::Spread;
-use crate::replicas::{Books, mib, seconds};
-use crate::view::{DISK_FULL, DISK_SLOW};
+use crate::cluster::{DISK_FULL, DISK_SLOW};
+use crate::schedulers::leader_balance::hot;
+use crate::schedulers::replica_balance::Spread;
+use crate::schedulers::replica_ledger::{ReplicaLedger, mib, seconds};
+use crate::schedulers::{drain, merge, placement_group, repair, replica_balance, zones};
 use crate::{
     ClusterView, DRAIN, Decision, HOT_RANGES, LEADER_BALANCE, MERGE, Operator, PLACEMENT_MEMBERS,
     PlacementPolicy, REPAIR, REPLICA_BALANCE, RangeView, StoreState, StoreView, ZONE_SPREAD,
-    balance_leaders, drain, explain_leader, members, merge, repair, replica_balance, zones,
+    balance_leaders, explain_leader,
 };
 
 /// The operators to start now: as many as the policy allows in addition to those in flight, and at most one per range.
@@ -20,18 +21,18 @@ use crate::{
 pub fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Decision> {
     let mut view = view.clone();
     let mut decisions = Vec::new();
-    let repairs = repair::schedule(&mut Books::new(&view, policy));
-    let calm = repairs.is_empty();
-    take_in(&mut view, &mut decisions, repairs);
+    let repairs = repair::schedule(&mut ReplicaLedger::new(&view, policy));
+    let no_repairs = repairs.is_empty();
+    accept(&mut view, &mut decisions, repairs);
     let drains = drain::schedule(&view, policy);
-    take_in(&mut view, &mut decisions, drains);
-    let spreads = zones::schedule(&mut Books::new(&view, policy));
-    take_in(&mut view, &mut decisions, spreads);
-    if calm {
-        let moves = replica_balance::schedule(&mut Books::new(&view, policy));
-        take_in(&mut view, &mut decisions, moves);
+    accept(&mut view, &mut decisions, drains);
+    let spreads = zones::schedule(&mut ReplicaLedger::new(&view, policy));
+    accept(&mut view, &mut decisions, spreads);
+    if no_repairs {
+        let moves = replica_balance::schedule(&mut ReplicaLedger::new(&view, policy));
+        accept(&mut view, &mut decisions, moves);
         let merges = merge::schedule(&view, policy);
-        take_in(&mut view, &mut decisions, merges);
+        accept(&mut view, &mut decisions, merges);
     }
     decisions.extend(balance_leaders(&view, &policy.leaders));
     if decisions.is_empty() {
@@ -40,9 +41,9 @@ pub fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Decision> {
     decisions
 }
 
-fn take_in(view: &mut ClusterView, decisions: &mut Vec<Decision>, news: Vec<Decision>) {
-    view.operators.extend(news.iter().filter_map(|decision| decision.operator));
-    decisions.extend(news);
+fn accept(view: &mut ClusterView, decisions: &mut Vec<Decision>, planned: Vec<Decision>) {
+    view.operators.extend(planned.iter().filter_map(|decision| decision.operator));
+    decisions.extend(planned);
 }
 
 /// What each scheduler would do about a range now, or why it would do nothing. Empty if the range is not in the view.
@@ -54,16 +55,16 @@ pub fn explain_range(
     let Some(seen) = view.range(range) else {
         return Vec::new();
     };
-    let books = Books::new(view, policy);
+    let ledger = ReplicaLedger::new(view, policy);
     let mut decisions = vec![
-        repair::look(&books, seen, REPAIR),
-        drain::look(view, policy, seen),
-        zones::look(&books, seen, ZONE_SPREAD),
-        replica_balance::look(&books, seen),
-        merge::look(&books, seen),
+        repair::decide(&ledger, seen, REPAIR),
+        drain::decide(view, policy, seen),
+        zones::decide(&ledger, seen, ZONE_SPREAD),
+        replica_balance::decide(&ledger, seen),
+        merge::decide(&ledger, seen),
     ];
     decisions.extend(explain_leader(view, &policy.leaders, range));
-    decisions.extend(hot::look(view, policy, seen));
+    decisions.extend(hot::decide(view, policy, seen));
     decisions
 }
 
@@ -87,7 +88,7 @@ pub fn explain_store(
     let Some(seen) = view.store(store) else {
         return Vec::new();
     };
-    let books = Books::new(view, policy);
+    let ledger = ReplicaLedger::new(view, policy);
     let members = view.ranges.iter().flat_map(|range| &range.descriptor.replicas);
     let held = members.filter(|member| member.store == store).count();
     let led = view.ranges.iter().filter_map(|range| range.leader);
@@ -96,11 +97,11 @@ pub fn explain_store(
     let operators = view.operators.iter().filter(changing).count();
     let note = |scheduler, summary| StoreNote { scheduler, summary };
     let mut notes = vec![
-        note(REPAIR, of_repair(&books, seen, held)),
-        note(DRAIN, of_drain(seen, held, led)),
-        note(ZONE_SPREAD, zones::of_store(&books, seen)),
-        note(REPLICA_BALANCE, of_balance(&books, seen, held)),
-        note(MERGE, merge::of_store(&books, seen)),
+        note(REPAIR, describe_repair(&ledger, seen, held)),
+        note(DRAIN, describe_drain(seen, held, led)),
+        note(ZONE_SPREAD, zones::describe_store(&ledger, seen)),
+        note(REPLICA_BALANCE, describe_balance(&ledger, seen, held)),
+        note(MERGE, merge::describe_store(&ledger, seen)),
         note(
             LEADER_BALANCE,
             format!(
@@ -108,25 +109,27 @@ pub fn explain_store(
                 view.ranges.len()
             ),
         ),
-        note(HOT_RANGES, hot::of_store(view, policy, seen)),
+        note(HOT_RANGES, hot::describe_store(view, policy, seen)),
     ];
-    notes.extend(group.map(|group| note(PLACEMENT_MEMBERS, members::of_store(group, seen))));
+    notes.extend(
+        group.map(|group| note(PLACEMENT_MEMBERS, placement_group::describe_store(group, seen))),
+    );
     notes
 }
 
-fn of_repair(books: &Books<'_>, store: &StoreView, held: usize) -> String {
+fn describe_repair(ledger: &ReplicaLedger<'_>, store: &StoreView, held: usize) -> String {
     let id = store.id;
-    if let Some(why) = repair::lost(books, id) {
+    if let Some(why) = repair::lost(ledger, id) {
         return match held {
             0 => format!("store {id}: {why}, and holds no replica"),
             _ => format!("store {id}: {why}: {held} replicas will be replaced"),
         };
     }
     let age = store.heartbeat_age_ms;
-    if store.is_live(books.policy) {
+    if store.is_live(ledger.policy) {
         return format!("store {id}: last heartbeat {} ago", seconds(age));
     }
-    let left = books.policy.repair_after_ms.saturating_sub(age);
+    let left = ledger.policy.repair_after_ms.saturating_sub(age);
     format!(
         "store {id}: down for {}; its {held} replicas will be replaced in {}",
         seconds(age),
@@ -134,12 +137,14 @@ fn of_repair(books: &Books<'_>, store: &StoreView, held: usize) -> String {
     )
 }
 
-fn of_drain(store: &StoreView, held: usize, led: usize) -> String {
+fn describe_drain(store: &StoreView, held: usize, led: usize) -> String {
     let id = store.id;
     match store.state {
         StoreState::Draining => format!("store {id}: is draining, {led} leaders are left"),
         StoreState::Decommissioning => {
-            format!("store {id}: is decommissioning, {held} replicas are left, {led} of them leaders")
+            format!(
+                "store {id}: is decommissioning, {held} replicas are left, {led} of them leaders"
+            )
         }
         StoreState::Decommissioned => format!("store {id}: is decommissioned"),
         _ if store.disk_full => format!("store {id}: {DISK_FULL}, {led} leaders are left"),
@@ -155,10 +160,10 @@ fn of_drain(store: &StoreView, held: usize, led: usize) -> String {
     }
 }
 
-fn of_balance(books: &Books<'_>, store: &StoreView, held: usize) -> String {
-    let (id, load, spread) = (store.id, mib(books.load(store.id)), Spread::of(books));
-    if let Some(why) = books.unfit(store) {
+fn describe_balance(ledger: &ReplicaLedger<'_>, store: &StoreView, held: usize) -> String {
+    let (id, load, spread) = (store.id, mib(ledger.load(store.id)), Spread::of(ledger));
+    if let Some(why) = ledger.ineligible(store) {
         return format!("store {id}: gets no replicas: {why}");
     }
-    format!("store {id}: holds {load} in {held} replicas; {}", spread.in_words())
+    format!("store {id}: holds {load} in {held} replicas; {}", spread.describe())
 }

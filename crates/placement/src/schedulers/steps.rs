@@ -1,4 +1,4 @@
-//! Operators, and the next step that each needs.
+//! The next step that an [`Operator`] needs.
 //!
 //! An operator describes a target state, not a procedure: [`next_step`] derives the next step from the range's current
 //! state. So it is harmless if a step is lost, repeated or made by another actor, and a new placement leader can
@@ -8,74 +8,10 @@ use cribwork_types::{
     RangeDescriptor, RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole, StoreId,
 };
 
-use crate::growth::{self, Growth};
-use crate::merge::{are_neighbours, is_top};
-use crate::replicas::Books;
-use crate::{ClusterView, PlacementPolicy, RangeView, StoreView};
-
-/// A change to be made to a range.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Operator {
-    /// Transfers the leadership to another replica.
-    TransferLeader {
-        /// The range.
-        range: RangeId,
-        /// The current leader's store.
-        from: StoreId,
-        /// The new leader's store.
-        to: StoreId,
-    },
-    /// Adds a voter on one store, removes the replica on another, or both.
-    ///
-    /// An even number of voters is skipped where possible. A range with an odd number that only gains a voter gains a
-    /// second one in the same conf change, and three voters shrink to one in a single conf change.
-    ChangeReplicas {
-        /// The range.
-        range: RangeId,
-        /// The store that gets a voter.
-        add: Option<StoreId>,
-        /// The store that loses its replica.
-        remove: Option<StoreId>,
-    },
-    /// Moves a range's replicas to the stores of its left neighbour, and then merges it into that neighbour.
-    Merge {
-        /// The source: the range that ceases to exist.
-        range: RangeId,
-        /// The target: its left neighbour, which gets its keys.
-        into: RangeId,
-    },
-}
-
-impl Operator {
-    /// The range whose replicas or leader the operator changes. For a merge, it is the source.
-    pub const fn range(&self) -> RangeId {
-        match self {
-            Operator::TransferLeader { range, .. }
-            | Operator::ChangeReplicas { range, .. }
-            | Operator::Merge { range, .. } => *range,
-        }
-    }
-
-    /// All ranges involved, with [`Operator::range`] first. No other operator runs on them meanwhile.
-    pub fn ranges(&self) -> impl Iterator<Item = RangeId> + use<> {
-        let other = match self {
-            Operator::Merge { into, .. } => Some(*into),
-            Operator::TransferLeader { .. } | Operator::ChangeReplicas { .. } => None,
-        };
-        [self.range()].into_iter().chain(other)
-    }
-
-    /// The stores involved: the source, then the target. Empty for a merge, because its replica moves are not known in
-    /// advance. The number of merges is limited instead.
-    pub fn stores(&self) -> impl Iterator<Item = StoreId> {
-        let (giving, taking) = match *self {
-            Operator::TransferLeader { from, to, .. } => (Some(from), Some(to)),
-            Operator::ChangeReplicas { add, remove, .. } => (remove, add),
-            Operator::Merge { .. } => (None, None),
-        };
-        giving.into_iter().chain(taking)
-    }
-}
+use crate::schedulers::growth::{self, Growth};
+use crate::schedulers::merge::{are_neighbours, is_top};
+use crate::schedulers::replica_ledger::ReplicaLedger;
+use crate::{ClusterView, Operator, PlacementPolicy, RangeView, StoreView};
 
 /// The next step of an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -213,12 +149,12 @@ impl Change<'_> {
     fn towards(&self, add: Option<StoreId>, remove: Option<StoreId>) -> Step {
         let descriptor = &self.range.descriptor;
         let votes = |store| descriptor.replica_on(store).is_some_and(|it| it.role.votes());
-        // An even number always gains a single voter, so it needs no `Books`, which visit every range.
+        // An even number always gains a single voter, so it needs no `ReplicaLedger`, which visit every range.
         let is_odd = !descriptor.voters().count().is_multiple_of(2);
         match (add, remove.filter(|store| descriptor.replica_on(*store).is_some())) {
             (Some(first), None) if is_odd && !votes(first) && self.is_live(first) => {
-                let books = Books::before(self.view, self.policy, descriptor.id);
-                match growth::plan(&books, self.range, first) {
+                let ledger = ReplicaLedger::before(self.view, self.policy, descriptor.id);
+                match growth::plan(&ledger, self.range, first) {
                     Growth::Single => self.next(add, None),
                     Growth::Pair(second) => self.add_pair([first, second]),
                     Growth::Unsafe(why) => abort(why),
@@ -256,8 +192,8 @@ impl Change<'_> {
             && descriptor.voters().count() == 3
             && leaving != self.leader
             && self.view.store(self.leader).is_some_and(|store| store.keeps_leaders(self.policy))
-            && self.view.unsound(descriptor.id, self.leader).is_none()
-            && majority_is_live(descriptor.voters().map(|it| it.store), |it| self.is_live(it))
+            && self.view.inconsistency(descriptor.id, self.leader).is_none()
+            && quorum_is_live(descriptor.voters().map(|it| it.store), |it| self.is_live(it))
     }
 
     /// Adds a learner on each of two live stores without a voter, then promotes both in one conf change.
@@ -270,7 +206,7 @@ impl Change<'_> {
             }
         }
         let voters = self.range.descriptor.voters().map(|voter| voter.store);
-        if !majority_is_live(voters, |store| self.is_live(store)) {
+        if !quorum_is_live(voters, |store| self.is_live(store)) {
             return abort("too few of its voters are live");
         }
         Step::ChangeMembers { promote, remove: Vec::new() }
@@ -314,8 +250,8 @@ impl Change<'_> {
         let after = descriptor.replicas.iter().filter(stays).filter(votes);
         let before = descriptor.voters().map(|voter| voter.store);
         let is_live = |store| self.is_live(store);
-        if !majority_is_live(before, is_live)
-            || !majority_is_live(after.map(|voter| voter.store), is_live)
+        if !quorum_is_live(before, is_live)
+            || !quorum_is_live(after.map(|voter| voter.store), is_live)
         {
             return abort("too few live voters would remain");
         }
@@ -359,7 +295,7 @@ impl Change<'_> {
     fn successor(&self) -> Option<StoreId> {
         let range = self.range.descriptor.id;
         let stays = |store: &StoreView| {
-            store.keeps_leaders(self.policy) && self.view.unsound(range, store.id).is_none()
+            store.keeps_leaders(self.policy) && self.view.inconsistency(range, store.id).is_none()
         };
         let voters = self.range.descriptor.voters().filter(|voter| voter.store != self.leader);
         let stores = voters.filter_map(|voter| self.view.store(voter.store));
@@ -371,7 +307,7 @@ impl Change<'_> {
 }
 
 /// True if a quorum of these voters is on live stores.
-pub(crate) fn majority_is_live(
+pub(crate) fn quorum_is_live(
     voters: impl Iterator<Item = StoreId>,
     is_live: impl Fn(StoreId) -> bool,
 ) -> bool {

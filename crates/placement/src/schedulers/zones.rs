@@ -3,25 +3,26 @@
 //! A move takes a voter to a zone with fewer other voters of its range. The sum over zones of the squared number of
 //! voters therefore falls with every move, so the scheduler converges.
 
-use crate::replicas::{Books, Urgency, Wanted};
-use crate::{Decision, Operator, RangeView, StoreView, repair};
+use crate::schedulers::repair;
+use crate::schedulers::replica_ledger::{ReplicaLedger, Requirements, Urgency};
+use crate::{Decision, Operator, RangeView, StoreView};
 
 /// The name of the zone spread scheduler.
 pub const ZONE_SPREAD: &str = "zone-spread";
 
 /// Plans moves for ranges whose replicas share a zone unnecessarily.
-pub(crate) fn schedule(books: &mut Books<'_>) -> Vec<Decision> {
+pub(crate) fn schedule(ledger: &mut ReplicaLedger<'_>) -> Vec<Decision> {
     let mut decisions = Vec::new();
-    for range in &books.view.ranges {
-        if !books.has_room(Urgency::Balance) {
+    for range in &ledger.view.ranges {
+        if !ledger.has_room(Urgency::Balance) {
             break;
         }
-        if crowding(books, range) == 0 {
+        if crowding(ledger, range) == 0 {
             continue;
         }
-        let decision = look(books, range, ZONE_SPREAD);
+        let decision = decide(ledger, range, ZONE_SPREAD);
         if let Some(operator) = &decision.operator {
-            books.note(operator, Some(range));
+            ledger.record(operator, Some(range));
             decisions.push(decision);
         }
     }
@@ -29,59 +30,65 @@ pub(crate) fn schedule(books: &mut Books<'_>) -> Vec<Decision> {
 }
 
 /// The largest number of other voters that any voter shares its zone with.
-pub(crate) fn crowding(books: &Books<'_>, range: &RangeView) -> usize {
+pub(crate) fn crowding(ledger: &ReplicaLedger<'_>, range: &RangeView) -> usize {
     let voters = range.descriptor.voters();
-    voters.map(|voter| books.zone_mates(range, voter.store, None)).max().unwrap_or_default()
+    voters.map(|voter| ledger.zone_peers(range, voter.store, None)).max().unwrap_or_default()
 }
 
 /// The zone spread scheduler's assessment of a store.
-pub(crate) fn of_store(books: &Books<'_>, store: &StoreView) -> String {
+pub(crate) fn describe_store(ledger: &ReplicaLedger<'_>, store: &StoreView) -> String {
     let (id, zone) = (store.id, &store.zone);
     if zone.is_empty() {
         return format!("store {id}: has no zone");
     }
     let votes = |range: &&RangeView| range.descriptor.voters().any(|voter| voter.store == id);
-    let held = books.view.ranges.iter().filter(votes);
-    let crowded = held.filter(|range| books.zone_mates(range, id, None) > 0).count();
+    let held = ledger.view.ranges.iter().filter(votes);
+    let crowded = held.filter(|range| ledger.zone_peers(range, id, None) > 0).count();
     format!(
         "store {id}: is in zone {zone}; {crowded} of its replicas share the zone with another replica of their range"
     )
 }
 
 /// The zone spread scheduler's decision for one range.
-pub(crate) fn look(books: &Books<'_>, range: &RangeView, scheduler: &'static str) -> Decision {
+pub(crate) fn decide(
+    ledger: &ReplicaLedger<'_>,
+    range: &RangeView,
+    scheduler: &'static str,
+) -> Decision {
     let id = range.descriptor.id;
     let nothing = |candidates, why: String| Decision::nothing(id, scheduler, candidates, why);
-    let crowding = crowding(books, range);
+    let crowding = crowding(ledger, range);
     if crowding == 0 {
         return nothing(Vec::new(), "no two of its replicas share a zone".to_owned());
     }
-    if let Some(why) = books.blocked(range) {
+    if let Some(why) = ledger.blocked(range) {
         return nothing(Vec::new(), why);
     }
-    if let Some(why) = repair::unmovable(books, range) {
+    if let Some(why) = repair::unmovable(ledger, range) {
         return nothing(Vec::new(), why.to_owned());
     }
-    if !books.has_room(Urgency::Balance) {
+    if !ledger.has_room(Urgency::Balance) {
         return nothing(Vec::new(), "the limit on replica changes is reached".to_owned());
     }
     let crowded = range.descriptor.voters().filter(|voter| {
-        books.zone_mates(range, voter.store, None) == crowding
-            && books.store_has_room(voter.store, Urgency::Balance)
+        ledger.zone_peers(range, voter.store, None) == crowding
+            && ledger.store_has_room(voter.store, Urgency::Balance)
     });
     let leader = range.leader.map(|leader| leader.id);
     let leaving = crowded
-        .max_by_key(|voter| (leader != Some(voter.id), books.load(voter.store), voter.store));
+        .max_by_key(|voter| (leader != Some(voter.id), ledger.load(voter.store), voter.store));
     let Some(leaving) = leaving else {
         return nothing(Vec::new(), "the stores that share a zone are busy".to_owned());
     };
     let refuse = |store: &StoreView| {
-        let mates = books.zone_mates(range, store.id, Some(leaving.store));
-        (mates >= crowding).then(|| "its zone holds at least as many of the range's replicas".to_owned())
+        let peers = ledger.zone_peers(range, store.id, Some(leaving.store));
+        (peers >= crowding)
+            .then(|| "its zone holds at least as many of the range's replicas".to_owned())
     };
     let leaves = Some(leaving.store);
-    let wanted = Wanted { range, leaving: leaves, urgency: Urgency::Balance, refuse: &refuse };
-    let choice = books.choose(&wanted);
+    let wanted =
+        Requirements { range, leaving: leaves, urgency: Urgency::Balance, refuse: &refuse };
+    let choice = ledger.choose(&wanted);
     let Some(store) = choice.chosen else {
         let why = format!("replicas share a zone, but {}", choice.why_none);
         return nothing(choice.candidates, why);

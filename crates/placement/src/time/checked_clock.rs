@@ -6,16 +6,16 @@
 use std::time::Duration;
 
 /// How far a wall clock may be from its expected value and still be trusted, in milliseconds.
-const OFF_MAX_MS: u64 = 3_600_000;
+const OFFSET_MAX_MS: u64 = 3_600_000;
 
 /// A wall clock reading in Unix milliseconds, with the monotonic time at which it was taken.
 #[derive(Clone, Copy, Debug)]
-struct Seen {
+struct Reading {
     time_ms: u64,
     at: Duration,
 }
 
-impl Seen {
+impl Reading {
     /// The expected wall time at `now`, assuming that the monotonic clock has kept running.
     const fn time_ms(self, now: Duration) -> u64 {
         self.time_ms.saturating_add(now.saturating_sub(self.at).as_millis() as u64)
@@ -26,9 +26,9 @@ impl Seen {
 #[derive(Clone, Copy, Debug)]
 pub struct CheckedClock {
     /// The last trusted reading.
-    believed: Seen,
+    trusted: Reading,
     /// The last time reported by the placement leader.
-    told: Option<Seen>,
+    reported: Option<Reading>,
     is_refused: bool,
 }
 
@@ -36,25 +36,25 @@ impl CheckedClock {
     /// Starts by trusting the current wall clock, in Unix milliseconds, because the whole cluster may have been off for
     /// any length of time. `now` is the monotonic clock.
     pub const fn new(wall_ms: u64, now: Duration) -> Self {
-        let believed = Seen { time_ms: wall_ms, at: now };
-        Self { believed, told: None, is_refused: false }
+        let trusted = Reading { time_ms: wall_ms, at: now };
+        Self { trusted, reported: None, is_refused: false }
     }
 
     /// Records the placement leader's time, in Unix milliseconds.
-    pub fn hear(&mut self, time_ms: u64, now: Duration) {
-        self.told = Some(Seen { time_ms, at: now });
+    pub fn observe(&mut self, time_ms: u64, now: Duration) {
+        self.reported = Some(Reading { time_ms, at: now });
     }
 
     /// Unix time in milliseconds: the wall clock, or its expected value if the two are more than an hour apart. A wall
     /// clock that agrees with the placement leader is always trusted: the monotonic clock stops while a machine is
     /// suspended, and a clock that was wrong at startup may have been corrected.
     pub fn read(&mut self, wall_ms: u64, now: Duration) -> u64 {
-        let is_near = |seen: Seen| wall_ms.abs_diff(seen.time_ms(now)) <= OFF_MAX_MS;
-        self.is_refused = !is_near(self.believed) && !self.told.is_some_and(is_near);
+        let is_near = |reading: Reading| wall_ms.abs_diff(reading.time_ms(now)) <= OFFSET_MAX_MS;
+        self.is_refused = !is_near(self.trusted) && !self.reported.is_some_and(is_near);
         if self.is_refused {
-            return self.believed.time_ms(now);
+            return self.trusted.time_ms(now);
         }
-        self.believed = Seen { time_ms: wall_ms, at: now };
+        self.trusted = Reading { time_ms: wall_ms, at: now };
         wall_ms
     }
 
@@ -90,7 +90,7 @@ mod tests {
                 let wrong = (NOW + ms).saturating_add_signed(off);
                 assert_eq!(clock.read(wrong, after(ms)), NOW + ms, "{off}");
                 assert!(clock.is_refused());
-                clock.hear(NOW + ms, after(ms));
+                clock.observe(NOW + ms, after(ms));
             }
             let right = NOW + 4 * HOUR + 12;
             assert_eq!(clock.read(right, after(4 * HOUR)), right);
@@ -109,10 +109,10 @@ mod tests {
     #[test]
     fn a_machine_that_was_suspended_learns_what_time_it_is() {
         let mut clock = clock();
-        clock.hear(NOW, after(0));
+        clock.observe(NOW, after(0));
         let wall = NOW + 9 * HOUR;
         assert_eq!(clock.read(wall, after(1_000)), NOW + 1_000);
-        clock.hear(wall + 400, after(1_400));
+        clock.observe(wall + 400, after(1_400));
         assert_eq!(clock.read(wall + 500, after(1_500)), wall + 500);
         assert!(!clock.is_refused());
     }
@@ -123,7 +123,7 @@ mod tests {
         let mut clock = clock();
         let right = NOW - 8 * HOUR;
         assert_eq!(clock.read(NOW + 500, after(500)), NOW + 500, "nothing contradicts it yet");
-        clock.hear(right + 600, after(600));
+        clock.observe(right + 600, after(600));
         // Still trusted hours later, without further reports.
         for ms in [1_000, 5 * HOUR] {
             assert_eq!(clock.read(right + ms, after(ms)), right + ms);

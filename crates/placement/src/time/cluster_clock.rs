@@ -29,7 +29,7 @@ struct PeerClock {
     current: i128,
     previous: i128,
     period_began: Duration,
-    heard: Duration,
+    received_at: Duration,
 }
 
 impl PeerClock {
@@ -68,15 +68,16 @@ impl ClusterClock {
     }
 
     /// Records a reading of a peer's clock, in Unix milliseconds, that arrived at `now`.
-    pub fn hear(&mut self, peer: StoreId, time_ms: u64, now: Duration) {
+    pub fn observe_peer(&mut self, peer: StoreId, time_ms: u64, now: Duration) {
         if has(Bug::ClockUnchecked) {
             return;
         }
         let offset = i128::from(time_ms) - now.as_millis() as i128;
-        let first = PeerClock { current: offset, previous: offset, period_began: now, heard: now };
+        let first =
+            PeerClock { current: offset, previous: offset, period_began: now, received_at: now };
         let clock = self.peers.entry(peer).or_insert(first);
         *clock = match now < clock.period_began + PERIOD {
-            true => PeerClock { current: clock.current.max(offset), heard: now, ..*clock },
+            true => PeerClock { current: clock.current.max(offset), received_at: now, ..*clock },
             false => PeerClock { previous: clock.current, ..first },
         };
         self.newest = now;
@@ -84,7 +85,7 @@ impl ClusterClock {
 
     /// This node's vote, for its peers: the wall clock, unless that has made a jump which no peer confirms.
     pub fn own_ms(&mut self, wall_ms: u64, now: Duration) -> u64 {
-        self.peers.retain(|_, clock| now < clock.heard + FORGOTTEN_AFTER);
+        self.peers.retain(|_, clock| now < clock.received_at + FORGOTTEN_AFTER);
         let confirms =
             |clock: &PeerClock| !self.is_silent(clock) && agree(clock.time_ms(now), wall_ms);
         if self.peers.values().any(confirms) {
@@ -95,7 +96,7 @@ impl ClusterClock {
     }
 
     fn is_silent(&self, clock: &PeerClock) -> bool {
-        self.newest >= clock.heard + SILENT_AFTER
+        self.newest >= clock.received_at + SILENT_AFTER
     }
 
     /// The time, given the wall clock in Unix milliseconds and the monotonic clock.
@@ -139,7 +140,7 @@ mod tests {
 
     fn among(own: u64, peers: &[u64]) -> ClusterClock {
         let mut clock = ClusterClock::new(own, at(0));
-        (2..).zip(peers).for_each(|(store, time)| clock.hear(StoreId(store), *time, at(0)));
+        (2..).zip(peers).for_each(|(store, time)| clock.observe_peer(StoreId(store), *time, at(0)));
         clock
     }
 
@@ -181,7 +182,7 @@ mod tests {
         let mut clock = among(NOW, &[NOW, NOW]);
         assert_eq!(clock.own_ms(NOW + DAY, at(0)), NOW, "as the peers vote too");
         assert_eq!(read(&mut clock, NOW + DAY, 0), (NOW, NOW, true));
-        clock.hear(StoreId(2), NOW + DAY, at(0));
+        clock.observe_peer(StoreId(2), NOW + DAY, at(0));
         assert_eq!(read(&mut clock, NOW + DAY, 0), (NOW + DAY, NOW + DAY, false));
     }
 
@@ -197,7 +198,7 @@ mod tests {
     fn delayed_readings_do_not_set_the_time_back() {
         let mut clock = among(NOW, &[NOW]);
         for sent in (500..30_000).step_by(500) {
-            clock.hear(StoreId(2), NOW + sent, at(30_000));
+            clock.observe_peer(StoreId(2), NOW + sent, at(30_000));
             assert_eq!(read(&mut clock, NOW + 30_000, 30_000), (NOW + 30_000, NOW + 30_000, false));
         }
     }
@@ -206,7 +207,7 @@ mod tests {
     fn a_silent_peer_can_support_this_node_but_not_outvote_it() {
         for (silent, latest, is_wrong) in [(NOW, NOW, false), (NOW + DAY, NOW + DAY, true)] {
             let mut clock = among(NOW, &[silent]);
-            clock.hear(StoreId(9), NOW + DAY + 9_000, at(9_000));
+            clock.observe_peer(StoreId(9), NOW + DAY + 9_000, at(9_000));
             let time = read(&mut clock, NOW + 9_000, 9_000);
             assert_eq!(time, (NOW + 9_000, latest + 9_000, is_wrong));
         }

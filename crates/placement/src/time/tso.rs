@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_goes_back_is_counted_over() {
+    fn the_logical_part_continues_when_the_clock_goes_back() {
         let mut tso = serving(NOW);
         let first = tso.take(1, NOW + 10).unwrap();
         let second = tso.take(1, NOW - 100_000).unwrap();

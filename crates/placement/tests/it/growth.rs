@@ -7,7 +7,7 @@ use cribwork_placement::{
 use cribwork_types::{RangeId, StoreId};
 use proptest::prelude::*;
 
-use crate::model::{Fate, Model, range, stores};
+use crate::model::{Model, Outcome, range, stores};
 use crate::settle::Numbers;
 use crate::steps::walk;
 
@@ -28,7 +28,7 @@ fn voter_counts(model: &mut Model) -> Vec<usize> {
     let mut counts = Vec::new();
     for _ in 0..60 {
         counts.push(model.view.ranges[0].descriptor.voters().count());
-        model.round(&mut || Fate::Done);
+        model.round(&mut || Outcome::Done);
     }
     counts.dedup();
     counts
@@ -62,7 +62,7 @@ fn growth_stops_at_learners_if_either_new_store_dies() {
     for (dead, alive) in [(2, 3), (3, 2)] {
         let mut model = cluster(3, &[1], 3);
         while members(&model).len() < 3 {
-            model.round(&mut || Fate::Done);
+            model.round(&mut || Outcome::Done);
         }
         model.kill(dead);
         assert_eq!(voter_counts(&mut model), [1]);
@@ -140,7 +140,7 @@ fn single_voters_of_a_decommissioned_store_wait_for_busy_stores() {
             model.view.ranges.iter().map(|it| it.descriptor.voters().count()).collect()
         };
         for _ in 0..200 {
-            model.round(&mut || Fate::Done);
+            model.round(&mut || Outcome::Done);
             assert!(!counts(&model).contains(&2), "{store_count} stores: {:?}", counts(&model));
         }
         assert_eq!(counts(&model), [3; 20]);
@@ -201,7 +201,7 @@ proptest! {
                 4..=8 => model.revive(1 + numbers.below(count)),
                 _ => {}
             }
-            model.round(&mut || [Fate::Slow, Fate::Joint, Fate::Done][numbers.below(3) as usize]);
+            model.round(&mut || [Outcome::Slow, Outcome::Joint, Outcome::Done][numbers.below(3) as usize]);
             for range in &model.view.ranges {
                 prop_assert_ne!(range.descriptor.voters().count(), 2, "{:?}", range);
             }

@@ -6,7 +6,7 @@ use cribwork_placement::{HOT_RANGES, Operator, schedule};
 use cribwork_types::{RangeId, StoreId};
 use proptest::prelude::*;
 
-use crate::model::{Fate, Model, range, stores};
+use crate::model::{Model, Outcome, range, stores};
 
 const ROUNDS: u32 = 1_000;
 /// Rounds within which everything has settled.
@@ -37,7 +37,7 @@ fn cluster(ranges: u64) -> Model {
         range(id + 1, &on, on[0])
     });
     let mut model = Model::new(stores(5), ranges.collect());
-    (0..SETTLED).for_each(|_| drop(model.round(&mut || Fate::Done)));
+    (0..SETTLED).for_each(|_| drop(model.round(&mut || Outcome::Done)));
     assert!(model.is_idle());
     model
 }
@@ -52,7 +52,7 @@ fn busy_stores_get_relief_and_nothing_returns() {
     let before = gap(&model);
     let mut left: BTreeSet<(RangeId, StoreId)> = BTreeSet::new();
     for _ in 0..ROUNDS {
-        let round = model.round(&mut || Fate::Done);
+        let round = model.round(&mut || Outcome::Done);
         for decision in &round.decisions {
             assert_eq!(decision.scheduler, HOT_RANGES, "{}", decision.summary);
             if let Some(Operator::TransferLeader { range, from, to }) = decision.operator {
@@ -83,7 +83,7 @@ proptest! {
             for (place, (range, load)) in model.view.ranges.iter_mut().zip(&loads).enumerate() {
                 range.load = load * (98 + noise[(place * 7 + at as usize) % noise.len()]) / 100;
             }
-            let round = model.round(&mut || Fate::Done);
+            let round = model.round(&mut || Outcome::Done);
             late += if at >= SETTLED { round.decisions.len() } else { 0 };
         }
         prop_assert!(late <= 4, "{late} decisions after {SETTLED} rounds");

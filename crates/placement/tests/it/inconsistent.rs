@@ -1,6 +1,9 @@
 //! The handling of an inconsistent replica.
 
-use cribwork_placement::{Decision, Differing, HEAL, Operator, REPAIR, StoreState, heal, schedule};
+use cribwork_placement::{
+    Decision, HEAL, InconsistentReplica, Operator, REPAIR, StoreState, replace_inconsistent,
+    schedule,
+};
 use cribwork_types::{RangeId, ReplicaId, StoreId};
 
 use crate::model::{Model, range, stores};
@@ -12,22 +15,27 @@ fn model() -> Model {
 }
 
 /// Marks the replica of range 1 on `store` as inconsistent with the other two.
-fn found(model: &Model, store: u64) -> Differing {
+fn found(model: &Model, store: u64) -> InconsistentReplica {
     let descriptor = &model.view.range(RangeId(1)).unwrap().descriptor;
     let replica = descriptor.replica_on(StoreId(store)).unwrap();
     let others = descriptor.voters().map(|voter| voter.id).filter(|id| *id != replica.id);
-    Differing { range: RangeId(1), replica, agreeing: others.collect::<Vec<ReplicaId>>(), index: 9 }
+    InconsistentReplica {
+        range: RangeId(1),
+        replica,
+        agreeing: others.collect::<Vec<ReplicaId>>(),
+        index: 9,
+    }
 }
 
 fn decide(model: &Model, store: u64, replaces: bool) -> Decision {
-    let decision = heal(&model.view, &model.policy, &found(model, store), replaces);
+    let decision = replace_inconsistent(&model.view, &model.policy, &found(model, store), replaces);
     assert_eq!((decision.subject, decision.scheduler), (RangeId(1), HEAL));
     assert!(decision.summary.contains("is inconsistent at index 9"), "{decision:?}");
     decision
 }
 
 #[test]
-fn it_goes_and_repair_makes_it_anew() {
+fn it_is_removed_and_re_replicated() {
     let mut model = model();
     let kept = decide(&model, 3, false);
     assert!(kept.operator.is_none() && kept.summary.contains("it stays"), "{kept:?}");
@@ -42,7 +50,7 @@ fn it_goes_and_repair_makes_it_anew() {
 }
 
 #[test]
-fn it_does_not_lead_whoever_may_replace_it() {
+fn it_loses_leadership_even_if_it_may_not_be_replaced() {
     let mut model = model();
     let to = |to| Operator::TransferLeader { range: RangeId(1), from: StoreId(1), to: StoreId(to) };
     for replaces in [false, true] {
@@ -58,7 +66,7 @@ fn it_does_not_lead_whoever_may_replace_it() {
 
 /// Store 1 leads no ranges, so every scheduler would choose it.
 #[test]
-fn nobody_gives_it_back_what_it_led() {
+fn no_scheduler_returns_the_leadership_to_it() {
     let decide = |leaders: [u64; 2], drained: Option<u64>| -> Vec<Operator> {
         let ranges = vec![range(1, &[1, 2, 3], leaders[0]), range(2, &[1, 2, 3], leaders[1])];
         let mut model = Model::new(stores(3), ranges);
@@ -78,7 +86,7 @@ fn nobody_gives_it_back_what_it_led() {
 }
 
 #[test]
-fn nothing_goes_while_a_sound_one_is_silent_or_anything_needs_repair() {
+fn it_stays_while_a_consistent_replica_is_down_or_a_range_needs_repair() {
     let mut silent = model();
     silent.kill(2);
     let kept = decide(&silent, 3, true);

@@ -5,7 +5,7 @@ use cribwork_placement::{Operator, RangeView};
 use cribwork_types::StoreId;
 use proptest::prelude::*;
 
-use crate::model::{Fate, Model, ROUND_MS, range, stores};
+use crate::model::{Model, Outcome, ROUND_MS, range, stores};
 
 /// Two new stores get their share of 130 ranges within this time. Nothing may happen for as long afterwards.
 const DEADLINE_MS: u64 = 60_000;
@@ -40,7 +40,7 @@ fn join(sizes: &[u64], new: u64, deadline_ms: u64) -> Joined {
     let mut model = Model::new(stores(3 + new), ranges.collect());
     let mut moves = 0;
     for at in 0..2 * deadline_ms / ROUND_MS {
-        let round = model.round(&mut || Fate::Done);
+        let round = model.round(&mut || Outcome::Done);
         for operator in round.decisions.iter().filter_map(|it| it.operator) {
             assert!(at * ROUND_MS < deadline_ms, "still scheduling: {operator:?}");
             moves += u64::from(matches!(operator, Operator::ChangeReplicas { .. }));

@@ -4,8 +4,8 @@
 #![allow(clippy::unwrap_used)]
 
 mod growth;
-mod heals;
 mod hot;
+mod inconsistent;
 mod joins;
 mod merges;
 mod model;

@@ -9,7 +9,7 @@ use cribwork_placement::{
 };
 use cribwork_types::{RangeEpoch, RangeId, ReplicaRole, StoreId, key};
 
-use crate::model::{Fate, Model, describe, range, stores};
+use crate::model::{Model, Outcome, describe, range, stores};
 use crate::steps::walk;
 
 const MIB: u64 = 1 << 20;
@@ -121,7 +121,7 @@ fn learners_of_the_source_go_or_get_their_vote() {
 }
 
 #[test]
-fn it_waits_for_what_passes() {
+fn it_waits_for_transient_conditions() {
     let mut model = pair(4, &[1, 2, 3], &[1, 2, 4]);
     descriptor(&mut model, 2).replicas[1].role = ReplicaRole::Incoming;
     assert_eq!(next(&model), "waits: its leader is finishing a conf change");
@@ -139,7 +139,7 @@ fn it_waits_for_what_passes() {
 }
 
 #[test]
-fn it_is_given_up_if_a_store_is_silent() {
+fn it_is_cancelled_if_a_store_is_down() {
     for (store, joint) in [(3, false), (4, false), (2, true)] {
         let mut model = pair(4, &[1, 2, 3], &[1, 2, 4]);
         model.kill(store);
@@ -159,7 +159,7 @@ fn it_is_given_up_if_a_store_is_silent() {
 }
 
 #[test]
-fn it_is_given_up_if_they_are_no_neighbours_any_more() {
+fn it_is_cancelled_if_the_ranges_are_no_longer_adjacent() {
     let mut model = pair(3, &[1, 2, 3], &[1, 2, 3]);
     // The left one was split, and the new range lies between.
     descriptor(&mut model, 1).span.end = key::encode(&[0, 1, 5]).into();
@@ -182,7 +182,8 @@ fn the_empty_range_above_all_user_keys_stays() {
     descriptor(&mut model, 2).span.start = key::top_bound();
     descriptor(&mut model, 1).span.end = key::top_bound();
     assert_eq!(planned(&model), []);
-    let wanted = "range 1: not merged with range 2: the empty range above all user keys is never merged";
+    let wanted =
+        "range 1: not merged with range 2: the empty range above all user keys is never merged";
     assert_eq!(why(&model, 1), wanted);
     assert_eq!(next(&model), "cancelled: the empty range above all user keys is never merged");
 }
@@ -196,7 +197,8 @@ fn it_makes_no_zone_fuller() {
     // Else zone spread would move the left one first.
     (model.store_mut(3).used_bytes, model.store_mut(3).capacity_bytes) = (99, 100);
     assert_eq!(planned(&model), []);
-    let wanted = "range 2: not merged with range 1: range 1 has more replicas in a zone than range 2";
+    let wanted =
+        "range 2: not merged with range 1: range 1 has more replicas in a zone than range 2";
     assert_eq!(why(&model, 2), wanted);
     model.store_mut(4).zone = "c".to_owned();
     assert_eq!(planned(&model), [(2, 1)]);
@@ -270,7 +272,7 @@ fn the_cheapest_pairs_come_first() {
 
 /// While a merge is in flight, other schedulers skip both its ranges. The number of merges is limited.
 #[test]
-fn nobody_else_touches_what_is_merged() {
+fn other_schedulers_skip_ranges_that_are_being_merged() {
     let ranges: Vec<_> = (1..=4).map(|id| range(id, &[1, 2, 3], 1)).collect();
     let mut model = Model::new(stores(6), ranges);
     model.policy.merge_below_bytes = 8 * MIB;
@@ -300,13 +302,13 @@ fn nobody_else_touches_what_is_merged() {
             assert_eq!(decision.operator, None, "{}", decision.summary);
         }
     }
-    let told = |store: u64| {
+    let output = |store: u64| {
         let notes = explain_store(&model.view, &model.policy, None, StoreId(store));
         notes.into_iter().find(|note| note.scheduler == MERGE).expect("a note").summary
     };
-    assert_eq!(told(1), "store 1: is not in service, so its ranges are not merged");
-    assert_eq!(told(2), "store 2: merges in flight that involve it: 1");
-    assert_eq!(told(5), "store 5: merges in flight that involve it: 0");
+    assert_eq!(output(1), "store 1: is not in service, so its ranges are not merged");
+    assert_eq!(output(2), "store 2: merges in flight that involve it: 1");
+    assert_eq!(output(5), "store 5: merges in flight that involve it: 0");
 }
 
 /// A merge in flight counts as done, so no replica moves for an imbalance that the merge removes.
@@ -355,7 +357,7 @@ fn it_ends() {
         model.policy.merge_below_bytes = 16 * MIB;
         let (mut quiet, mut merged) = (0, 0);
         for at in 0.. {
-            let round = model.round(&mut || Fate::Done);
+            let round = model.round(&mut || Outcome::Done);
             merged += merges(&round.decisions).len();
             let idle = round.decisions.is_empty() && round.steps.is_empty() && model.is_idle();
             quiet = if idle { quiet + 1 } else { 0 };

@@ -22,7 +22,7 @@ const PATIENCE: u32 = 60;
 
 /// The outcome of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum Outcome {
     Done,
     /// The step has no effect yet.
     Slow,
@@ -141,9 +141,9 @@ impl Model {
     }
 
     /// Detects slow disks, as the placement driver does before each scheduling pass.
-    pub(crate) fn look_at_disks(&mut self) {
+    pub(crate) fn update_slow_disks(&mut self) {
         let now = Duration::from_millis(self.now_ms);
-        self.slow_disks.look(&mut self.view.stores, &self.policy, now);
+        self.slow_disks.update(&mut self.view.stores, &self.policy, now);
     }
 
     /// Stops a store's heartbeats. It may already be draining or decommissioning.
@@ -181,16 +181,16 @@ impl Model {
     }
 
     /// One round: time advances, leaders are elected, every operator takes a step, and the schedulers run once.
-    pub(crate) fn round(&mut self, fate: &mut dyn FnMut() -> Fate) -> Round {
-        let steps = self.steps(fate);
-        self.look_at_disks();
+    pub(crate) fn round(&mut self, outcome: &mut dyn FnMut() -> Outcome) -> Round {
+        let steps = self.steps(outcome);
+        self.update_slow_disks();
         let decisions = schedule(&self.view, &self.policy);
         self.start(&decisions);
         Round { steps, decisions }
     }
 
     /// A round without the schedulers.
-    pub(crate) fn steps(&mut self, fate: &mut dyn FnMut() -> Fate) -> Vec<(RangeId, String)> {
+    pub(crate) fn steps(&mut self, outcome: &mut dyn FnMut() -> Outcome) -> Vec<(RangeId, String)> {
         self.pass(ROUND_MS);
         self.end_joint();
         self.elect();
@@ -209,7 +209,7 @@ impl Model {
             let step = next_step(&running.operator, range, &self.view, &self.policy);
             let text = describe(&step);
             running.rounds += 1;
-            match (&step, fate()) {
+            match (&step, outcome()) {
                 (Step::Done, _) => {}
                 (Step::Abort { .. }, _) => {
                     self.view.recently_moved.extend(running.operator.ranges());
@@ -219,10 +219,10 @@ impl Model {
                     self.view.recently_moved.extend(running.operator.ranges());
                     steps.push((id, "timed out".to_owned()));
                 }
-                (Step::Wait { .. }, _) | (_, Fate::Slow) => self.running.push(running),
-                (_, fate) => {
+                (Step::Wait { .. }, _) | (_, Outcome::Slow) => self.running.push(running),
+                (_, outcome) => {
                     self.stepping = Some(running.operator);
-                    self.carry_out(id, &step, fate == Fate::Joint);
+                    self.execute(id, &step, outcome == Outcome::Joint);
                     self.stepping = None;
                     steps.push((id, text));
                     self.running.push(running);
@@ -272,7 +272,7 @@ impl Model {
     }
 
     /// Executes a step at once, or its first half if the configuration is to stay joint.
-    pub(crate) fn carry_out(&mut self, id: RangeId, step: &Step, joint: bool) {
+    pub(crate) fn execute(&mut self, id: RangeId, step: &Step, joint: bool) {
         if let Step::Merge { into } = step {
             return self.merge(id, *into);
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use cribwork_placement::scatter;
 use cribwork_types::{RangeId, StoreId};
 
-use crate::model::{Fate, Model, range, stores};
+use crate::model::{Model, Outcome, range, stores};
 
 /// Maximum number of rounds that one range may take.
 const ROUNDS_MAX: u32 = 100;
@@ -28,7 +28,7 @@ fn a_store_with_a_slow_or_full_disk_gets_no_leaders() {
 
 /// Counted alone, none of them would have a reason to move.
 #[test]
-fn ranges_named_one_after_the_other_go_apart_too() {
+fn ranges_submitted_one_by_one_are_scattered_too() {
     let ranges = (1..=6).map(|id| range(id, &[1, 2, 3], 1)).collect();
     let mut model = Model::new(stores(6), ranges);
     let mut beside = BTreeSet::new();
@@ -39,7 +39,7 @@ fn ranges_named_one_after_the_other_go_apart_too() {
             assert!(decisions.iter().all(|it| it.subject == id), "{decisions:?}");
             let ended = decisions.is_empty() && model.is_idle();
             model.start(&decisions);
-            model.steps(&mut || Fate::Done);
+            model.steps(&mut || Outcome::Done);
             ended
         });
         assert!(ended, "range {id} does not settle");

@@ -9,11 +9,11 @@ use cribwork_placement::{
 use cribwork_types::{RangeId, StoreId};
 use proptest::prelude::*;
 
-use crate::model::{Fate, Model, Round, range, stores};
+use crate::model::{Model, Outcome, Round, range, stores};
 
 /// Rounds with faults, rounds in which loads only fluctuate, and all rounds.
 const TROUBLE: u32 = 400;
-const TREMBLING: u32 = 700;
+const FLUCTUATING: u32 = 700;
 const ROUNDS: u32 = 1_000;
 /// Rounds that a cluster may take to repair and rebalance after the faults.
 const RECOVERY: u32 = 200;
@@ -184,7 +184,7 @@ fn run(seed: u64) -> usize {
                 left = usual.len();
             }
             // One percent up and down.
-            _ if at < TREMBLING => {
+            _ if at < FLUCTUATING => {
                 for (range, size) in model.view.ranges.iter_mut().zip(&usual) {
                     range.size_bytes = size - size / 100 + numbers.below(size / 50 + 1);
                 }
@@ -194,9 +194,9 @@ fn run(seed: u64) -> usize {
         let noisy = at < TROUBLE;
         let ranges = model.view.ranges.len();
         let round = model.round(&mut || match numbers.below(if noisy { 4 } else { 3 }) {
-            0 => Fate::Slow,
-            1 => Fate::Joint,
-            _ => Fate::Done,
+            0 => Outcome::Slow,
+            1 => Outcome::Joint,
+            _ => Outcome::Done,
         });
         check_zones(&mut model, &round);
         let replicas = round.decisions.iter().filter_map(|it| it.operator);
@@ -218,8 +218,8 @@ fn run(seed: u64) -> usize {
         }
     }
     // A merge that sizes allow only now is followed by a change of leaders or two.
-    let rest = (TREMBLING + 20).max(merged_at + 40);
-    assert!(merged_at < TREMBLING + 100, "seed {seed}: still merging in round {merged_at}");
+    let rest = (FLUCTUATING + 20).max(merged_at + 40);
+    assert!(merged_at < FLUCTUATING + 100, "seed {seed}: still merging in round {merged_at}");
     let merged = left - model.view.ranges.len();
     assert!(merges <= merged, "seed {seed}: {merges} merges begun, {merged} done");
     assert!(model.is_idle() && last < rest, "seed {seed}: still scheduling in round {last}");
@@ -250,7 +250,7 @@ fn stores_that_join_get_their_share_and_nothing_returns() {
     let mut left: BTreeSet<(RangeId, StoreId)> = BTreeSet::new();
     let mut moves = 0;
     for _ in 0..300 {
-        let round = model.round(&mut || Fate::Done);
+        let round = model.round(&mut || Outcome::Done);
         for operator in round.decisions.iter().filter_map(|it| it.operator) {
             if let Operator::ChangeReplicas { range, add, remove } = operator {
                 assert!(!left.contains(&(range, add.unwrap())), "range {range} goes back");

@@ -33,7 +33,7 @@ pub(crate) fn walk(model: &mut Model, operator: Operator) -> Vec<String> {
         if matches!(step, Step::Wait { .. } | Step::Done | Step::Abort { .. }) {
             break;
         }
-        model.carry_out(id, &step, false);
+        model.execute(id, &step, false);
     }
     steps
 }
@@ -45,7 +45,7 @@ fn a_replica_moves_by_learner_and_one_change() {
 }
 
 #[test]
-fn a_leader_hands_over_before_it_goes() {
+fn a_leader_transfers_leadership_before_it_is_removed() {
     let mut three = model(4, &[1, 2, 3]);
     three.store_mut(2).leaders = 9;
     let steps = walk(&mut three, change(Some(4), Some(1)));
@@ -69,7 +69,7 @@ fn a_leader_hands_over_before_it_goes() {
 }
 
 #[test]
-fn what_is_half_done_is_taken_up_where_it_is() {
+fn a_half_finished_change_is_resumed() {
     let mut model = model(4, &[1, 2, 3]);
     Arc::make_mut(&mut model.view.ranges[0].descriptor).replicas[1].role = ReplicaRole::Learner;
     assert_eq!(walk(&mut model, change(Some(2), None)), ["replica 1002 votes", "done"]);
@@ -82,7 +82,7 @@ fn what_is_half_done_is_taken_up_where_it_is() {
 }
 
 #[test]
-fn what_makes_no_sense_any_more_is_given_up() {
+fn an_obsolete_operator_is_cancelled() {
     let dead = |store| {
         let mut model = model(4, &[1, 2, 3]);
         model.store_mut(store).state = StoreState::Down;

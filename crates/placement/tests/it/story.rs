@@ -34,7 +34,7 @@ use cribwork_placement::{
 };
 use cribwork_types::{RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole, StoreId};
 
-use crate::model::{Fate, Model, Round, range};
+use crate::model::{Model, Outcome, Round, range};
 use crate::story_text::{Line, number};
 
 /// Maximum number of rounds that a scenario may take to settle.
@@ -48,20 +48,20 @@ fn stories() {
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         let text = std::fs::read_to_string(&path).unwrap();
-        let told = tell(&text);
+        let output = run_scenario(&text);
         if rewrite {
-            std::fs::write(&path, &told).unwrap();
+            std::fs::write(&path, &output).unwrap();
         } else {
-            assert_eq!(text, told, "{} (CRIBWORK_REWRITE=1 rewrites it)", path.display());
+            assert_eq!(text, output, "{} (CRIBWORK_REWRITE=1 rewrites it)", path.display());
         }
         count += 1;
     }
     assert!(count >= 8, "{count} stories found");
 }
 
-fn tell(text: &str) -> String {
+fn run_scenario(text: &str) -> String {
     let mut model = Model::new(Vec::new(), Vec::new());
-    let mut told = Vec::new();
+    let mut output = Vec::new();
     for block in text.trim_end().split("\n\n") {
         let commands = block.split_once("----").map_or(block, |(commands, _)| commands).trim_end();
         let mut out = String::new();
@@ -69,11 +69,11 @@ fn tell(text: &str) -> String {
             run(&mut model, &Line::parse(line), &mut out);
         }
         match out.is_empty() {
-            true => told.push(commands.to_owned()),
-            false => told.push(format!("{commands}\n----\n{}", out.trim_end())),
+            true => output.push(commands.to_owned()),
+            false => output.push(format!("{commands}\n----\n{}", out.trim_end())),
         }
     }
-    told.join("\n\n") + "\n"
+    output.join("\n\n") + "\n"
 }
 
 fn run(model: &mut Model, line: &Line, out: &mut String) {
@@ -119,14 +119,14 @@ fn run(model: &mut Model, line: &Line, out: &mut String) {
             model.elect();
         }
         "decide" => {
-            model.look_at_disks();
+            model.update_slow_disks();
             let decisions = schedule(&model.view, &model.policy);
             decisions.iter().for_each(|decision| say(decision, out));
             nothing_if_empty(decisions.len(), out);
         }
         "round" => {
             for _ in 0..line.words.get(1).map_or(1, |count| number(count)) {
-                let round = model.round(&mut || Fate::Done);
+                let round = model.round(&mut || Outcome::Done);
                 say_round(&round, out);
                 nothing_if_empty(round.steps.len() + round.decisions.len(), out);
             }
@@ -221,7 +221,7 @@ fn say_round(round: &Round, out: &mut String) {
 fn settle(model: &mut Model, out: &mut String) {
     let (mut steps, mut decisions) = (0, 0);
     for rounds in 0..ROUNDS_MAX {
-        let round = model.round(&mut || Fate::Done);
+        let round = model.round(&mut || Outcome::Done);
         steps += round.steps.len();
         decisions += round.decisions.len();
         let failed = round.steps.iter().filter(|(_, step)| step.starts_with("cancelled"));
@@ -259,7 +259,7 @@ fn show(model: &Model, out: &mut String) {
 }
 
 fn explain(model: &mut Model, line: &Line, out: &mut String) {
-    model.look_at_disks();
+    model.update_slow_disks();
     let id = number(&line.words[2]);
     match line.words[1].as_str() {
         "range" => explain_range(&model.view, &model.policy, RangeId(id))
@@ -294,7 +294,7 @@ fn group(model: &mut Model, on: &[u64], out: &mut String) {
             if step == Step::Done {
                 break;
             }
-            model.carry_out(RangeId::PLACEMENT, &step, false);
+            model.execute(RangeId::PLACEMENT, &step, false);
         }
         group = model.view.ranges.pop().unwrap();
     }
@@ -311,7 +311,7 @@ fn scatter_all(model: &mut Model, ids: &[u64], out: &mut String) {
         }
         decisions.iter().for_each(|it| writeln!(out, "{}: {}", it.scheduler, it.summary).unwrap());
         model.start(&decisions);
-        model.steps(&mut || Fate::Done);
+        model.steps(&mut || Outcome::Done);
     }
     panic!("does not end:\n{out}");
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cribwork_placement::Differing;
+use cribwork_placement::InconsistentReplica;
 use cribwork_proto::cribwork::admin::operator::Step;
 use cribwork_proto::cribwork::admin::{DecisionInfo, HeartbeatRequest, HeartbeatResponse};
 use cribwork_router::split;
@@ -151,7 +151,8 @@ fn stores_report_inconsistent_replicas_to_a_new_leader() {
     let node = TestNode::first(100);
     for range in user_ranges(&node) {
         let agreeing = range.replicas[..2].iter().map(|it| it.id).collect();
-        let found = Differing { range: range.id, replica: range.replicas[2], agreeing, index: 9 };
+        let found =
+            InconsistentReplica { range: range.id, replica: range.replicas[2], agreeing, index: 9 };
         node.wait(node.driver.report_inconsistent(&found)).unwrap();
     }
     let reported = node.heartbeat(2, true, &[]).differing;

@@ -2,31 +2,31 @@
 
 use cribwork_types::{RangeId, key};
 
-use super::books::{Books, Hop, Item, Scope, absent};
+use super::ledger::{Hop, Item, LeaderLedger, Scope, ineligible};
 use super::path::GAIN_MIN;
 use super::{LEADER_BALANCE, balance_leaders};
 use crate::{BalancePolicy, Candidate, ClusterView, Decision, Operator, StoreView};
 
 /// The decision for `hop`, described in the state before it. It is number `step` in a path of `steps` hops.
 pub(super) fn decision(
-    books: &Books<'_>,
+    ledger: &LeaderLedger<'_>,
     scope: Scope,
     hop: Hop,
     step: usize,
     steps: usize,
 ) -> Decision {
-    let item = &books.items[hop.item];
-    let (from, to) = (books.stores[hop.from], books.stores[hop.to]);
-    let counts = books.counts(scope);
-    let stores = books.view.stores.iter().filter(|store| store.id != from);
+    let item = &ledger.items[hop.item];
+    let (from, to) = (ledger.stores[hop.from], ledger.stores[hop.to]);
+    let counts = ledger.counts(scope);
+    let stores = ledger.view.stores.iter().filter(|store| store.id != from);
     let mut candidates: Vec<Candidate> =
-        stores.map(|store| candidate(books, scope, item, store, Some(hop))).collect();
+        stores.map(|store| candidate(ledger, scope, item, store, Some(hop))).collect();
     candidates.sort_by_key(|candidate| candidate.store);
     let mut summary = format!(
         "range {}: leader from store {from} ({} of {}) to store {to} ({})",
         item.descriptor.id,
         counts[hop.from],
-        describe(books, scope),
+        describe(ledger, scope),
         counts[hop.to],
     );
     if steps > 1 {
@@ -63,11 +63,11 @@ pub fn explain_leader(
         candidates,
         summary: format!("range {range}: no transfer: {why}"),
     };
-    let books = Books::new(view, policy);
+    let ledger = LeaderLedger::new(view, policy);
     if seen.descriptor.span.start == key::top_bound() {
         return Some(stays(Vec::new(), "the empty range above all user keys is ignored".into()));
     }
-    let item = books.items.iter().find(|item| item.descriptor.id == range)?;
+    let item = ledger.items.iter().find(|item| item.descriptor.id == range)?;
     let why = if view.operators.iter().flat_map(Operator::ranges).any(|busy| busy == range) {
         "an operator for it is in flight".to_owned()
     } else if seen.descriptor.is_joint() {
@@ -81,8 +81,8 @@ pub fn explain_leader(
             (Some(store), Some(leader)) if planned == 0 => format!(
                 "store {store} leads {} of {}, and no transfer within the operator limits would even \
                  them out",
-                books.leaders[leader],
-                describe(&books, Scope::All)
+                ledger.leaders[leader],
+                describe(&ledger, Scope::All)
             ),
             (Some(_), Some(_)) => format!("{planned} transfers of other ranges come first"),
         }
@@ -90,22 +90,22 @@ pub fn explain_leader(
     let scope = item.group.map_or(Scope::All, Scope::Group);
     let stores = view.stores.iter().filter(|store| Some(store.id) != item.leader_store);
     let mut candidates: Vec<Candidate> =
-        stores.map(|store| candidate(&books, scope, item, store, None)).collect();
+        stores.map(|store| candidate(&ledger, scope, item, store, None)).collect();
     candidates.sort_by_key(|candidate| candidate.store);
     Some(stays(candidates, why))
 }
 
 /// Assesses a store as a target for the leadership of `item`.
 fn candidate(
-    books: &Books<'_>,
+    ledger: &LeaderLedger<'_>,
     scope: Scope,
     item: &Item<'_>,
     store: &StoreView,
     chosen: Option<Hop>,
 ) -> Candidate {
-    let index = books.index(store.id);
+    let index = ledger.index(store.id);
     let score = match index {
-        Some(index) => books.counts(scope)[index],
+        Some(index) => ledger.counts(scope)[index],
         // An ineligible store has no counter, so count its leaders by store id.
         None => {
             let led = |item: &&Item<'_>| item.leader_store == Some(store.id);
@@ -113,63 +113,63 @@ fn candidate(
                 Scope::Group(group) => item.group == Some(group),
                 Scope::All => true,
             };
-            books.items.iter().filter(compared).filter(led).count() as u64
+            ledger.items.iter().filter(compared).filter(led).count() as u64
         }
     };
     let rejected_because = if index.is_some() && index == chosen.map(|hop| hop.to) {
         None
     } else {
-        Some(rejection(books, scope, item, store, chosen))
+        Some(rejection(ledger, scope, item, store, chosen))
     };
     Candidate { store: store.id, score, rejected_because }
 }
 
 fn rejection(
-    books: &Books<'_>,
+    ledger: &LeaderLedger<'_>,
     scope: Scope,
     item: &Item<'_>,
     store: &StoreView,
     chosen: Option<Hop>,
 ) -> String {
-    if let Some(why) = absent(store, books.policy) {
+    if let Some(why) = ineligible(store, ledger.policy) {
         return why;
     }
-    if let Some(why) = books.view.unsound(item.descriptor.id, store.id) {
+    if let Some(why) = ledger.view.inconsistency(item.descriptor.id, store.id) {
         return why.to_owned();
     }
-    let Some(to) = books.index(store.id).filter(|to| item.voters.contains(to)) else {
+    let Some(to) = ledger.index(store.id).filter(|to| item.voters.contains(to)) else {
         return "holds no voter of the range".to_owned();
     };
-    if !books.has_room(to, 1) {
-        return format!("has reached its limit of {} operators", books.operators[to]);
+    if !ledger.has_room(to, 1) {
+        return format!("has reached its limit of {} operators", ledger.operators[to]);
     }
     let Some(from) = item.leader else {
         return "the current leader is excluded from balancing".to_owned();
     };
-    let counts = books.counts(scope);
+    let counts = ledger.counts(scope);
     if counts[to] + GAIN_MIN > counts[from] {
         return format!(
             "leads {} of {}, the current leader {}: a move would gain nothing",
             counts[to],
-            describe(books, scope),
+            describe(ledger, scope),
             counts[from]
         );
     }
-    if scope == Scope::All && books.group_lead(item, from, to) < 1 {
+    if scope == Scope::All && ledger.group_surplus(item, from, to) < 1 {
         return "leads as many of the ranges that share the first 4 bytes as the current leader"
             .to_owned();
     }
     match chosen {
-        Some(hop) => format!("store {} is at least as good", books.stores[hop.to]),
+        Some(hop) => format!("store {} is at least as good", ledger.stores[hop.to]),
         None => "other moves come first".to_owned(),
     }
 }
 
-fn describe(books: &Books<'_>, scope: Scope) -> String {
+fn describe(ledger: &LeaderLedger<'_>, scope: Scope) -> String {
     match scope {
-        Scope::All => format!("{} ranges", books.items.len()),
+        Scope::All => format!("{} ranges", ledger.items.len()),
         Scope::Group(group) => {
-            let group = &books.groups[group];
+            let group = &ledger.groups[group];
             format!("{} ranges of \"{}\"", group.items.len(), group.tag.escape_ascii())
         }
     }

@@ -15,19 +15,20 @@ use std::collections::BTreeMap;
 
 use cribwork_types::StoreId;
 
-use super::books::{Books, Hop, Item, StoreIndex};
-use crate::replica_balance::Spread;
-use crate::replicas::{self, Urgency};
-use crate::{ClusterView, Decision, PlacementPolicy, repair};
+use super::ledger::{Hop, Item, LeaderLedger, StoreIndex};
+use crate::schedulers::repair;
+use crate::schedulers::replica_balance::Spread;
+use crate::schedulers::replica_ledger::{ReplicaLedger, Urgency};
+use crate::{ClusterView, Decision, PlacementPolicy};
 
-pub(crate) use explain::{look, of_store};
+pub(crate) use explain::{decide, describe_store};
 
 /// The name of the hot range scheduler.
 pub const HOT_RANGES: &str = "hot-ranges";
 
 /// A transfer, and one in the opposite direction if it is an exchange.
 #[derive(Clone, Copy)]
-struct Cooling {
+struct Rebalance {
     hop: Hop,
     back: Option<Hop>,
 }
@@ -38,42 +39,44 @@ pub(crate) fn schedule(view: &ClusterView, policy: &PlacementPolicy) -> Vec<Deci
     if view.ranges.iter().map(|range| range.load).sum::<u64>() <= policy.leaders.hot_load_min {
         return Vec::new();
     }
-    let mut books = Books::new(view, &policy.leaders);
+    let mut ledger = LeaderLedger::new(view, &policy.leaders);
     let mut decisions = Vec::new();
-    while let Some(Cooling { hop, back }) = books.cool(&|item, to| item.voters.contains(&to)) {
+    while let Some(Rebalance { hop, back }) =
+        ledger.find_rebalance(&|item, to| item.voters.contains(&to))
+    {
         for (hop, other) in [(Some(hop), back), (back, Some(hop))] {
             let Some(hop) = hop else { continue };
-            decisions.push(explain::transfer(&books, hop, other));
-            books.carry_out(hop);
+            decisions.push(explain::transfer(&ledger, hop, other));
+            ledger.apply(hop);
         }
     }
     // An operator in flight may already enable a transfer.
     if decisions.is_empty() && view.operators.is_empty() {
-        decisions.extend(bring_closer(&books, policy));
+        decisions.extend(move_follower(&ledger, policy));
     }
     decisions
 }
 
 /// Moves a follower of a hot range to an idle store, so that the leadership can follow.
-fn bring_closer(books: &Books<'_>, policy: &PlacementPolicy) -> Option<Decision> {
-    let held = replicas::Books::new(books.view, policy);
+fn move_follower(ledger: &LeaderLedger<'_>, policy: &PlacementPolicy) -> Option<Decision> {
+    let held = ReplicaLedger::new(ledger.view, policy);
     let spread = Spread::of(&held);
     let leaving =
-        |item: &Item<'_>, to: StoreIndex| follower(&held, &spread, item, books.stores[to]);
-    let found = books.cool(&|item, to| leaving(item, to).is_some())?;
-    let from = leaving(&books.items[found.hop.item], found.hop.to)?;
-    Some(explain::replica(books, found, from))
+        |item: &Item<'_>, to: StoreIndex| follower(&held, &spread, item, ledger.stores[to]);
+    let found = ledger.find_rebalance(&|item, to| leaving(item, to).is_some())?;
+    let from = leaving(&ledger.items[found.hop.item], found.hop.to)?;
+    Some(explain::replica(ledger, found, from))
 }
 
 /// A store whose follower of the range can move to `to` without creating work for replica balance.
 fn follower(
-    held: &replicas::Books<'_>,
+    held: &ReplicaLedger<'_>,
     spread: &Spread,
     item: &Item<'_>,
     to: StoreId,
 ) -> Option<StoreId> {
     let range = item.range;
-    let fits = |store: &crate::StoreView| held.unfit(store).is_none();
+    let fits = |store: &crate::StoreView| held.ineligible(store).is_none();
     let ready = held.has_room(Urgency::Balance)
         && held.store_has_room(to, Urgency::Balance)
         && range.descriptor.replica_on(to).is_none()
@@ -84,13 +87,13 @@ fn follower(
     let followers = followers.filter(|store| ready && Some(*store) != item.leader_store);
     let may_leave = |from: &StoreId| {
         held.store_has_room(*from, Urgency::Balance)
-            && held.zone_mates(range, to, Some(*from)) <= held.zone_mates(range, *from, None)
+            && held.zone_peers(range, to, Some(*from)) <= held.zone_peers(range, *from, None)
             && spread.stays(held, range, *from, to)
     };
     followers.filter(may_leave).max_by_key(|store| (held.load(*store), *store))
 }
 
-impl Books<'_> {
+impl LeaderLedger<'_> {
     /// The mean store load, and the tolerated difference between two stores.
     fn load_spread(&self) -> (u64, u64) {
         let mean = self.loads.iter().sum::<u64>() / self.loads.len().max(1) as u64;
@@ -100,21 +103,24 @@ impl Books<'_> {
 
     /// Finds a move for the most unequal pair of stores that has one. `could_lead` says whether a store could lead a
     /// range.
-    fn cool(&self, could_lead: &dyn Fn(&Item<'_>, StoreIndex) -> bool) -> Option<Cooling> {
+    fn find_rebalance(
+        &self,
+        could_lead: &dyn Fn(&Item<'_>, StoreIndex) -> bool,
+    ) -> Option<Rebalance> {
         let (_, allowed) = self.load_spread();
         let mut stores: Vec<StoreIndex> = (0..self.stores.len()).collect();
         stores.sort_by_key(|store| (self.loads[*store], *store));
         let pairs = stores.iter().rev().flat_map(|from| stores.iter().map(move |to| (*from, *to)));
         let differ = |(from, to): &(usize, usize)| self.loads[*from] > self.loads[*to] + allowed;
-        pairs.filter(differ).find_map(|(from, to)| self.cool_pair(from, to, could_lead))
+        pairs.filter(differ).find_map(|(from, to)| self.rebalance_pair(from, to, could_lead))
     }
 
-    fn cool_pair(
+    fn rebalance_pair(
         &self,
         from: StoreIndex,
         to: StoreIndex,
         could_lead: &dyn Fn(&Item<'_>, StoreIndex) -> bool,
-    ) -> Option<Cooling> {
+    ) -> Option<Rebalance> {
         let rooms =
             |count| self.room() >= count && self.has_room(from, count) && self.has_room(to, count);
         if !rooms(1) {
@@ -125,9 +131,9 @@ impl Books<'_> {
         // Much less does not justify a transfer, and much more would only swap the stores' roles.
         let worth = (self.policy.hot_load_min / 10).max(1)..=ideal + ideal / 2;
         let returns = if rooms(2) { self.returns(to, from) } else { Returns::new() };
-        let mut best: Option<((u64, bool, usize), Cooling)> = None;
+        let mut best: Option<((u64, bool, usize), Rebalance)> = None;
         for (index, item) in self.led(from).filter(|(_, item)| could_lead(item, to)) {
-            let is_free = self.group_lead(item, from, to) >= 1;
+            let is_free = self.group_surplus(item, from, to) >= 1;
             let alone = (is_free && self.leaders[from] > self.leaders[to]).then_some((0, None));
             let groups = [item.group.is_some().then_some(item.group), is_free.then_some(None)];
             let lists = groups.into_iter().flatten().filter_map(|group| returns.get(&group));
@@ -143,11 +149,11 @@ impl Books<'_> {
                 let pays = worth.contains(&gain) && gain >= item.load / 4;
                 if pays && best.as_ref().is_none_or(|(best, _)| rank < *best) {
                     let back = other.map(|item| Hop { item, from: to, to: from });
-                    best = Some((rank, Cooling { hop: Hop { item: index, from, to }, back }));
+                    best = Some((rank, Rebalance { hop: Hop { item: index, from, to }, back }));
                 }
             }
         }
-        best.map(|(_, cooling)| cooling)
+        best.map(|(_, rebalance)| rebalance)
     }
 
     /// The movable ranges that a store leads.
@@ -163,7 +169,7 @@ impl Books<'_> {
             if item.group.is_some() {
                 returns.entry(item.group).or_default().push((item.load, index));
             }
-            if self.group_lead(item, from, to) >= 1 {
+            if self.group_surplus(item, from, to) >= 1 {
                 returns.entry(None).or_default().push((item.load, index));
             }
         }

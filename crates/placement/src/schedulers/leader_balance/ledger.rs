@@ -9,7 +9,7 @@ use crate::{BalancePolicy, ClusterView, Operator, RangeView, StoreState, StoreVi
 /// Which ranges are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// The ranges of one group, by its index in [`Books::groups`].
+    /// The ranges of one group, by its index in [`LeaderLedger::groups`].
     Group(usize),
     /// All ranges.
     All,
@@ -29,7 +29,7 @@ pub(super) struct Item<'a> {
     pub(super) leader_store: Option<StoreId>,
     /// The eligible stores that hold a voter which may lead.
     pub(super) voters: Vec<StoreIndex>,
-    /// Index into [`Books::groups`].
+    /// Index into [`LeaderLedger::groups`].
     pub(super) group: Option<usize>,
     /// [`RangeView::load`].
     pub(super) load: u64,
@@ -41,7 +41,7 @@ pub(super) struct Item<'a> {
 #[derive(Debug)]
 pub(super) struct Group {
     pub(super) tag: [u8; 4],
-    /// Indexes into [`Books::items`].
+    /// Indexes into [`LeaderLedger::items`].
     pub(super) items: Vec<usize>,
     /// How many of the group's ranges each store leads.
     pub(super) leaders: Vec<u64>,
@@ -57,7 +57,7 @@ pub(super) struct Hop {
 
 /// The planner's working state. Updated as each transfer is planned.
 #[derive(Debug)]
-pub(super) struct Books<'a> {
+pub(super) struct LeaderLedger<'a> {
     pub(super) view: &'a ClusterView,
     pub(super) policy: &'a BalancePolicy,
     /// The eligible stores.
@@ -73,13 +73,13 @@ pub(super) struct Books<'a> {
     pub(super) operators_total: usize,
 }
 
-impl<'a> Books<'a> {
+impl<'a> LeaderLedger<'a> {
     pub(super) fn new(view: &'a ClusterView, policy: &'a BalancePolicy) -> Self {
-        let taking_part = view.stores.iter().filter(|store| absent(store, policy).is_none());
+        let eligible = view.stores.iter().filter(|store| ineligible(store, policy).is_none());
         let stores: Vec<StoreId> =
-            taking_part.map(|store| store.id).collect::<BTreeSet<_>>().into_iter().collect();
+            eligible.map(|store| store.id).collect::<BTreeSet<_>>().into_iter().collect();
         let count = stores.len();
-        let mut books = Self {
+        let mut ledger = Self {
             view,
             policy,
             stores,
@@ -90,16 +90,16 @@ impl<'a> Books<'a> {
             operators: vec![0; count],
             operators_total: view.operators.len(),
         };
-        books.enter_ranges();
-        books.enter_groups();
-        books
+        ledger.add_ranges();
+        ledger.add_groups();
+        ledger
     }
 
     pub(super) fn index(&self, store: StoreId) -> Option<StoreIndex> {
         self.stores.binary_search(&store).ok()
     }
 
-    fn enter_ranges(&mut self) {
+    fn add_ranges(&mut self) {
         // The target of each transfer; `None` for other operators.
         let mut in_flight: BTreeMap<RangeId, Option<StoreId>> = BTreeMap::new();
         for operator in &self.view.operators {
@@ -129,7 +129,8 @@ impl<'a> Books<'a> {
                 self.loads[leader] += range.load;
             }
             let voters = descriptor.voters().map(|voter| voter.store);
-            let sound = voters.filter(|store| self.view.unsound(descriptor.id, *store).is_none());
+            let sound =
+                voters.filter(|store| self.view.inconsistency(descriptor.id, *store).is_none());
             let voters = sound.filter_map(|store| self.index(store)).collect();
             self.items.push(Item {
                 range,
@@ -146,7 +147,7 @@ impl<'a> Books<'a> {
         }
     }
 
-    fn enter_groups(&mut self) {
+    fn add_groups(&mut self) {
         let mut by_tag: BTreeMap<[u8; 4], Vec<usize>> = BTreeMap::new();
         for (index, item) in self.items.iter().enumerate() {
             if let Some(tag) = tag(item.descriptor) {
@@ -178,7 +179,7 @@ impl<'a> Books<'a> {
     }
 
     /// How many more ranges of the item's group `from` leads than `to`; 1 for an ungrouped range.
-    pub(super) fn group_lead(&self, item: &Item<'_>, from: StoreIndex, to: StoreIndex) -> i64 {
+    pub(super) fn group_surplus(&self, item: &Item<'_>, from: StoreIndex, to: StoreIndex) -> i64 {
         item.group.map_or(1, |group| {
             let leaders = &self.groups[group].leaders;
             leaders[from] as i64 - leaders[to] as i64
@@ -186,7 +187,7 @@ impl<'a> Books<'a> {
     }
 
     /// Counts a planned transfer as done.
-    pub(super) fn carry_out(&mut self, hop: Hop) {
+    pub(super) fn apply(&mut self, hop: Hop) {
         let item = &mut self.items[hop.item];
         item.leader = Some(hop.to);
         item.leader_store = Some(self.stores[hop.to]);
@@ -206,14 +207,14 @@ impl<'a> Books<'a> {
 }
 
 /// Why a store is not eligible for leaders, if so.
-pub(super) fn absent(store: &StoreView, policy: &BalancePolicy) -> Option<String> {
+pub(super) fn ineligible(store: &StoreView, policy: &BalancePolicy) -> Option<String> {
     if store.state != StoreState::Up {
         return Some(format!("is {}", store.state.name()));
     }
     if store.heartbeat_age_ms > policy.heartbeat_age_max_ms {
         return Some(format!("sent no heartbeat for {} ms", store.heartbeat_age_ms));
     }
-    store.disk_trouble().map(str::to_owned)
+    store.disk_problem().map(str::to_owned)
 }
 
 fn tag(descriptor: &RangeDescriptor) -> Option<[u8; 4]> {

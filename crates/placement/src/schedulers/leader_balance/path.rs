@@ -1,11 +1,11 @@
 //! The search for a cost-reducing path. The parent module defines the term and explains why such paths suffice.
 
-use super::books::{Books, Hop, Scope, StoreIndex};
+use super::ledger::{Hop, LeaderLedger, Scope, StoreIndex};
 
 /// The minimum difference between source and target. With less, a move would only swap their counts.
 pub(super) const GAIN_MIN: u64 = 2;
 
-impl Books<'_> {
+impl LeaderLedger<'_> {
     /// A shortest path from the store with the most leaders in `scope` to one with at least two fewer. If that store
     /// has no such path, the next one is tried, and so on. `None` if there is no path within the operator limits.
     pub(super) fn cost_reducing_path(&self, scope: Scope) -> Option<Vec<Hop>> {
@@ -43,7 +43,7 @@ impl Books<'_> {
                 return;
             };
             for to in item.voters.iter().copied().filter(|to| *to != from) {
-                let lead = self.group_lead(item, from, to);
+                let lead = self.group_surplus(item, from, to);
                 let edge = from * count + to;
                 let allowed = scope != Scope::All || lead >= 1;
                 if allowed && lead > best[edge] && self.has_room(from, 1) && self.has_room(to, 1) {
@@ -84,10 +84,11 @@ impl Books<'_> {
                 }
             }
             let gains = reached.iter().filter(|to| counts[**to] + GAIN_MIN <= counts[source]);
-            let taker = gains.min_by_key(|to| (counts[**to], self.leaders[**to], **to));
-            if let Some(taker) = taker {
+            let target = gains.min_by_key(|to| (counts[**to], self.leaders[**to], **to));
+            if let Some(target) = target {
                 let mut path: Vec<Hop> =
-                    std::iter::successors(reached_by[*taker], |hop| reached_by[hop.from]).collect();
+                    std::iter::successors(reached_by[*target], |hop| reached_by[hop.from])
+                        .collect();
                 path.reverse();
                 return Some(path);
             }

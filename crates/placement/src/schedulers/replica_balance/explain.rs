@@ -3,20 +3,25 @@
 use cribwork_types::StoreId;
 
 use super::{Move, REPLICA_BALANCE, Spread, schedule};
-use crate::replicas::{Books, Urgency, Wanted, mib};
-use crate::{Candidate, Decision, Operator, RangeView, StoreView, repair};
+use crate::schedulers::repair;
+use crate::schedulers::replica_ledger::{ReplicaLedger, Requirements, Urgency, mib};
+use crate::{Candidate, Decision, Operator, RangeView, StoreView};
 
 /// The decision for a move, described in the state before it. In an exchange, `other` is the range that moves back.
-pub(super) fn decision(books: &Books<'_>, found: &Move<'_>, other: Option<&RangeView>) -> Decision {
+pub(super) fn decision(
+    ledger: &ReplicaLedger<'_>,
+    found: &Move<'_>,
+    other: Option<&RangeView>,
+) -> Decision {
     let Move { range, from, to } = *found;
     let id = range.descriptor.id;
     let mut summary = format!(
         "range {id}: {} from store {from} ({} in {} replicas) to store {to} ({} in {})",
-        mib(books.weight(range)),
-        mib(books.load(from)),
-        books.held(from),
-        mib(books.load(to)),
-        books.held(to),
+        mib(ledger.weight(range)),
+        mib(ledger.load(from)),
+        ledger.held(from),
+        mib(ledger.load(to)),
+        ledger.held(to),
     );
     if let Some(other) = other {
         summary += &format!(", in exchange for range {}", other.descriptor.id);
@@ -26,38 +31,39 @@ pub(super) fn decision(books: &Books<'_>, found: &Move<'_>, other: Option<&Range
         scheduler: REPLICA_BALANCE,
         operator: Some(Operator::ChangeReplicas { range: id, add: Some(to), remove: Some(from) }),
         chosen: Some(to),
-        candidates: candidates(books, range, from, Some(to)),
+        candidates: candidates(ledger, range, from, Some(to)),
         summary,
     }
 }
 
 fn candidates(
-    books: &Books<'_>,
+    ledger: &ReplicaLedger<'_>,
     range: &RangeView,
     from: StoreId,
     chosen: Option<StoreId>,
 ) -> Vec<Candidate> {
-    let (load, held, spread) = (books.load(from), books.held(from), Spread::of(books));
+    let (load, held, spread) = (ledger.load(from), ledger.held(from), Spread::of(ledger));
     let refuse = |store: &StoreView| {
-        let excess = load.saturating_sub(books.load(store.id));
-        let mates = books.zone_mates(range, store.id, Some(from));
-        let holds = books.held(store.id);
-        if mates > books.zone_mates(range, from, None) {
+        let excess = load.saturating_sub(ledger.load(store.id));
+        let peers = ledger.zone_peers(range, store.id, Some(from));
+        let holds = ledger.held(store.id);
+        if peers > ledger.zone_peers(range, from, None) {
             Some("its zone holds more of the range's replicas".to_owned())
-        } else if spread.numbers_differ(held, holds) {
+        } else if spread.counts_differ(held, holds) {
             None
         } else if excess <= spread.allowed {
             Some("has about the same load".to_owned())
-        } else if books.weight(range).saturating_mul(2) > excess {
+        } else if ledger.weight(range).saturating_mul(2) > excess {
             Some("has too much load for a move to improve the balance".to_owned())
-        } else if !spread.numbers_allow(held, holds) {
+        } else if !spread.counts_allow(held, holds) {
             Some(format!("holds {holds} replicas, and store {from} only {held}"))
         } else {
             None
         }
     };
-    let wanted = Wanted { range, leaving: Some(from), urgency: Urgency::Balance, refuse: &refuse };
-    let mut candidates = books.choose(&wanted).candidates;
+    let wanted =
+        Requirements { range, leaving: Some(from), urgency: Urgency::Balance, refuse: &refuse };
+    let mut candidates = ledger.choose(&wanted).candidates;
     for candidate in &mut candidates {
         if Some(candidate.store) == chosen {
             candidate.rejected_because = None;
@@ -73,36 +79,36 @@ fn candidates(
 }
 
 /// The replica balance scheduler's decision for one range.
-pub(crate) fn look(books: &Books<'_>, range: &RangeView) -> Decision {
+pub(crate) fn decide(ledger: &ReplicaLedger<'_>, range: &RangeView) -> Decision {
     let id = range.descriptor.id;
     let nothing = |candidates, why: String| Decision::nothing(id, REPLICA_BALANCE, candidates, why);
-    if let Some(why) = books.blocked(range) {
+    if let Some(why) = ledger.blocked(range) {
         return nothing(Vec::new(), why);
     }
-    if let Some(why) = repair::unmovable(books, range) {
+    if let Some(why) = repair::unmovable(ledger, range) {
         return nothing(Vec::new(), why.to_owned());
     }
-    let planned = schedule(&mut books.clone());
+    let planned = schedule(&mut ledger.clone());
     let count = planned.len();
     if let Some(decision) = planned.into_iter().find(|decision| decision.subject == id) {
         return decision;
     }
-    let fullest = range.descriptor.voters().max_by_key(|voter| books.load(voter.store));
+    let fullest = range.descriptor.voters().max_by_key(|voter| ledger.load(voter.store));
     let Some(from) = fullest.map(|voter| voter.store) else {
         return nothing(Vec::new(), "it has no voters".to_owned());
     };
     let why = match count {
         0 => {
-            format!("no move within the limits evens out stores: {}", Spread::of(books).in_words())
+            format!("no move within the limits evens out stores: {}", Spread::of(ledger).describe())
         }
         _ => format!("{count} moves of other ranges come first"),
     };
-    nothing(candidates(books, range, from, None), why)
+    nothing(candidates(ledger, range, from, None), why)
 }
 
 impl Spread {
     /// Describes the mean and the tolerances.
-    pub(crate) fn in_words(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         format!(
             "the mean of {} stores is {}, differences of {} and counts of {} to {} replicas are tolerated",
             self.stores,

@@ -4,11 +4,11 @@ use std::cmp::Reverse;
 
 use cribwork_types::{ReplicaRole, StoreId};
 
-use super::{Books, Urgency};
+use super::{ReplicaLedger, Urgency};
 use crate::{Candidate, RangeView, StoreView};
 
 /// The requirements for a new replica's store.
-pub(crate) struct Wanted<'a> {
+pub(crate) struct Requirements<'a> {
     pub(crate) range: &'a RangeView,
     /// The store whose replica is being replaced.
     pub(crate) leaving: Option<StoreId>,
@@ -29,15 +29,15 @@ pub(crate) struct Choice {
 /// The sort key of an eligible store. The smallest is the best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Fit {
-    zone_mates: usize,
+    zone_peers: usize,
     /// A store that already has a learner of the range is preferred, because it needs no new snapshot.
-    begun: Reverse<bool>,
+    has_learner: Reverse<bool>,
     load: u64,
     store: StoreId,
 }
 
-impl Books<'_> {
-    pub(crate) fn choose(&self, wanted: &Wanted<'_>) -> Choice {
+impl ReplicaLedger<'_> {
+    pub(crate) fn choose(&self, wanted: &Requirements<'_>) -> Choice {
         let mut fits = Vec::new();
         let mut candidates = Vec::new();
         let stores = self.view.stores.iter().filter(|store| Some(store.id) != wanted.leaving);
@@ -53,15 +53,15 @@ impl Books<'_> {
             });
         }
         candidates.sort_by_key(|candidate| candidate.store);
-        let fewest_mates = fits.iter().map(|fit| fit.zone_mates).min();
-        let best = fits.iter().filter(|fit| Some(fit.zone_mates) == fewest_mates);
+        let fewest_peers = fits.iter().map(|fit| fit.zone_peers).min();
+        let best = fits.iter().filter(|fit| Some(fit.zone_peers) == fewest_peers);
         let has_room = |fit: &&Fit| self.store_has_room(fit.store, wanted.urgency);
         let chosen = best.clone().filter(has_room).min().map(|fit| fit.store);
         for fit in &fits {
             if Some(fit.store) == chosen {
                 continue;
             }
-            let why = if Some(fit.zone_mates) != fewest_mates {
+            let why = if Some(fit.zone_peers) != fewest_peers {
                 "its zone holds more of the range's replicas than another store's zone".to_owned()
             } else if !has_room(&fit) {
                 format!("has reached its limit of {} replica changes", self.changes(fit.store))
@@ -80,20 +80,20 @@ impl Books<'_> {
         Choice { chosen, candidates, why_none }
     }
 
-    fn fit(&self, wanted: &Wanted<'_>, store: StoreId) -> Fit {
+    fn fit(&self, wanted: &Requirements<'_>, store: StoreId) -> Fit {
         Fit {
-            zone_mates: self.zone_mates(wanted.range, store, wanted.leaving),
-            begun: Reverse(wanted.range.descriptor.replica_on(store).is_some()),
+            zone_peers: self.zone_peers(wanted.range, store, wanted.leaving),
+            has_learner: Reverse(wanted.range.descriptor.replica_on(store).is_some()),
             load: self.load(store),
             store,
         }
     }
 
-    fn reject(&self, wanted: &Wanted<'_>, store: &StoreView) -> Option<String> {
+    fn reject(&self, wanted: &Requirements<'_>, store: &StoreView) -> Option<String> {
         let held = wanted.range.descriptor.replica_on(store.id);
         if held.is_some_and(|replica| replica.role != ReplicaRole::Learner) {
             return Some("already holds a replica".to_owned());
         }
-        self.unfit(store).or_else(|| (wanted.refuse)(store))
+        self.ineligible(store).or_else(|| (wanted.refuse)(store))
     }
 }

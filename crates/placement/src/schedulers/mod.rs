@@ -1,0 +1,46 @@
+//! The schedulers, which turn a view of the cluster into operators, and the steps of those operators.
+//!
+//! | File | Role |
+//! |---|---|
+//! | `replica_ledger` | Store loads and replica changes in flight; the choice of a store for a new replica |
+//! | `growth` | Adding voters without lowering availability |
+//! | `steps` | The next step of an operator |
+//! | `repair` | Keeps ranges at the replication factor |
+//! | `inconsistent` | Replaces replicas that failed a consistency check |
+//! | `drain` | Evicts leaders from stores that are draining or have disk problems |
+//! | `zones` | Spreads a range's replicas over zones |
+//! | `replica_balance` | Balances replica counts and sizes |
+//! | `merge` | Merges small adjacent ranges |
+//! | `leader_balance` | Balances leader counts, and the request load of hot ranges |
+//! | `scatter` | Spreads a set of ranges on request |
+//! | `placement_group` | The members and the leader of the placement group |
+//! | `schedule` | Runs the periodic schedulers in priority order |
+
+mod drain;
+mod growth;
+mod inconsistent;
+mod leader_balance;
+mod merge;
+mod placement_group;
+mod repair;
+mod replica_balance;
+mod replica_ledger;
+mod scatter;
+mod schedule;
+mod steps;
+mod zones;
+
+pub use drain::{DRAIN, decommissioned_stores};
+pub use inconsistent::{HEAL, InconsistentReplica, replace_inconsistent};
+pub use leader_balance::{HOT_RANGES, LEADER_BALANCE, balance_leaders, explain_leader};
+pub use merge::MERGE;
+pub use placement_group::{
+    PLACEMENT_MEMBERS, PLACEMENT_MEMBERS_MAX, PLACEMENT_MEMBERS_MIN, placement_leader_transfer,
+    placement_members,
+};
+pub use repair::REPAIR;
+pub use replica_balance::REPLICA_BALANCE;
+pub use scatter::{SCATTER, scatter};
+pub use schedule::{StoreNote, explain_range, explain_store, schedule};
+pub use steps::{Step, next_step};
+pub use zones::ZONE_SPREAD;
