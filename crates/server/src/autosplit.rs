@@ -1,9 +1,9 @@
-//! Ranges that have grown too large are split by their leader's store, near the middle of their bytes.
+//! The split checker: the leader's store splits a range that has grown too large near the middle of its bytes.
 //!
-//! Once a second the store looks at the sizes of the ranges it leads. One that is over the limit is walked
-//! over, in pieces between which other work goes on; what comes out of the walk is a bound, and the rest is a
-//! split as anybody may ask for one. Both sides are looked at again at once. What cannot be divided, or
-//! takes its room with bytes that wait for compaction, is left alone until its size has moved.
+//! Once a second, the store checks the sizes of the ranges that it leads. It scans each oversized range, pausing
+//! regularly, to find a split key, and then proposes an ordinary split. Both halves are checked again immediately. A
+//! range that has no split key, or that consists mostly of bytes awaiting compaction, is marked unsplittable until its
+//! size changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,17 +29,17 @@ use cribwork_pd::place::SPLIT_SIZE_BYTES;
 
 /// The limit under [`Quirk::SmallRanges`].
 const SMALL_RANGE_BYTES: u64 = 4 << 10;
-/// Time between two looks.
+/// Interval between checks.
 const PERIOD: Duration = Duration::from_secs(1);
-/// How long a range is left alone after a split of it that failed.
+/// Backoff after a failed split of a range.
 const AFTER_FAILURE: Duration = Duration::from_secs(10);
-/// Rows, and bytes, after which a walk lets others go on.
+/// A scan pauses after this many rows or bytes.
 const WALK_ROWS: usize = 2048;
 const WALK_BYTES: usize = 256 << 10;
-/// For how long. A mere turn would put a piece of the walk between any two steps of a write.
+/// Length of that pause. Merely yielding would run a part of the scan between any two steps of a write.
 const WALK_PAUSE: Duration = Duration::from_millis(1);
 
-/// Counters of automatic splits.
+/// Counters of splits by size.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AutosplitMetrics {
     done: Counter,
@@ -52,8 +52,8 @@ impl AutosplitMetrics {
         let m = Self::default();
         let counters = [
             ("splits", "Ranges split because of their size", &m.done),
-            ("failures", "Splits because of size that failed", &m.failed),
-            ("kept_whole", "Ranges found too large that could not be divided", &m.kept_whole),
+            ("failures", "Failed splits by size", &m.failed),
+            ("kept_whole", "Oversized ranges found to be unsplittable", &m.kept_whole),
         ];
         for (name, help, counter) in counters {
             registry.register(format!("cribwork_autosplit_{name}"), help, counter.clone());
@@ -62,13 +62,13 @@ impl AutosplitMetrics {
     }
 }
 
-/// A range that is too large and was not split.
+/// An oversized range that was not split.
 struct KeptWhole {
     size_bytes: u64,
     why: String,
 }
 
-/// Splits the ranges that this store leads.
+/// Splits the oversized ranges that this store leads.
 pub(crate) struct Splitter {
     multi: MultiRaft,
     ranges: Arc<LocalRanges>,
@@ -78,9 +78,9 @@ pub(crate) struct Splitter {
     metrics: AutosplitMetrics,
     limit_bytes: AtomicU64,
     kept: Mutex<BTreeMap<RangeId, KeptWhole>>,
-    /// Ranges whose split has failed, until when they are left alone: runtime clock.
+    /// Ranges whose split failed, with the end of their backoff by the runtime clock.
     failed: Mutex<BTreeMap<RangeId, Duration>>,
-    /// Ranges of which the next heartbeat has to say that they are kept whole, or not any more.
+    /// Ranges that became or stopped being unsplittable. The next heartbeat reports them.
     news: Mutex<BTreeSet<RangeId>>,
 }
 
@@ -108,14 +108,14 @@ impl Splitter {
         })
     }
 
-    /// Placement has said from which size on ranges are split; 0 says nothing.
+    /// Sets the split size from a heartbeat response. Zero leaves it unchanged.
     pub(crate) fn set_limit(&self, bytes: u64) {
         if bytes > 0 {
             self.limit_bytes.store(bytes, Ordering::Relaxed);
         }
     }
 
-    /// From which size on a range is split.
+    /// The size above which a range is split.
     pub(crate) fn limit_bytes(&self) -> u64 {
         match at_work(Quirk::SmallRanges) {
             true => SMALL_RANGE_BYTES,
@@ -123,12 +123,12 @@ impl Splitter {
         }
     }
 
-    /// Why `range`, which is too large, is not split.
+    /// Why the oversized `range` is not split, if it is unsplittable.
     pub(crate) fn kept_whole(&self, range: RangeId) -> Option<String> {
         self.kept.lock().get(&range).map(|kept| kept.why.clone())
     }
 
-    /// Ranges for which [`Splitter::kept_whole`] says something else than when this was last asked.
+    /// Returns the ranges whose [`SplitChecker::unsplittable_reason`] has changed since the last call.
     pub(crate) fn take_news(&self) -> BTreeSet<RangeId> {
         std::mem::take(&mut *self.news.lock())
     }
@@ -139,7 +139,7 @@ impl Splitter {
         }
     }
 
-    /// Looks once a period. Runs until `stop`.
+    /// Checks once per period. Runs until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let look = async {
             loop {
@@ -153,7 +153,7 @@ impl Splitter {
         }
     }
 
-    /// Splits, one after the other, what is too large, and what comes of it, until nothing is.
+    /// Splits oversized ranges, and their halves, one at a time until none is left.
     async fn look(&self) {
         let now = self.runtime.now();
         self.failed.lock().retain(|_, until| *until > now);
@@ -172,7 +172,7 @@ impl Splitter {
         }
     }
 
-    /// True if the range is too large now, and has changed since it was left whole.
+    /// True if the range is oversized, unless it is marked unsplittable and its size has changed by at most a quarter.
     fn is_due(&self, replica: &Arc<Replica>) -> bool {
         let (range, size) = (replica.range_id(), self.sizes.look_at(replica));
         if size <= self.limit_bytes() {
@@ -183,7 +183,7 @@ impl Splitter {
         kept.get(&range).is_none_or(|kept| size.abs_diff(kept.size_bytes) > kept.size_bytes / 4)
     }
 
-    /// Splits one range; both sides if that went well.
+    /// Splits one range. Returns both halves, or nothing if it was not split.
     async fn split(&self, replica: &Arc<Replica>) -> Vec<RangeId> {
         let range = replica.range_id();
         let limit = self.limit_bytes();
@@ -194,20 +194,20 @@ impl Splitter {
                 return Vec::new();
             }
             Err(error) => {
-                tracing::warn!(%range, %error, "cannot look for a place to split at");
+                tracing::warn!(%range, %error, "cannot scan for a split key");
                 return Vec::new();
             }
         };
         match self.ranges.split_here(range, bound).await {
             Ok((left, right)) => {
-                tracing::info!(%range, right = %right.id, "split: it had grown too large");
+                tracing::info!(%range, right = %right.id, "split a range by size");
                 self.metrics.done.inc();
                 self.forget(range);
                 vec![left.id, right.id]
             }
             Err(error) => {
-                // Leadership may have moved, or members change: the next look finds out.
-                tracing::info!(%range, %error, "a range that is too large stays whole for now");
+                // A leadership transfer or conf change may have intervened. A later check retries.
+                tracing::info!(%range, %error, "cannot split an oversized range now");
                 self.metrics.failed.inc();
                 self.failed.lock().insert(range, self.runtime.now() + AFTER_FAILURE);
                 Vec::new()
@@ -215,22 +215,22 @@ impl Splitter {
         }
     }
 
-    /// Leaves a range alone until its size has moved: it has no middle, or only so many bytes of it live.
+    /// Skips a range until its size changes, because it has no split key or only `live_bytes` of live data.
     fn keep_whole(&self, range: RangeId, live_bytes: Option<u64>) {
         let why = match live_bytes {
             None => {
-                "unsplittable: prefix (its keys share what a bound could tell apart)".to_owned()
+                "unsplittable: prefix (its keys share a prefix that no split key can divide)".to_owned()
             }
-            Some(live) => format!("only {live} bytes of it live, the rest waits for compaction"),
+            Some(live) => format!("only {live} bytes are live data, the rest awaits compaction"),
         };
-        tracing::info!(%range, why, "a range that is too large stays whole");
+        tracing::info!(%range, why, "an oversized range is unsplittable");
         self.metrics.kept_whole.inc();
         let kept = KeptWhole { size_bytes: self.sizes.of(range), why };
         self.kept.lock().insert(range, kept);
         self.news.lock().insert(range);
     }
 
-    /// Walks over everything in `span`.
+    /// Scans all of `span` for the key that halves its bytes.
     async fn find_bound(&self, span: &KeyRange, size_bytes: u64) -> Result<Found, EngineError> {
         let mut sampler = SplitSampler::new(size_bytes);
         let snapshot = self.engine.snapshot();
@@ -264,7 +264,7 @@ impl Splitter {
     }
 }
 
-/// True if `span` has rows on either side of `bound`.
+/// True if `span` has rows on both sides of `bound`.
 pub(crate) fn divides(
     snapshot: &dyn EngineSnapshot,
     span: &KeyRange,
@@ -285,14 +285,15 @@ fn holds_rows(snapshot: &dyn EngineSnapshot, span: &KeyRange) -> Result<bool, En
     Ok(false)
 }
 
-/// The first bound inside of `span`: what seeded bugs divide by.
+/// The lowest possible split key in `span`, which leaves the left half empty. `Bug::SplitCutsNothing` and
+/// `Bug::BusyCutsNothing` split there.
 pub(crate) fn first_bound(span: &KeyRange) -> Option<Bytes> {
     let mut first = key::decode(&span.start).ok()?;
     first.push(0);
     Some(Bytes::from(key::encode(&first))).filter(|bound| span.contains(bound))
 }
 
-/// What a walk came to.
+/// The result of a scan for a split key.
 struct Found {
     bound: Option<Bytes>,
     live_bytes: u64,

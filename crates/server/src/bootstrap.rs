@@ -1,19 +1,17 @@
-//! How a node becomes a member: by the initialisation of a new cluster, which one node conducts, or
-//! by joining a cluster that is there.
+//! Cluster initialisation. The node that receives `init` coordinates it; nodes that come later use `join`.
 //!
 //! ```text
-//!  init at A:  ask all of A's join list who they are: all fresh, else nothing is written
-//!              store the plan at A
-//!              send it to the node with the lowest address, then to all others
-//!              all have acknowledged: finished
+//!  init at A:  identify all nodes of A's join list; unless all are fresh, fail without writing
+//!              persist the bootstrap plan at A
+//!              send the plan to the node with the lowest address, then to all others
+//!              finish once all have acknowledged it
 //! ```
 //!
 //! Invariants:
-//! - a node becomes a member once: identity and plan in one durable write, and never again;
-//! - the plan is stored at A before anybody hears of it, so that a repeated `init` resumes the same;
-//! - of several initialisations that overlap, the one that the node with the lowest address took
-//!   first goes on; the others find that out before any other node has taken their plan, and forget
-//!   it.
+//! - A node becomes a member only once, by writing its identity and the plan in one durable batch.
+//! - A persists the plan before sending it, so that a repeated `init` resumes with the same plan.
+//! - Of several concurrent initialisations, the one that reaches the node with the lowest address first wins. The
+//!   others find out before any node has accepted their plans, and delete them.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -42,14 +40,14 @@ use cribwork_rpc::ServerError;
 
 /// How long an initialisation waits for the nodes of the join list.
 const INIT_PATIENCE: Duration = Duration::from_secs(30);
-/// Pause between two attempts to reach a node.
+/// Backoff between attempts to reach a node.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
-/// Time for one node to say who it is.
+/// Timeout of one `Identify` call.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for one node to take its part of the plan, which may be thousands of ranges.
+/// Timeout of one `Bootstrap` call, which may create thousands of ranges.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
-/// Metadata with which an uninitialised node says that its join list names no other node; the value identifies its
-/// process. `cribwork init` uses it to notice nodes that were started without `--join`.
+/// Metadata with which an uninitialised node reports that its join list names no other node; the value identifies its
+/// process. `cribwork init` uses it to detect nodes that were started without `--join`.
 const STANDALONE_METADATA: &str = "cribwork-standalone";
 
 impl NodeState {
@@ -59,7 +57,7 @@ impl NodeState {
         self.config.join.iter().all(is_own)
     }
 
-    /// Makes a cluster out of this node and its join list, or resumes making it.
+    /// Initialises a cluster from this node and its join list, or resumes an unfinished initialisation.
     pub(crate) async fn init(self: &Arc<Self>, ranges: u32) -> Result<InitResponse, ServerError> {
         let _one = self.initialising.lock().await;
         let plan = match (self.records.init_progress()?, self.records.identity()?) {
@@ -83,7 +81,7 @@ impl NodeState {
         self.records.plan()?.ok_or_else(|| ServerError::NotFound("the stored plan".to_owned()))
     }
 
-    /// Plans the cluster and stores the plan.
+    /// Makes the bootstrap plan and persists it.
     pub(crate) async fn begin_init(
         self: &Arc<Self>,
         ranges: u32,
@@ -104,9 +102,11 @@ impl NodeState {
         Ok(plan)
     }
 
-    /// Asks every address of the join list who it is, in parallel; stores 1..n in the list's order.
-    /// A node that is in no list of its own becomes store 1. They come one zone after the other, so that
-    /// neighbours, which hold the same ranges and the placement group, share none while that is possible.
+    /// Identifies all nodes of the join list in parallel, and numbers their stores from 1 in the list's order. If this
+    /// node is not in the list, it becomes store 1.
+    ///
+    /// The result interleaves zones. Adjacent stores share ranges and the placement group, so they should be in
+    /// different zones where possible.
     pub(crate) async fn gather_stores(
         self: &Arc<Self>,
         join: &[String],
@@ -158,7 +158,7 @@ impl NodeState {
         }
     }
 
-    /// Asks the node at `address` who it is.
+    /// Calls `Identify` on the node at `address`.
     pub(crate) async fn identify(
         &self,
         address: &str,
@@ -169,14 +169,14 @@ impl NodeState {
             Ok(client.identify(IdentifyRequest { cluster_id }).await?.into_inner())
         };
         let answer = self.runtime.timeout(IDENTIFY_TIMEOUT, call).await;
-        let answer = answer.unwrap_or(Err(ServerError::Timeout { what: "the answer" }));
+        let answer = answer.unwrap_or(Err(ServerError::Timeout { what: "the response" }));
         if answer.is_err() {
             self.peers.forget(address);
         }
         answer
     }
 
-    /// Who this node is. A plan of its own that it has begun to send out counts as membership.
+    /// This node's response to `Identify`. A node that has persisted its own plan reports that plan's cluster.
     pub(crate) fn identity_answer(&self) -> Result<IdentifyResponse, ServerError> {
         let identity = self.records.identity()?;
         let cluster = match identity {
@@ -200,7 +200,7 @@ impl NodeState {
             && let Err(error) = self.send_plan(plan, first, deadline).await
         {
             if is_other_cluster(&error) {
-                // Nobody else was asked, so nobody else has taken this plan.
+                // The plan was sent to no other node, so none can have accepted it.
                 self.records.abandon_init()?;
                 return Err(init_refused(first, &error));
             }
@@ -213,7 +213,8 @@ impl NodeState {
         join_all(all).await.into_iter().collect()
     }
 
-    /// Gives one store its part; tries again until it has it, or it is a member of another cluster.
+    /// Sends the plan to one store. Retries until it accepts, turns out to belong to another cluster, or `deadline`
+    /// passes.
     pub(crate) async fn send_plan(
         self: &Arc<Self>,
         plan: &BootstrapPlan,
@@ -230,7 +231,7 @@ impl NodeState {
             };
             match sent {
                 Err(error) if !is_other_cluster(&error) && self.runtime.now() < deadline => {
-                    tracing::debug!(address = store.address, %error, "the plan is not there yet");
+                    tracing::debug!(address = store.address, %error, "cannot deliver the plan yet");
                     self.runtime.sleep(ATTEMPT_PAUSE).await;
                 }
                 done => {
@@ -257,14 +258,14 @@ impl NodeState {
             Ok(())
         };
         let sent = self.runtime.timeout(BOOTSTRAP_TIMEOUT, call).await;
-        let sent = sent.unwrap_or(Err(ServerError::Timeout { what: "taking the plan" }));
+        let sent = sent.unwrap_or(Err(ServerError::Timeout { what: "delivery of the plan" }));
         if sent.is_err() {
             self.peers.forget(&store.address);
         }
         sent
     }
 
-    /// Becomes `store` of the planned cluster. Asked again, changes nothing.
+    /// Makes this node `store` of the planned cluster. Idempotent.
     pub(crate) async fn accept_plan(
         self: &Arc<Self>,
         cluster: ClusterId,
@@ -278,21 +279,21 @@ impl NodeState {
                 return Err(ServerError::WrongCluster { ours, theirs: cluster });
             }
             identity.verify(cluster, store)?;
-            // With an identity, the ranges are made before the node serves.
+            // Succeed only if the store has started, which implies that its ranges exist.
             return self.member().map(drop);
         }
         if plan.cluster != cluster || plan.stores.iter().all(|planned| planned.id != store) {
-            return Err(ServerError::Invalid("the plan is for others".to_owned()));
+            return Err(ServerError::Invalid("the plan does not include this store".to_owned()));
         }
         let own = self.records.plan()?.map(|own| own.cluster);
         if let Some(own) = own.filter(|own| *own != cluster) {
-            let why = format!("it has begun to initialise cluster {own} itself");
+            let why = format!("it is already initialising cluster {own}");
             return Err(ServerError::InitUnfinished { address: self.address.clone(), why });
         }
         self.become_member(StoreIdentity { cluster, store, boot_count: 1 }, plan).await
     }
 
-    /// Stores the identity and starts what a member runs. The caller holds `joining`.
+    /// Persists the identity and starts the store. The caller holds `joining`.
     pub(crate) async fn become_member(
         self: &Arc<Self>,
         identity: StoreIdentity,
@@ -300,7 +301,7 @@ impl NodeState {
     ) -> Result<(), ServerError> {
         self.records.join(&identity, &plan)?;
         member::start(self, identity, plan).await.inspect_err(|error| {
-            // Restarted, the node goes on from what is stored.
+            // After a restart, the node resumes from the persisted identity.
             tracing::error!(%error, "cannot start as a member; restart this node");
         })
     }
@@ -322,8 +323,8 @@ fn init_unfinished(store: &PlannedStore, error: &ServerError) -> ServerError {
     ServerError::InitUnfinished { address: store.address.clone(), why: error.to_string() }
 }
 
-/// `Init`, and nothing else: the admin service of a node that is no member yet, and what the full
-/// one calls. Holds the node weakly, because the node holds its services.
+/// The admin service of a node that is not a member yet: it serves `Init` and rejects all other calls. Holds the node
+/// weakly, because connections may outlive it.
 pub(crate) struct InitOnly {
     node: Weak<NodeState>,
 }

@@ -1,7 +1,7 @@
-//! Settings of one node. The command line merges them: flags over environment over file.
+//! Settings of one node. The command line merges them: flags override the environment, which overrides the file.
 //!
-//! The file is TOML; a key that nobody knows is an error, because a misspelt setting that is silently
-//! ignored is worse than a node that does not start. Durations are written `500ms`, sizes `64MiB`.
+//! The file is TOML. An unknown key is an error, because silently ignoring a misspelt setting is worse than not
+//! starting. Durations are written `500ms`, sizes `64MiB`.
 
 mod listing;
 mod machine;
@@ -21,62 +21,63 @@ use cribwork_kv::KvLimits;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::units::field;
 
-/// Most addresses in a join list.
+/// Maximum number of addresses in a join list.
 const JOIN_MAX: usize = 256;
-/// Most threads that serve tasks.
+/// Maximum number of worker threads.
 const WORKERS_MAX: usize = 256;
 
-/// Slower, and the receiver of a snapshot could take its sender for dead.
+/// At a lower rate, the receiver of a snapshot could time out waiting for the sender.
 const SNAPSHOT_RATE_MIN: u64 = 1 << 20;
 
-/// RocksDB may go down to a twentieth of it, in hundred portions a second. Less would be held up by its own pace.
+/// RocksDB's auto-tuned rate limiter may drop to a twentieth of the setting, refilled 100 times a second. With a lower
+/// setting, the limiter itself would stall flushes.
 const BACKGROUND_WRITES_MIN: u64 = 16 << 20;
 
-/// The smallest memtable that RocksDB uses. A smaller cache or log is a number that lacks its unit.
+/// The smallest memtable that RocksDB uses. A smaller cache or log size almost certainly lacks its unit.
 const ENGINE_SIZE_MIN: u64 = 64 << 10;
 
-/// With fewer connections, clients would push out the peers of the node.
+/// With fewer connections, clients would evict the node's peers.
 const CONNECTIONS_MIN: usize = 64;
 
-/// What the largest message may be set to: no less than every node accepts, and no more than protobuf allows.
+/// Allowed values of the message size limits: at least what every node accepts, at most what protobuf allows.
 const LARGE_MESSAGE_BYTES: std::ops::RangeInclusive<u64> = 16 << 20..=2 << 30;
 
 /// All settings of a node. The defaults do not depend on the machine; [`Config::load`] sizes them for its memory.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Config {
-    /// Directory of the store; made if there is none.
+    /// Data directory of the store. It is created if it does not exist.
     pub data_dir: PathBuf,
-    /// `host:port` of the gRPC port. Port 0 takes a free one.
+    /// `host:port` of the gRPC port. Port 0 picks a free port.
     #[serde(deserialize_with = "field::address")]
     pub listen: String,
-    /// `host:port` of the HTTP port. Port 0 takes a free one.
+    /// `host:port` of the HTTP port. Port 0 picks a free port.
     #[serde(deserialize_with = "field::address")]
     pub http: String,
-    /// `host:port` under which others reach the gRPC port; by default what `listen` became. Must be
-    /// given if `listen` is a wildcard.
+    /// `host:port` at which clients and other nodes reach the gRPC port. Defaults to the address that `listen` was
+    /// bound to. Required if `listen` is a wildcard.
     #[serde(deserialize_with = "field::optional_address")]
     pub advertise: Option<String>,
-    /// gRPC addresses of any nodes of the cluster, this one included or not. For a new cluster: of
-    /// all its first nodes, in the order of their store ids.
+    /// gRPC addresses of any nodes of the cluster; may include this node. For a new cluster, list all initial nodes in
+    /// the order of their store ids.
     #[serde(deserialize_with = "field::addresses")]
     pub join: Vec<String>,
-    /// Failure domain, for placement; empty for none.
+    /// Failure domain, used for replica placement. Empty means none.
     pub zone: String,
-    /// A store that is damaged is set aside, and the node joins its cluster as a new one, with nothing.
-    /// Otherwise it does not start, or ends when it meets the damage.
+    /// If true, a damaged store is moved aside at startup and the node rejoins its cluster as a new, empty store. If
+    /// false, the node refuses to start, or exits when it detects the damage.
     #[serde(deserialize_with = "field::boolean")]
     pub rebuild_damaged: bool,
-    /// Threads that serve tasks. One is the cheapest on small machines.
+    /// Number of worker threads. One uses the least CPU on small machines.
     #[serde(deserialize_with = "field::count")]
     pub workers: usize,
-    /// Sizes of the storage engine.
+    /// Storage engine settings.
     pub engine: EngineConfig,
-    /// Times of replication.
+    /// Raft timeouts and log limits.
     pub raft: RaftConfig,
-    /// How much work the node takes on at once.
+    /// Admission limits.
     pub limits: LimitsConfig,
-    /// What the node writes to stderr.
+    /// Logging to stderr.
     pub log: LogConfig,
 }
 
@@ -99,32 +100,32 @@ impl Default for Config {
     }
 }
 
-/// Sizes of the storage engine, bytes.
+/// Storage engine settings. Sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct EngineConfig {
-    /// Cache of blocks read from disk.
+    /// Size of the cache of blocks read from disk.
     #[serde(deserialize_with = "field::size")]
     pub block_cache: u64,
-    /// Memtable of the Raft log.
+    /// Memtable size of the Raft log.
     #[serde(deserialize_with = "field::size")]
     pub raft_memtable: u64,
-    /// Memtable of every other column family; those of raw and of long values have twice as much.
+    /// Memtable size of every other column family. Those for raw values and for long values get twice as much.
     #[serde(deserialize_with = "field::size")]
     pub data_memtable: u64,
-    /// All memtables together.
+    /// Limit on the total size of all memtables.
     #[serde(deserialize_with = "field::size")]
     pub memtables_max: u64,
-    /// The write-ahead log.
+    /// Size limit of the write-ahead log.
     #[serde(deserialize_with = "field::size")]
     pub wal_max: u64,
-    /// Threads that flush and compact.
+    /// Number of flush and compaction threads.
     #[serde(deserialize_with = "field::count")]
     pub background_jobs: u16,
-    /// Bytes that they may write a second.
+    /// Rate limit of flushes and compactions, in bytes per second.
     #[serde(deserialize_with = "field::size")]
     pub background_writes: u64,
-    /// Table files kept open.
+    /// Maximum number of open table files.
     #[serde(deserialize_with = "field::count")]
     pub open_files_max: u32,
 }
@@ -151,7 +152,7 @@ impl Default for EngineConfig {
 }
 
 impl EngineConfig {
-    /// As the engine wants them.
+    /// Converts the settings to the engine's options.
     pub fn options(&self) -> EngineOptions {
         EngineOptions {
             block_cache_bytes: self.block_cache as usize,
@@ -166,7 +167,7 @@ impl EngineConfig {
     }
 
     fn check(&self) -> Result<(), ServerError> {
-        // To RocksDB, zero means no cache or no limit, but it has no meaning for a memtable.
+        // RocksDB reads zero as "no cache" or "no limit", but a memtable cannot have size zero.
         let sizes = [
             ("block-cache", self.block_cache, true),
             ("raft-memtable", self.raft_memtable, false),
@@ -177,7 +178,7 @@ impl EngineConfig {
         for (name, bytes, may_be_zero) in sizes {
             if bytes < ENGINE_SIZE_MIN && !(may_be_zero && bytes == 0) {
                 return Err(ServerError::Config(format!(
-                    "engine.{name} is {bytes} bytes and must be at least 64KiB: give a unit, as in \"64MiB\""
+                    "engine.{name} is {bytes} bytes and must be at least 64KiB: add a unit, as in \"64MiB\""
                 )));
             }
         }
@@ -189,36 +190,36 @@ impl EngineConfig {
     }
 }
 
-/// Times of replication. The same on all nodes of a cluster.
+/// Raft timeouts and log limits. They must be the same on all nodes of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct RaftConfig {
-    /// How long a follower refuses votes after its leader's last message, and a leader may serve
-    /// without hearing from a majority.
+    /// Leader lease: how long a follower refuses votes after its leader's last message, and so how long a leader may
+    /// serve without a response from a quorum.
     #[serde(deserialize_with = "field::duration")]
     pub lease: Duration,
-    /// Period of the messages by which nodes see each other alive.
+    /// Interval between store liveness heartbeats.
     #[serde(deserialize_with = "field::duration")]
     pub liveness_period: Duration,
-    /// A node not heard from for this long is taken for dead.
+    /// A store that sends no liveness heartbeat for this long is considered dead.
     #[serde(deserialize_with = "field::duration")]
     pub liveness_timeout: Duration,
-    /// How often the lease of a leader that only serves reads is renewed.
+    /// Interval at which a leader that only serves reads renews its lease.
     #[serde(deserialize_with = "field::duration")]
     pub lease_renewal: Duration,
-    /// How long a transfer of leadership may take.
+    /// Timeout of a leadership transfer.
     #[serde(deserialize_with = "field::duration")]
     pub transfer_timeout: Duration,
-    /// Log entries of one range after which its log is cut.
+    /// Number of entries at which a range's log is compacted.
     #[serde(deserialize_with = "field::count")]
     pub log_entries_max: u64,
-    /// Entries that stay for slow followers when a log is cut.
+    /// Number of entries that log compaction keeps for slow followers.
     #[serde(deserialize_with = "field::count")]
     pub log_entries_kept: u64,
-    /// Bytes of one range's log after which it is cut.
+    /// Size in bytes at which a range's log is compacted.
     #[serde(deserialize_with = "field::size")]
     pub log_bytes_max: u64,
-    /// Bytes of snapshots that the node sends a second; 0 for no limit.
+    /// Rate limit of outgoing snapshots, in bytes per second; 0 for no limit.
     #[serde(deserialize_with = "field::size")]
     pub snapshot_rate: u64,
 }
@@ -241,7 +242,7 @@ impl Default for RaftConfig {
 }
 
 impl RaftConfig {
-    /// As the groups of `store` want them.
+    /// Converts the settings to the Multi-Raft options of `store`.
     pub fn options(&self, store: StoreId) -> MultiRaftOptions {
         MultiRaftOptions {
             lease: self.lease,
@@ -283,35 +284,35 @@ impl RaftConfig {
     }
 }
 
-/// How much work the node takes on at once; over it requests are told to come back later.
+/// Admission limits. Requests over a limit are rejected, and the client retries after a backoff.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct LimitsConfig {
-    /// Commands of all clients that may be under way.
+    /// Maximum number of commands in flight, over all clients.
     #[serde(deserialize_with = "field::count")]
     pub commands_in_flight_max: usize,
-    /// Bytes of keys and values that these may hold together.
+    /// Maximum total size of the keys and values of the commands in flight.
     #[serde(deserialize_with = "field::size")]
     pub bytes_in_flight_max: u64,
-    /// Commands of one batch stream that may be under way.
+    /// Maximum number of commands in flight on one `BatchCommands` stream.
     #[serde(deserialize_with = "field::count")]
     pub stream_commands_max: usize,
-    /// Commands that may wait for others on the same keys.
+    /// Maximum number of commands that wait for latches.
     #[serde(deserialize_with = "field::count")]
     pub latch_waiters_max: usize,
-    /// What a refused client is told to wait.
+    /// Backoff suggested to a client whose request was rejected.
     #[serde(deserialize_with = "field::duration")]
     pub busy_backoff: Duration,
-    /// Memory that one answer may take.
+    /// Memory limit of one response.
     #[serde(deserialize_with = "field::size")]
     pub answer_bytes_max: u64,
-    /// Memory that all answers may take until they are sent.
+    /// Memory limit of all responses that have not been sent yet.
     #[serde(deserialize_with = "field::size")]
     pub answer_memory_max: u64,
-    /// Size of one `BatchCommands` message, and of all large ones that are arriving.
+    /// Size limit of one `BatchCommands` message, and of all large ones that are being received.
     #[serde(deserialize_with = "field::size")]
     pub batch_bytes_max: u64,
-    /// Connections of the gRPC port, peers included.
+    /// Maximum number of connections to the gRPC port, including those of peers.
     #[serde(deserialize_with = "field::count")]
     pub connections_max: usize,
 }
@@ -328,14 +329,14 @@ impl Default for LimitsConfig {
             answer_bytes_max: limits.answer_bytes_max as u64,
             answer_memory_max: limits.answer_memory_max as u64,
             batch_bytes_max: limits.batch_bytes_max as u64,
-            // go-ycsb opens 128 to each store, and a client-go with its defaults six.
+            // go-ycsb opens 128 connections to each store; client-go opens six by default.
             connections_max: 8192,
         }
     }
 }
 
 impl LimitsConfig {
-    /// As the key-value service wants them.
+    /// Converts the settings to the key-value service's limits.
     pub fn options(&self) -> KvLimits {
         KvLimits {
             commands_in_flight_max: self.commands_in_flight_max.max(1),
@@ -370,14 +371,14 @@ impl LimitsConfig {
     }
 }
 
-/// What the node writes to stderr.
+/// Logging to stderr.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct LogConfig {
     /// A level, or a filter such as `info,cribwork_multiraft=debug`.
     #[serde(deserialize_with = "field::log_level")]
     pub level: String,
-    /// Lines for people or for machines.
+    /// Format of log lines.
     pub format: LogFormat,
 }
 
@@ -387,20 +388,20 @@ impl Default for LogConfig {
     }
 }
 
-/// The form of a log line.
+/// Format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
 impl FromStr for LogFormat {
     type Err = String;
 
-    /// Reads `text`, which is also called `human`, or `json`, in any case.
+    /// Parses `text` (or its alias `human`) and `json`, ignoring case.
     fn from_str(text: &str) -> Result<Self, String> {
         match text.trim().to_ascii_lowercase().as_str() {
             "text" | "human" => Ok(Self::Text),
@@ -417,14 +418,14 @@ impl<'de> Deserialize<'de> for LogFormat {
 }
 
 impl Config {
-    /// Checks what the types cannot: called by [`crate::Node::start`].
+    /// Validates the settings beyond their types. A node calls this when it starts.
     ///
     /// # Errors
-    /// [`ServerError::Config`] that names the setting.
+    /// [`ServerError::Config`], which names the invalid setting.
     pub fn check(&self) -> Result<(), ServerError> {
         let fail = |why: String| Err(ServerError::Config(why));
         if self.data_dir.as_os_str().is_empty() {
-            return fail("data-dir must be given".to_owned());
+            return fail("data-dir is required".to_owned());
         }
         if !(1..=WORKERS_MAX).contains(&self.workers) {
             return fail(format!("workers must be between 1 and {WORKERS_MAX}"));
@@ -433,7 +434,7 @@ impl Config {
             return fail("rebuild-damaged needs join, to find the cluster again".to_owned());
         }
         if self.join.len() > JOIN_MAX {
-            return fail(format!("join names more than {JOIN_MAX} addresses"));
+            return fail(format!("join lists more than {JOIN_MAX} addresses"));
         }
         check_address("listen", &self.listen)?;
         check_address("http", &self.http)?;
@@ -441,10 +442,10 @@ impl Config {
         self.join.iter().try_for_each(|address| check_address("join", address))?;
         if self.advertise.is_none() && is_wildcard(&self.listen) {
             let listen = &self.listen;
-            return fail(format!("advertise must be given, because listen is {listen}"));
+            return fail(format!("advertise is required, because listen is {listen}"));
         }
         if self.advertise.as_deref().is_some_and(|it| is_wildcard(it) || it.ends_with(":0")) {
-            return fail("advertise must be an address that others can reach".to_owned());
+            return fail("advertise must be an address that other nodes can reach".to_owned());
         }
         self.engine.check()?;
         self.limits.check()?;
@@ -452,7 +453,7 @@ impl Config {
     }
 }
 
-/// For a `Config` that a program has built: parsed settings are `HOST:PORT` already.
+/// Only a `Config` built in code can fail this check: the parsers already normalise addresses to `HOST:PORT`.
 fn check_address(setting: &str, address: &str) -> Result<(), ServerError> {
     let is_plain = !address.contains(|c: char| c == '/' || c.is_whitespace());
     match address.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>())) {
@@ -461,7 +462,7 @@ fn check_address(setting: &str, address: &str) -> Result<(), ServerError> {
     }
 }
 
-/// True if the address stands for all addresses of the machine.
+/// True if the address binds to all interfaces.
 fn is_wildcard(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     matches!(host, "0.0.0.0" | "[::]" | "*")

@@ -12,19 +12,19 @@ use futures::stream::FuturesUnordered;
 use cribwork_pd::pd::leaders::Leaders;
 use cribwork_rpc::ServerError;
 
-/// Ranges in which one call deletes at a time.
+/// Number of ranges in which one call deletes concurrently.
 const RANGES_AT_ONCE: usize = 16;
-/// How long ranges that cannot be reached are tried, all in all: longer than any client waits.
+/// How long one call retries unreachable ranges in total. It exceeds any client's timeout.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Pause before a range is looked up again.
+/// Backoff before a range is looked up again.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Deletes all that transactions have written to `keys` (plain), in every range. Done when all leaders have
-/// applied it.
+/// Deletes all transactional data in `keys` (not encoded), in every range. Returns once all leaders have applied the
+/// deletion.
 pub(crate) async fn destroy(leaders: &Leaders, keys: KeyRange) -> Result<(), ServerError> {
     let deadline = leaders.runtime().now() + PATIENCE;
     let span = KeySpan::of(&keys).encoded().clone();
-    // What is not listed, for whatever reason, goes one range after the other.
+    // Ranges that are missing from the listing are still covered, but sequentially.
     let bounds = leaders.bounds(&span).await.unwrap_or_default();
     let ends: Vec<Bytes> = bounds.iter().cloned().chain([span.end]).collect();
     let mut parts = std::iter::once(span.start).chain(bounds).zip(ends);
@@ -36,14 +36,14 @@ pub(crate) async fn destroy(leaders: &Leaders, keys: KeyRange) -> Result<(), Ser
             under_way.push(destroy_between(leaders, start, end, &keys, deadline));
         }
         match under_way.next().await {
-            // The others are to be rid of their keys all the same.
+            // Keep deleting in the other ranges after a failure.
             Some(part) => outcome = outcome.and(part),
             None => return outcome,
         }
     }
 }
 
-/// Deletes them between two bounds (encoded), in one range after the other.
+/// Deletes `keys` between two encoded bounds, one range at a time.
 async fn destroy_between(
     leaders: &Leaders,
     mut at: Bytes,
@@ -63,7 +63,7 @@ async fn destroy_between(
     Ok(())
 }
 
-/// Deletes them in the range that holds `bound`; where the next one begins.
+/// Deletes `keys` in the range that contains `bound`, and returns that range's end.
 async fn destroy_in_one(
     leaders: &Leaders,
     bound: &Bytes,

@@ -1,8 +1,8 @@
-//! The node's look at its disk: once it is nearly full, this store takes no new data, until there is room again.
+//! The disk usage monitor. While the disk is almost full, the store accepts no new data.
 //!
-//! A write that fails for want of room stops the node, so it must not come to that. The *reserve* is what is
-//! left alone for deletes, the ends of transactions and Raft's own entries, and for RocksDB, which writes files
-//! anew before it deletes old ones. Who may write what is for `cribwork_multiraft` to say ([`Room`]).
+//! A write that fails for lack of space stops the node, so the monitor keeps a *reserve* free. The reserve is for
+//! deletes, commits and rollbacks, Raft's own entries, and RocksDB's compactions, which write new files before they
+//! delete old ones. `cribwork_multiraft` decides which writes each level of [`Room`] allows.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,17 +18,17 @@ use tokio_util::sync::CancellationToken;
 
 use crate::report::ReportQueue;
 
-/// Time between two looks: a fast disk writes less than half of the reserve meanwhile.
+/// Interval between checks. Even a fast disk writes less than half of the reserve in this time.
 const PERIOD: Duration = Duration::from_millis(250);
-/// The reserve if none is set: what the store's memtables, its log and a compaction take.
+/// The default reserve: enough for the memtables, the write-ahead log and one compaction.
 pub(crate) const RESERVE_BYTES: u64 = 1 << 30;
-/// The same on small file systems: this part of them.
+/// On a small file system, the default reserve is the capacity divided by this.
 const RESERVE_PART: u64 = 20;
-/// In place of a reserve that was set.
+/// Stands for "no reserve configured".
 const UNSET: u64 = u64::MAX;
 
-/// How much may be written, with `reserve_bytes` to be left, and `before` as it was until now: room that
-/// returned counts once there is an eighth of the reserve more, so that a full disk does not flicker.
+/// Classifies disk usage, given the reserve and the previous level. For hysteresis, the level only improves once an
+/// extra eighth of the reserve is free.
 fn room(space: DiskSpace, reserve_bytes: u64, before: Room) -> Room {
     let of = |available_bytes: u64| match available_bytes {
         _ if space.capacity_bytes == 0 => Room::Enough,
@@ -43,7 +43,7 @@ fn room(space: DiskSpace, reserve_bytes: u64, before: Room) -> Room {
     }
 }
 
-/// Looks at the disk, and tells those who have to know.
+/// Checks disk usage, and passes changes to the Raft groups and the store heartbeat.
 pub(crate) struct DiskWatch {
     engine: Arc<dyn Engine>,
     multi: MultiRaft,
@@ -64,10 +64,10 @@ impl DiskWatch {
         registry: &mut Registry,
     ) -> Arc<Self> {
         let (available_bytes, full) = (Gauge::default(), Gauge::default());
-        let help = "Bytes that the node may still write to the file system of its store";
+        let help = "Bytes available on the file system of the store";
         registry.register("cribwork_disk_available_bytes", help, available_bytes.clone());
         let help =
-            "1 while the disk is full but for the reserve, 2 while most of that is gone, else 0";
+            "1 while only the reserve is free, 2 while most of the reserve is used too, else 0";
         registry.register("cribwork_disk_full", help, full.clone());
         let (reserve_bytes, seen) = (AtomicU64::new(UNSET), Mutex::default());
         let watch =
@@ -76,7 +76,7 @@ impl DiskWatch {
         Arc::new(watch)
     }
 
-    /// Looks once a period. Runs until `stop`.
+    /// Checks once per period. Runs until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         loop {
             tokio::select! {
@@ -86,7 +86,7 @@ impl DiskWatch {
         }
     }
 
-    /// What is to be left, from now on; `None` leaves it to this node.
+    /// Sets the reserve. `None` selects the default.
     pub(crate) fn set_reserve(&self, bytes: Option<u64>) {
         let bytes = bytes.map_or(UNSET, |bytes| bytes.min(UNSET - 1));
         if self.reserve_bytes.swap(bytes, Ordering::Relaxed) != bytes {
@@ -94,12 +94,12 @@ impl DiskWatch {
         }
     }
 
-    /// The file system, as of the last look.
+    /// Capacity and free space at the last check.
     pub(crate) fn space(&self) -> DiskSpace {
         self.seen.lock().0
     }
 
-    /// True if this store takes no new data.
+    /// True if this store accepts no new data.
     pub(crate) fn is_full(&self) -> bool {
         self.seen.lock().1 != Room::Enough
     }
@@ -119,23 +119,23 @@ impl DiskWatch {
         }
         self.full.set(now as i64);
         self.multi.set_room(now);
-        // Placement moves leaderships away, and tells the others.
+        // The placement leader moves leaderships away, and informs the other stores.
         self.queue.hurry();
         let available = space.available_bytes;
         match now {
-            Room::Enough => tracing::info!(available, "the disk has room again"),
+            Room::Enough => tracing::info!(available, "the disk has free space again"),
             Room::Reserve => {
                 tracing::warn!(
                     available,
                     reserve_bytes,
-                    "the disk is full: no new data until there is room"
+                    "the disk is full: rejecting new data until space is freed"
                 );
             }
             Room::Spent => {
                 tracing::error!(
                     available,
                     reserve_bytes,
-                    "the disk is full, and most of the reserve is gone"
+                    "the disk is full, and most of the reserve is used"
                 );
             }
         }

@@ -1,31 +1,35 @@
-//! Which replicas a store asks placement about: is this still a member?
+//! The stale replica check (replica GC): chooses the replicas whose membership a heartbeat asks the placement leader to
+//! confirm.
 //!
-//! A member that was removed hears of it from its leader, once; that message may be lost, and a replica
-//! of an idle range is sent nothing for hours, one that leads no more included. So what has no leader or no
-//! data is asked about with every heartbeat from the second on (elections are quicker), and of all others a
-//! few with each heartbeat, in turns. A store of many replicas asks with some heartbeats only, and about more.
+//! A leader notifies a removed replica only once, and that message can be lost. A replica of an idle range, even a
+//! deposed leader, may then receive nothing for hours. So heartbeats check two sets:
+//!
+//! - *Suspect* replicas have no leader or no data. They are checked in every heartbeat from the second one on; an
+//!   election finishes sooner.
+//! - All other replicas get a *routine* check, a few per heartbeat, in round-robin order.
+//!
+//! A store with many replicas checks in only some heartbeats, and checks more replicas each time.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use cribwork_types::RangeId;
 
-/// Replicas without a leader or without data that one heartbeat asks about; the others' turn comes when
-/// these are gone or led.
+/// Maximum number of suspect replicas per heartbeat. The rest wait until these are destroyed or find a leader.
 pub(crate) const LOST_MAX: usize = 1024;
-/// Other replicas that one heartbeat asks about at least, and at most.
+/// Minimum and maximum number of routine checks per heartbeat.
 const QUIET_MIN: usize = 64;
 const QUIET_MAX: usize = 1024;
-/// In between, it is one part in so many of them: ten thousand take under three minutes, with a question every ten
-/// seconds.
+/// Within those bounds, a heartbeat checks the number of replicas divided by this. With a check every ten seconds,
+/// 10,000 replicas take under three minutes.
 const QUIET_PART: usize = 16;
 
-/// What was asked about so far.
+/// The check's state between heartbeats.
 #[derive(Debug)]
 pub(crate) struct Doubts {
-    /// Without a leader or without data a heartbeat ago.
+    /// The replicas that were suspect at the previous heartbeat.
     lost: BTreeSet<RangeId>,
-    /// The last of the others that was asked about.
+    /// The round-robin cursor: the last replica that had a routine check.
     turn: RangeId,
 }
 
@@ -36,8 +40,8 @@ impl Default for Doubts {
 }
 
 impl Doubts {
-    /// What the next heartbeat asks about. `lost` are the replicas without a leader or without data now,
-    /// `quiet` those that have one.
+    /// Returns the replicas that the next heartbeat checks. `suspect` are those without a leader or without data now,
+    /// and `routine` are all others.
     pub(crate) fn next(
         &mut self,
         lost: BTreeSet<RangeId>,
@@ -48,7 +52,7 @@ impl Doubts {
         let after = quiet.range((Bound::Excluded(self.turn), Bound::Unbounded));
         let most = (quiet.len() / QUIET_PART).clamp(QUIET_MIN, QUIET_MAX);
         let turns: Vec<RangeId> = after.take(most).copied().collect();
-        // Fewer than could be asked about: the round is over.
+        // A short batch ends the round.
         self.turn = match turns.len() == most {
             true => turns.last().copied().unwrap_or(RangeId(0)),
             false => RangeId(0),

@@ -1,8 +1,8 @@
-//! Finishes async commits whose clients have died.
+//! Async commit recovery: resolves async-commit transactions whose clients have died.
 //!
-//! Such a transaction is committed if all its keys are locked. Only a look at each of them can tell, and some
-//! clients that meet its locks never take it. So the store that is asked about the primary takes it for them, once
-//! the lock there has expired: the same questions, to the same leaders, as a client would ask.
+//! Such a transaction is committed if all of its keys are locked, so its status can only be determined by checking
+//! every key. Some clients that run into its locks never do that. Once the primary lock has expired, the store that
+//! receives a status check does it for them, with the same requests that a client would send to the ranges' leaders.
 
 use std::time::Duration;
 
@@ -19,17 +19,17 @@ use tonic::transport::Channel;
 use cribwork_pd::pd::leaders::{Leaders, Route};
 use cribwork_rpc::ServerError;
 
-/// How long one transaction is worked on.
+/// How long each phase of a recovery retries.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Pause before a range is asked again.
+/// Backoff before a request to a range is retried.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Most keys in one request.
+/// Maximum number of keys in one request.
 const KEYS_MAX: usize = 1024;
 
-/// A leader's answer, or why the range did not serve.
+/// A leader's response, with its routing error if it has one.
 type Answer<T> = Result<(Option<Box<errorpb::Error>>, T), Status>;
 
-/// Asks ranges wherever they are.
+/// Recovers async commits through the leaders of their ranges, on any store.
 pub(crate) struct Finisher {
     leaders: Leaders,
 }
@@ -39,7 +39,7 @@ impl Finisher {
         Self { leaders }
     }
 
-    /// Decides about the transaction whose primary is locked as in `primary`, and finishes its locks.
+    /// Determines the status of the transaction with the lock `primary`, and resolves its locks.
     pub(crate) async fn finish(&self, primary: LockInfo) -> Result<(), ServerError> {
         let start_version = primary.lock_version;
         let mut keys = primary.secondaries.clone();
@@ -61,7 +61,7 @@ impl Finisher {
             min_commit_ts = min_commit_ts.max(of_locks.unwrap_or_default());
         }
         let commit_version = match (committed, plain) {
-            // A key is not locked, or not for an async commit: then the primary decides.
+            // Some key has a lock that is not an async-commit lock, so the primary decides.
             (0, true) => self.ask_primary(&primary).await?,
             (0, false) => min_commit_ts,
             (commit_ts, _) => commit_ts,
@@ -83,7 +83,7 @@ impl Finisher {
         Ok(())
     }
 
-    /// Ends the transaction at its primary: where it committed, or 0.
+    /// Forces a decision at the primary. Returns the commit timestamp, or 0 for a rollback.
     async fn ask_primary(&self, primary: &LockInfo) -> Result<u64, ServerError> {
         let (key, lock_ts) = (primary.primary_lock.clone(), primary.lock_version);
         let decide = |mut client: TikvClient<Channel>, context, _| -> BoxFuture<Answer<_>> {
@@ -110,7 +110,7 @@ impl Finisher {
             .unwrap_or_default())
     }
 
-    /// Asks the leaders of `keys` (plain, in order), each for its keys, until all have answered.
+    /// Sends `call` to the leaders of `keys` (sorted, not encoded), each with its own keys, and collects the responses.
     async fn ask<T: Send>(
         &self,
         mut keys: &[Bytes],

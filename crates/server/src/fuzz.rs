@@ -1,11 +1,11 @@
-//! Hostile text for settings.
+//! Fuzzes the parsers of settings.
 
 use cribwork_fuzz::{Shape, target};
 
 use crate::Config;
 use cribwork_rpc::{ServerError, parse_duration, parse_size};
 
-/// The parser's words without what it quotes, or every input would be a new shape.
+/// The parser's message without the quoted input, which would make every input a new shape.
 fn kind(error: &ServerError) -> String {
     let words = error.to_string();
     let last = words.lines().last().unwrap_or_default();
@@ -34,7 +34,7 @@ format = "json"
 "#;
     let words = ["[", "]]", "\"\"\"", "{}", "=", ".", "\n[raft]\n", "1979-05-27", "inf", "0x7f"];
     let target = target("configuration_files").seeds(seed.split_inclusive('\n')).seed(seed);
-    // A tree of tables with every key and its place in the text; the parser's own bounds hold it down.
+    // The parser builds a tree of tables with a source span for every key. Its own limits bound the memory.
     target.words(words).memory_per_byte(1_024).run(|bytes| {
         let text = String::from_utf8_lossy(bytes);
         let read = Config::from_toml(&text).and_then(|config| config.check().map(|()| config));

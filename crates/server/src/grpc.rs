@@ -1,5 +1,5 @@
-//! The one gRPC port: every service of the node, some of them behind a gate that opens when the node
-//! becomes a member of a cluster. The listener is opened once and never restarted.
+//! The gRPC port, which carries all of the node's services. Most are behind a gate that opens when the node becomes a
+//! member of a cluster, so the listener is never restarted.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -45,23 +45,23 @@ use cribwork_pd::pd::PdService;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::guests::GuestLimits;
 
-/// Streams that one connection may have open, as in TiKV by default. A client without batched commands has
-/// one for each request under way; what is beyond waits at the client.
+/// Concurrent streams per connection; TiKV's default. A client that does not batch commands uses one per request in
+/// flight, and queues the excess itself.
 const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
-/// Part of the files that the process may open that connections may take: the store needs the others.
+/// Connections may use the open-file limit divided by this. The storage engine needs the rest.
 const CONNECTIONS_OF_FILES: usize = 4;
-/// Requests whose body has not ended, for each connection that the port allows. A client holds a stream of batched
-/// commands or one of timestamps; a request that waits for its answer has ended. Each costs some 7 KiB.
+/// Requests with an unfinished body, per allowed connection; each costs about 7 KiB. A client keeps a `BatchCommands`
+/// or timestamp stream open. A unary request that awaits its response does not count.
 const OPEN_REQUESTS_PER_CONNECTION: usize = 2;
-/// Bytes of a request's headers; a request of this protocol has some hundred.
+/// Size limit of a request's headers. Typical requests have a few hundred bytes.
 const HEADER_BYTES_MAX: u32 = 16 * 1024;
-/// Requests that a client may have cancelled before the node looked at them. The default of a few is
-/// soon reached by clients that give up at a deadline, and ends their connection.
+/// Streams that a client may reset before the server has accepted them. Exceeding the limit closes the connection, and
+/// clients that cancel at a deadline quickly exceed the small default.
 const CANCELLED_STREAMS_MAX: usize = 1024;
-/// Time for requests under way to end after the stop signal.
+/// How long requests in flight may take to finish after the stop signal.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// How much the port takes on: `configured` connections, if the process may open enough files.
+/// The port's limits: `configured` connections, or fewer if the open-file limit is low.
 pub(crate) fn limits(configured: usize) -> GuestLimits {
     let files = process_metrics::open_files_max().unwrap_or(usize::MAX);
     let connections_max = configured.min(files / CONNECTIONS_OF_FILES).max(1);
@@ -71,7 +71,7 @@ pub(crate) fn limits(configured: usize) -> GuestLimits {
 
 type GrpcFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
-/// A service that is mounted from the start and filled in when the node becomes a member.
+/// A service that is mounted from the start but only filled in when the node becomes a member.
 pub(crate) struct Gate<S, B = Refuse> {
     slot: Arc<OnceLock<S>>,
     before: B,
@@ -84,12 +84,12 @@ impl<S: Clone, B: Clone> Clone for Gate<S, B> {
 }
 
 impl<S, B> Gate<S, B> {
-    /// Closed: `before` answers.
+    /// Creates a closed gate, at which `before` handles all requests.
     pub(crate) fn new(before: B) -> Self {
         Self { slot: Arc::new(OnceLock::new()), before }
     }
 
-    /// From now on `service` answers. Called once.
+    /// Routes all further requests to `service`. Called once.
     pub(crate) fn open(&self, service: S) {
         if self.slot.set(service).is_err() {
             tracing::error!("a service was started twice");
@@ -124,7 +124,7 @@ where
     }
 }
 
-/// Answers that the node is not initialised.
+/// Responds to every request that the node is not initialised.
 #[derive(Clone, Copy)]
 pub(crate) struct Refuse;
 
@@ -142,7 +142,7 @@ impl Service<Request<Body>> for Refuse {
     }
 }
 
-/// The services that only a member has. Clones share the gates.
+/// The services that only a member provides. Clones share the gates.
 #[derive(Clone)]
 pub(crate) struct Gates {
     pub(crate) peer: Gate<PeerServer<PeerService>>,
@@ -158,7 +158,7 @@ pub(crate) struct Gates {
 }
 
 impl Gates {
-    /// All closed; `init` makes the cluster.
+    /// Creates the gates, all closed.
     pub(crate) fn new(node: &Weak<NodeState>) -> Self {
         Self {
             peer: Gate::new(Refuse),
@@ -173,7 +173,7 @@ impl Gates {
         }
     }
 
-    /// Opens the gates for clients.
+    /// Opens the gates of the client-facing services.
     pub(crate) fn open(
         &self,
         kv: KvService,
@@ -194,7 +194,7 @@ impl Gates {
     }
 }
 
-/// Serves until `stop` is given, then lets requests under way end for a moment.
+/// Serves until `stop` is cancelled, then waits up to [`GRACE`] for requests in flight.
 pub(crate) async fn serve<H: Health>(
     incoming: Incoming,
     gates: Gates,
@@ -230,7 +230,7 @@ pub(crate) async fn serve<H: Health>(
     };
     match (reflection().build_v1(), reflection().build_v1alpha()) {
         (Ok(v1), Ok(v1alpha)) => router = router.add_service(v1).add_service(v1alpha),
-        (Err(error), _) | (_, Err(error)) => tracing::error!(%error, "no gRPC reflection"),
+        (Err(error), _) | (_, Err(error)) => tracing::error!(%error, "cannot set up gRPC reflection"),
     }
     let address = incoming.address();
     let serving =
@@ -241,15 +241,15 @@ pub(crate) async fn serve<H: Health>(
     };
     tokio::select! {
         served = serving => if let Err(error) = served {
-            tracing::error!(%address, %error, "the gRPC server ended");
+            tracing::error!(%address, %error, "the gRPC server failed");
         },
         () = limit => {}
     }
 }
 
-/// Waits for `task`'s end, but not for ever.
+/// Waits for a server's `task` to finish, for at most twice [`GRACE`].
 pub(crate) async fn wait_briefly(runtime: &dyn Runtime, task: impl Future<Output = ()> + Send) {
     if runtime.timeout(GRACE * 2, task).await.is_err() {
-        tracing::debug!("a server did not end in time");
+        tracing::debug!("timed out waiting for a server to stop");
     }
 }

@@ -1,11 +1,16 @@
-//! Whether a cluster can serve, and what to do if it cannot.
+//! Cluster health checks: whether a cluster can serve, and what to do if it cannot.
 //!
 //! ```text
 //!  nodes --Monitor/Report--> Prober --> Survey --judge--> Health: a verdict, problems and notes
 //! ```
 //!
-//! The command line and the placement leader both survey a cluster and call the same pure [`judge()`]. So
-//! `cribwork health` and the metrics agree, except that each sees the network from its own place.
+//! The command line and the placement leader both survey a cluster and call the same pure [`judge()`]. So `cribwork
+//! health` and the metrics agree, except that each sees the network from its own machine.
+//!
+//! - `survey`: the reports collected from the nodes.
+//! - `probe`: collects them.
+//! - `verdict`: the result of a check.
+//! - `judge`: derives the result from a survey.
 
 mod judge;
 mod probe;

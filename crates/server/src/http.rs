@@ -18,22 +18,21 @@ use cribwork_rpc::guests::GuestLimits;
 
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Connections of the port: more than monitoring and people open at a time.
+/// Connection limit of the port; ample for monitoring systems and operators.
 const CONNECTIONS_MAX: usize = 256;
-/// Part of the files that the process may open that connections may take.
+/// Connections may use the open-file limit divided by this.
 const CONNECTIONS_OF_FILES: usize = 16;
-/// Bytes that are read from a connection, which serves one request: what the largest sensible headers take.
-/// A connection keeps the headers that it has read until they are whole.
+/// Bytes read from one connection, which serves a single request. This bounds the memory for incomplete headers.
 const CONNECTION_BYTES_MAX: u64 = 16 * 1024;
 
-/// How much the port takes on.
+/// The port's connection limits.
 pub(crate) fn limits() -> GuestLimits {
     let files = process_metrics::open_files_max().unwrap_or(usize::MAX);
     let connections_max = CONNECTIONS_MAX.min(files / CONNECTIONS_OF_FILES).max(1);
     GuestLimits { connections_max, open_requests_max: usize::MAX }
 }
 
-/// Serves until `stop`.
+/// Serves until `stop` is cancelled.
 pub(crate) async fn serve(incoming: Incoming, node: Weak<NodeState>, stop: CancellationToken) {
     let address = incoming.address();
     let router = Router::new()
@@ -46,12 +45,11 @@ pub(crate) async fn serve(incoming: Incoming, node: Weak<NodeState>, stop: Cance
     let incoming = incoming.bytes_max(CONNECTION_BYTES_MAX);
     let served = axum::serve(incoming, router).with_graceful_shutdown(stop.cancelled_owned());
     if let Err(error) = served.await {
-        tracing::error!(%address, %error, "the HTTP server ended");
+        tracing::error!(%address, %error, "the HTTP server failed");
     }
 }
 
-/// One request a connection: that bounds what a connection may send, and costs who polls a health page
-/// nothing.
+/// Closes the connection after one request. This bounds what a connection can send, and costs a health probe little.
 async fn last_answer(mut response: Response) -> Response {
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     response
@@ -65,7 +63,7 @@ async fn index(State(node): State<Weak<NodeState>>) -> Response {
             "service": "cribwork",
             "version": env!("CARGO_PKG_VERSION"),
             "address": node.address,
-            // As text: JavaScript's numbers end at 53 bits.
+            // A string, because JavaScript numbers have only 53 bits of precision.
             "cluster_id": identity.map(|(cluster, _)| cluster.to_string()),
             "store": identity.map(|(_, store)| store.get()),
             "endpoints": ["/health", "/ready", "/metrics"],

@@ -1,7 +1,7 @@
-//! What a node remembers of itself between starts, beside its ranges: who it is, the plan by which it
-//! became a member, how far an initialisation that it conducts has come, and where the others are.
+//! Node metadata that persists across restarts: the store's identity, the bootstrap plan by which it joined, the
+//! progress of an initialisation that it coordinates, and the addresses of the other stores.
 //!
-//! All of it lives in [`Cf::State`] under keys that begin with `0xFF`, behind the keys of all ranges.
+//! The records live in [`Cf::State`] under keys that begin with `0xFF`, after the keys of all ranges.
 
 use std::sync::Arc;
 
@@ -16,43 +16,43 @@ use cribwork_rpc::{AddressBook, ServerError, StoreInfo};
 #[cfg(test)]
 mod fuzz;
 
-/// The plan by which this node became, or is about to become, a member.
+/// The bootstrap plan by which this node became, or is about to become, a member.
 const PLAN_KEY: &[u8] = b"\xFFplan";
-/// One byte, [`INIT_BEGUN`] or [`INIT_FINISHED`]: this node was told to initialise the cluster.
+/// One byte, [`INIT_BEGUN`] or [`INIT_FINISHED`]. Present if this node coordinates the cluster's initialisation.
 const INIT_KEY: &[u8] = b"\xFFinit";
-/// Followed by a store's id, big endian; empty: of an initialisation that this node conducts, that store
-/// has its part.
+/// Key prefix, followed by a big-endian store id; the value is empty. Present if that store has accepted the plan of
+/// the initialisation that this node coordinates.
 const HAS_PART_KEY: &[u8] = b"\xFFinit-has-part";
-/// Empty: the ranges that the plan gives this node were made.
+/// Empty value. Present once this node has created the ranges that the plan assigns to it.
 const RANGES_MADE_KEY: &[u8] = b"\xFFranges-made";
 /// The other stores and their addresses.
 const STORES_KEY: &[u8] = b"\xFFstores";
-/// The cluster that this store belonged to, big endian: a recovery from the loss of a majority has written to this
-/// store, and maybe not to all others.
+/// The big-endian id of this store's former cluster. Present while a loss-of-quorum recovery has written to this store
+/// but perhaps not to all others.
 const RECOVERY_KEY: &[u8] = b"\xFFrecovery";
 
 const INIT_BEGUN: u8 = 1;
 const INIT_FINISHED: u8 = 2;
 const STORES_VERSION: u8 = 1;
-/// A store of empty texts: its id and four lengths.
+/// Encoded size of a store whose strings are all empty: its id and four lengths.
 const STORE_BYTES_MIN: usize = 24;
 
 fn has_part_key(store: StoreId) -> Vec<u8> {
     [HAS_PART_KEY, &store.get().to_be_bytes()].concat()
 }
 
-/// How far an initialisation that this node conducts has come.
+/// Progress of an initialisation that this node coordinates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum InitProgress {
-    /// This node was never told to initialise.
+    /// This node has not received `init`.
     None,
-    /// The plan is stored; some nodes may not have their part.
+    /// The plan is persisted, but some nodes may not have accepted it yet.
     Begun,
-    /// Every node has acknowledged its part.
+    /// Every node has accepted the plan.
     Finished,
 }
 
-/// Reads and writes the records. Every write is durable when it returns.
+/// Reads and writes the node's metadata. Every write except `save_stores` is durable when it returns.
 pub(crate) struct NodeRecords {
     engine: Arc<dyn Engine>,
 }
@@ -66,13 +66,13 @@ impl NodeRecords {
         Ok(identity(&*self.engine)?)
     }
 
-    /// The plan that is stored, whether or not this node is a member yet.
+    /// The persisted plan, whether or not this node is a member yet.
     pub(crate) fn plan(&self) -> Result<Option<BootstrapPlan>, ServerError> {
         let bytes = self.engine.get(Cf::State, PLAN_KEY)?;
         Ok(bytes.map(BootstrapPlan::decode).transpose()?)
     }
 
-    /// Makes this node a member: identity and plan in one write.
+    /// Makes this node a member by writing its identity and the plan atomically.
     pub(crate) fn join(
         &self,
         identity: &StoreIdentity,
@@ -84,12 +84,12 @@ impl NodeRecords {
         self.write(&batch)
     }
 
-    /// Counts a start of the process on this store.
+    /// Increments the store's boot count.
     ///
     /// # Errors
-    /// [`ServerError::RecoveryUnfinished`] for a store that has to wait for others.
+    /// [`ServerError::RecoveryUnfinished`] if a loss-of-quorum recovery has not finished on all stores.
     pub(crate) fn count_boot(&self, identity: &mut StoreIdentity) -> Result<(), ServerError> {
-        // What it took from now on would set it apart from stores that have yet to be written to.
+        // If this store accepted writes now, it would diverge from the stores that the recovery has not reached.
         if self.engine.get(Cf::State, RECOVERY_KEY)?.is_some() {
             return Err(ServerError::RecoveryUnfinished);
         }
@@ -99,7 +99,7 @@ impl NodeRecords {
         self.write(&batch)
     }
 
-    /// Stores the plan of an initialisation before anybody else hears of it.
+    /// Persists the plan of an initialisation. This must happen before the plan is sent to any node.
     pub(crate) fn begin_init(&self, plan: &BootstrapPlan) -> Result<(), ServerError> {
         let mut batch = WriteBatch::new();
         batch.put(Cf::State, PLAN_KEY, plan.encode());
@@ -107,7 +107,7 @@ impl NodeRecords {
         self.write(&batch)
     }
 
-    /// Forgets a plan that no node has taken and none ever will.
+    /// Deletes a plan that no node has accepted or ever will.
     pub(crate) fn abandon_init(&self) -> Result<(), ServerError> {
         let mut batch = WriteBatch::new();
         batch.delete(Cf::State, PLAN_KEY);
@@ -121,8 +121,8 @@ impl NodeRecords {
         self.write(&batch)
     }
 
-    /// Notes that a store has its part of the plan. Whoever says later that it has not has lost it, and is
-    /// not that store any more.
+    /// Records that `store` has accepted the plan. If that node later turns up without it, it has lost its data and
+    /// must not be given the same store id again.
     pub(crate) fn note_has_part(&self, store: StoreId) -> Result<(), ServerError> {
         let mut batch = WriteBatch::new();
         batch.put(Cf::State, has_part_key(store), Bytes::new());
@@ -155,13 +155,13 @@ impl NodeRecords {
         self.write(&batch)
     }
 
-    /// The stores as last heard of.
+    /// The last known list of stores.
     pub(crate) fn stores(&self) -> Result<Vec<StoreInfo>, ServerError> {
         let bytes = self.engine.get(Cf::State, STORES_KEY)?;
         Ok(bytes.map(decode_stores).transpose()?.unwrap_or_default())
     }
 
-    /// Remembers the stores. Not synced: an older list is only a worse guess.
+    /// Persists the list of stores without a sync: losing the write only leaves older address hints.
     pub(crate) fn save_stores(&self, stores: &[StoreInfo]) -> Result<(), EngineError> {
         let mut batch = WriteBatch::new();
         batch.put(Cf::State, STORES_KEY, encode_stores(stores));
@@ -174,12 +174,12 @@ impl NodeRecords {
     }
 }
 
-/// What a stopped node remembers of itself.
+/// The persisted metadata of a stopped node.
 pub(crate) struct Remembered {
     pub(crate) identity: StoreIdentity,
-    /// The stores as last heard of, or as the plan names them.
+    /// The stores of the plan, updated with their last known addresses.
     pub(crate) stores: Vec<StoreInfo>,
-    /// Its cluster before a recovery that was interrupted.
+    /// The store's former cluster, if a recovery was interrupted.
     pub(crate) former: Option<ClusterId>,
     plan: BootstrapPlan,
 }
@@ -192,7 +192,7 @@ impl Remembered {
         let (Some(identity), Some(plan)) = (identity, plan) else {
             return Err(ServerError::Uninitialised);
         };
-        // Only what is news to the plan is written down.
+        // The store list is only persisted once it differs from the plan.
         let stores = AddressBook::from_plan(&plan);
         let heard = get(STORES_KEY)?.map(decode_stores).transpose()?.unwrap_or_default();
         heard.into_iter().for_each(|store| _ = stores.set(store));
@@ -200,7 +200,7 @@ impl Remembered {
         Ok(Self { identity, stores: stores.all(), former, plan })
     }
 
-    /// Adds to `batch` what makes this store a member of `cluster`, whose placement is led from `placement`.
+    /// Adds to `batch` the writes that move this store into `cluster`, whose placement group is on store `placement`.
     pub(crate) fn move_to(&self, cluster: ClusterId, placement: StoreId, batch: &mut WriteBatch) {
         let identity = StoreIdentity { cluster, ..self.identity };
         let placement_members = vec![placement];
@@ -209,13 +209,13 @@ impl Remembered {
         batch.put(Cf::State, IDENTITY_KEY, identity.encode());
         batch.put(Cf::State, PLAN_KEY, plan.encode());
         batch.put(Cf::State, RECOVERY_KEY, former.get().to_be_bytes().to_vec());
-        // Whatever the plan says: nobody goes on with an initialisation of the former cluster.
+        // Whatever the plan says, an unfinished initialisation of the former cluster must not be resumed.
         batch.put(Cf::State, INIT_KEY, vec![INIT_FINISHED]);
         batch.put(Cf::State, RANGES_MADE_KEY, Bytes::new());
     }
 }
 
-/// Notes that a recovery has written to all stores.
+/// Clears the recovery marker, once a recovery has written to all stores.
 pub(crate) fn end_recovery(engine: &dyn Engine) -> Result<(), ServerError> {
     let mut batch = WriteBatch::new();
     batch.delete(Cf::State, RECOVERY_KEY);
@@ -289,7 +289,7 @@ mod tests {
         let crashed = NodeRecords::new(engine.crash());
         assert_eq!(crashed.plan().unwrap(), Some(plan()));
         assert_eq!(crashed.init_progress().unwrap(), InitProgress::Begun);
-        assert_eq!(crashed.identity().unwrap(), None, "a plan makes no member");
+        assert_eq!(crashed.identity().unwrap(), None, "a plan alone is not membership");
 
         records.join(&identity, &plan()).unwrap();
         records.count_boot(&mut identity).unwrap();

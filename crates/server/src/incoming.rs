@@ -1,9 +1,8 @@
-//! Connections that end when the node stops, whatever the other side does.
+//! Inbound connections that close when the node stops, whatever the remote side does.
 //!
-//! A graceful end waits for every stream, and streams of batched commands or of a peer's messages
-//! never end by themselves. So each connection carries the node's stop signal: once that is given, it
-//! reads no further, and everything above it is dropped. The same happens to a connection that has to make
-//! room for others ([`Guests`]).
+//! A graceful shutdown waits for every stream, but `BatchCommands` streams and peer streams never end by themselves. So
+//! each connection watches the node's stop signal. Once it fires, reads fail, and everything built on the connection is
+//! dropped. The connection limiter evicts a connection in the same way.
 
 use std::io;
 use std::net::SocketAddr;
@@ -25,22 +24,22 @@ use crate::network::{Accepted, Io, Listener};
 use cribwork_rpc::ServerError;
 use cribwork_rpc::guests::{Guest, GuestLimits, Guests};
 
-/// Pause after a connection could not be accepted: most often no file descriptor is left, and the
-/// next attempt would fail at once.
+/// Backoff after a failed `accept`. The usual cause is a lack of file descriptors, so an immediate retry would fail
+/// too.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// A listening port.
+/// A listening socket with a connection limit.
 pub(crate) struct Incoming {
     listener: Box<dyn Listener>,
     stop: CancellationToken,
     runtime: Arc<dyn Runtime>,
     guests: Arc<Guests>,
-    /// Most bytes that are read from one connection.
+    /// Maximum number of bytes read from one connection.
     bytes_max: u64,
 }
 
 impl Incoming {
-    /// Listens on `address` (`host:port`); `stop` ends all its connections.
+    /// Listens on `address` (`host:port`). Cancelling `stop` closes all accepted connections.
     pub(crate) async fn bind(
         network: &dyn Network,
         address: &str,
@@ -57,12 +56,12 @@ impl Incoming {
         Ok(Self { listener, stop, runtime, guests, bytes_max: u64::MAX })
     }
 
-    /// Reads no more than this from any connection.
+    /// Limits the number of bytes read from each connection.
     pub(crate) fn bytes_max(self, bytes_max: u64) -> Self {
         Self { bytes_max, ..self }
     }
 
-    /// Where it really listens.
+    /// The bound address.
     pub(crate) fn address(&self) -> SocketAddr {
         self.listener.address()
     }
@@ -85,7 +84,7 @@ impl Incoming {
         }
     }
 
-    /// As the gRPC server wants it.
+    /// Converts the listener to the stream that the gRPC server accepts from.
     pub(crate) fn into_stream(self) -> impl Stream<Item = io::Result<Connection>> + Send {
         futures::stream::unfold(self, |mut incoming| async move {
             let (connection, _) = incoming.next().await;
@@ -94,7 +93,7 @@ impl Incoming {
     }
 }
 
-/// As the HTTP server wants it.
+/// Lets the HTTP server accept from the listener.
 impl axum::serve::Listener for Incoming {
     type Io = Connection;
     type Addr = SocketAddr;
@@ -108,12 +107,12 @@ impl axum::serve::Listener for Incoming {
     }
 }
 
-/// One connection.
+/// An accepted connection.
 pub(crate) struct Connection {
     io: Box<dyn Io>,
     peer: SocketAddr,
     guest: Arc<Guest>,
-    /// Completes when it has to end.
+    /// Completes when the node stops or the connection is evicted.
     left: Pin<Box<WaitForCancellationFutureOwned>>,
     bytes_left: u64,
 }
@@ -130,8 +129,9 @@ impl AsyncRead for Connection {
         if count > 0 {
             self.guest.heard();
         }
-        // When there is nothing to read, to cost nothing under load: what a peer has sent before the
-        // stop may still be served. But one that floods the node does not stay for it.
+        // The stop signal is polled only when there is nothing to read, which costs nothing under load and lets
+        // requests sent before the stop be served. Eviction and the byte limit apply even to a client that keeps
+        // sending.
         let leaves = match read.is_pending() {
             true => self.left.as_mut().poll(context).is_ready(),
             false => self.bytes_left < count || self.guest.is_shown_out(),
@@ -145,7 +145,7 @@ impl AsyncRead for Connection {
 }
 
 impl Connection {
-    /// Fails a write that waits for a client that has to make room: such a client may never read again.
+    /// Fails a blocked write if the connection has been evicted: the client may never read again.
     fn unless_closed<T>(
         &mut self,
         context: &mut Context<'_>,

@@ -1,19 +1,19 @@
-//! Messages that are still arriving: how much of them the node holds, over all connections.
+//! Memory quota for partly received gRPC messages, over all connections.
 //!
 //! ```text
-//!  HTTP/2 stream --> Arriving (this module) --> tonic, which gathers a message until it is whole
-//!                       | bytes of the message so far, if it is not small
+//!  HTTP/2 stream --> MeteredBody --> tonic, which buffers a message until it is complete
+//!                       | bytes received so far, unless the message is small
 //!                       v
-//!                    Intake: the sum; over the bound, the message that began first is given up
+//!                    InboundQuota: over the limit, the oldest incomplete message is evicted
 //! ```
 //!
-//! A client may announce a message of many megabytes, send most of it, and then nothing, on thousands of
-//! streams at a time. tonic keeps what has come. Here it is counted, and when there is too much,
-//! the oldest message is refused: one that is sent in earnest is whole in a moment and therefore young.
+//! A client could announce a message of many megabytes, send most of it and then stall, on thousands of streams at
+//! once, and tonic would buffer all of it. This module counts those bytes and rejects the oldest message when the quota
+//! is exceeded. A well-behaved client completes a message quickly, so its messages are never the oldest for long.
 //!
-//! Large `BatchCommands` messages have a bound of their own, `limits.batch-bytes-max`, so that they do not push out other
-//! requests. They count with their announced length, which is what is allocated for them. Calls between nodes have
-//! their own bound too, so that no client pushes them out.
+//! Large `BatchCommands` messages have their own quota, `limits.batch-bytes-max`, so that they do not evict other
+//! requests. They count with their announced length, because that much is allocated for them. Calls between nodes also
+//! have their own quota, so that clients cannot evict them.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -32,14 +32,13 @@ use tonic::body::Body;
 use cribwork_kv::gateway::BATCH_PATH;
 use cribwork_rpc::guests::{Guest, OpenRequest};
 
-/// Bytes of unfinished messages that the node holds for clients, and again for peers: one of the largest, and many of usual size.
+/// Quota for clients, and separately for peers. It fits one message of maximum size and many of typical size.
 const UNFINISHED_BYTES_MAX: usize = 24 << 20;
-/// Up to this much of a message is not counted: most messages come in one piece, and the number of open
-/// requests bounds the rest.
+/// Messages up to this size are not counted. Most arrive in one piece, and the limit on open requests bounds the rest.
 const SMALL_BYTES: usize = 4 * 1024;
 /// A `BatchCommands` message over this size counts as large.
 const LARGE_BYTES: usize = 1 << 20;
-/// What precedes a message in gRPC: a flag, and the length in four bytes.
+/// Size of gRPC's message prefix: a compression flag and a four-byte length.
 const PREFIX_BYTES: usize = 5;
 
 /// True for the path of a call that nodes make to each other.
@@ -48,21 +47,21 @@ fn is_peer_call(path: &str) -> bool {
     matches!(service, Some(("peer.Peer" | "admin.Node" | "lineage.Lineage" | "monitor.Monitor", _)))
 }
 
-/// The connection that a request came in on; its connect info.
+/// Describes the connection that a request arrived on. tonic attaches it to every request.
 #[derive(Clone)]
 pub(crate) struct Visitor {
     pub(crate) address: PeerAddress,
     pub(crate) guest: Arc<Guest>,
 }
 
-/// Unfinished messages of all connections.
+/// The quotas for incomplete messages of all connections.
 pub(crate) struct Intake {
     ordinary: Arc<Pool>,
     large_batches: Arc<Pool>,
     peers: Arc<Pool>,
 }
 
-/// Unfinished messages that share one bound.
+/// Incomplete messages that share one quota.
 struct Pool {
     bytes_max: usize,
     unfinished: Mutex<Unfinished>,
@@ -72,7 +71,7 @@ struct Pool {
 struct Unfinished {
     next: u64,
     bytes: usize,
-    /// In the order in which they began.
+    /// Size and eviction signal of each message, oldest first.
     messages: BTreeMap<u64, (usize, CancellationToken)>,
 }
 
@@ -85,7 +84,7 @@ impl Intake {
         }
     }
 
-    /// Puts the count in the way of a request's body.
+    /// Wraps the request's body, so that its incomplete messages count against the quota.
     pub(crate) fn watch(self: &Arc<Self>, mut request: Request<Body>) -> Request<Body> {
         let visitor = request.extensions_mut().remove::<Visitor>();
         let is_peer = is_peer_call(request.uri().path());
@@ -137,7 +136,7 @@ impl Pool {
         Counted { pool: self.clone(), number, given_up }
     }
 
-    /// Message `number` has grown to `bytes`.
+    /// Records that message `number` has grown to `bytes`, and evicts the oldest messages while over the quota.
     fn set(&self, number: u64, bytes: usize) {
         let mut unfinished = self.unfinished.lock();
         let Some((counted, _)) = unfinished.messages.get_mut(&number) else { return };
@@ -158,7 +157,7 @@ impl Pool {
     }
 }
 
-/// A message that is counted, until it is whole.
+/// One incomplete message's share of a quota. Dropping it releases the share.
 struct Counted {
     pool: Arc<Pool>,
     number: u64,
@@ -171,20 +170,20 @@ impl Drop for Counted {
     }
 }
 
-/// Follows gRPC's framing, without keeping any of it.
+/// Tracks gRPC message boundaries in a byte stream, without buffering the messages.
 #[derive(Default)]
 struct Framing {
     prefix: Vec<u8>,
-    /// Bytes of the message, once its prefix is known.
+    /// Bytes still missing from the current message, once its prefix is complete.
     left: Option<usize>,
-    /// Bytes of the unfinished message that have come.
+    /// Bytes of the current message received so far.
     held: usize,
-    /// Messages that have ended.
+    /// Number of complete messages.
     finished: u64,
 }
 
 impl Framing {
-    /// Takes in what came; gives the bytes of the message that is unfinished after it.
+    /// Consumes `bytes`, and returns how much of the last, incomplete message has been received.
     fn take(&mut self, mut bytes: &[u8]) -> usize {
         while !bytes.is_empty() {
             let Some(left) = self.left else {
@@ -217,7 +216,7 @@ impl Framing {
     }
 }
 
-/// A request's body under way.
+/// A request body that counts its incomplete message against a quota.
 struct Arriving {
     body: Body,
     framing: Framing,
@@ -225,7 +224,7 @@ struct Arriving {
     intake: Arc<Intake>,
     is_batch: bool,
     is_peer: bool,
-    /// Why nothing of it is taken: its service hears so at once, and holds nothing for it.
+    /// If set, the body fails with this reason at the next poll, so the service buffers nothing for it.
     refused: Option<&'static str>,
     _open: Option<OpenRequest>,
 }
@@ -239,7 +238,7 @@ impl Arriving {
         }
         let announced = self.framing.left.map_or(0, |left| held + left - PREFIX_BYTES);
         let large_batches = &self.intake.large_batches;
-        // A message over the limit is refused at once, and must not push others out first.
+        // A message over the size limit is rejected immediately, and must not evict others first.
         let is_large =
             self.is_batch && (LARGE_BYTES..=large_batches.bytes_max).contains(&announced);
         let (pool, bytes) = match is_large {
@@ -273,7 +272,7 @@ impl http_body::Body for Arriving {
         }
         let given_up = self.counted.as_mut().map(|counted| counted.given_up.as_mut());
         if given_up.is_some_and(|given_up| given_up.poll(context).is_ready()) {
-            self.refused = Some("too many unfinished messages: this one was the first to begin");
+            self.refused = Some("too many unfinished messages: this one was the oldest");
         }
         if let Some(why) = self.refused.take() {
             self.counted = None;
@@ -307,7 +306,7 @@ mod tests {
         for piece in [1, 2, 3, 7, 100, stream.len()] {
             let mut framing = Framing::default();
             let held: Vec<usize> = stream.chunks(piece).map(|bytes| framing.take(bytes)).collect();
-            assert_eq!(held.last(), Some(&0), "pieces of {piece}: all is whole");
+            assert_eq!(held.last(), Some(&0), "pieces of {piece}: all messages are complete");
             assert!(held.iter().all(|held| *held < 305), "pieces of {piece}: {held:?}");
         }
         let mut framing = Framing::default();
@@ -334,7 +333,7 @@ mod tests {
         assert!(peers.into_iter().all(is_peer_call) && !clients.into_iter().any(is_peer_call));
     }
 
-    /// One piece of a message, and then nothing.
+    /// A body that yields one piece of a message and then stalls.
     struct Stalled(Option<Bytes>);
 
     impl http_body::Body for Stalled {
@@ -382,7 +381,7 @@ mod tests {
         assert!(!given_up(&first) && !given_up(&second));
         intake.set(third.number, 1);
         assert!(given_up(&first) && !given_up(&second) && !given_up(&third));
-        // What was given up and grows all the same counts no more.
+        // An evicted message no longer counts, even if it keeps growing.
         intake.set(first.number, 2 * half);
         drop(first);
         assert_eq!(intake.unfinished.lock().bytes, half + 1);

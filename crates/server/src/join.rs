@@ -1,5 +1,5 @@
-//! How a started node finds its cluster: a fresh one registers with a cluster that is there already,
-//! a member learns where the others are now.
+//! Finding the cluster after a start. A fresh node registers with an existing cluster; a member learns the current
+//! addresses of the other stores.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +14,15 @@ use crate::node_state::NodeState;
 use cribwork_pd::place::AWAITS_INIT;
 use cribwork_rpc::{ServerError, StoreInfo};
 
-/// Pause between two rounds over the join list.
+/// Interval between rounds over the join list.
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
-/// Time for placement to register a store.
+/// Timeout of the `Register` call.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Rounds between two lines in the log that say what the node waits for.
+/// A waiting node logs its reason once per this many rounds.
 const ROUNDS_PER_LINE: u64 = 60;
 
-/// Asks the nodes of the join list until one is a member of a cluster, and becomes a new store of
-/// that. Ends when the node is a member, however it became one.
+/// Polls the join list until one of its nodes is a member of a cluster, then registers as a new store there. Returns
+/// once this node is a member, whether by registering or through `init`.
 pub(crate) async fn find_cluster(node: Arc<NodeState>) {
     let mut rounds = 0u64;
     while node.member.get().is_none() && !node.stop.is_cancelled() {
@@ -33,7 +33,7 @@ pub(crate) async fn find_cluster(node: Arc<NodeState>) {
                     tracing::warn!(address, %error, "the cluster refuses to register this node");
                 }
             } else if rounds % ROUNDS_PER_LINE == 1 {
-                tracing::info!(address, %error, "no member of a cluster yet");
+                tracing::info!(address, %error, "not a member of a cluster yet");
             }
         }
         rounds += 1;
@@ -41,9 +41,9 @@ pub(crate) async fn find_cluster(node: Arc<NodeState>) {
     }
 }
 
-/// True if placement has rejected the request itself, so that asking again is unlikely to help.
+/// True if the placement driver has rejected the request itself, so that a retry is unlikely to help.
 fn is_refusal(error: &ServerError) -> bool {
-    // During `init`, a node of the plan may ask before it has received its part.
+    // During `init`, a planned node may try to register before it has received the plan.
     let awaits_init = error.to_string().contains(AWAITS_INIT);
     matches!(error, ServerError::Remote { .. }) && !error.is_retryable() && !awaits_init
 }
@@ -53,8 +53,7 @@ async fn try_join(node: &Arc<NodeState>, address: &str) -> Result<(), ServerErro
     if answer.cluster_id == 0 || answer.instance == node.instance {
         return Err(ServerError::Uninitialised);
     }
-    // Held across the call: an initialisation that reaches this node meanwhile waits, and then finds
-    // that it came too late.
+    // Held across the call: a concurrent `init` that reaches this node waits, and then finds it already a member.
     let _joining = node.joining.lock().await;
     if node.records.identity()?.is_some() || node.records.plan()?.is_some() {
         return Ok(());
@@ -81,13 +80,13 @@ async fn try_join(node: &Arc<NodeState>, address: &str) -> Result<(), ServerErro
         boot_count: 1,
     };
     if identity.cluster.get() == 0 || identity.store.get() == 0 {
-        return Err(ServerError::Invalid("placement gave no store id".to_owned()));
+        return Err(ServerError::Invalid("the placement driver assigned no store id".to_owned()));
     }
     tracing::info!(cluster = %identity.cluster, store = %identity.store, "registered");
     node.become_member(identity, plan_of_newcomer(response)).await
 }
 
-/// What a store that joined later knows of the beginning: who was there, and no ranges of its own.
+/// The bootstrap plan of a store that joins later: the existing stores, and no initial ranges.
 fn plan_of_newcomer(response: RegisterResponse) -> BootstrapPlan {
     let stores = response.stores.into_iter().map(|store| PlannedStore {
         id: StoreId(store.id),
@@ -104,7 +103,7 @@ fn plan_of_newcomer(response: RegisterResponse) -> BootstrapPlan {
     }
 }
 
-/// Starts a member again.
+/// Restarts the store of a node that is already a member.
 pub(crate) async fn resume(
     node: &Arc<NodeState>,
     mut identity: StoreIdentity,
@@ -115,8 +114,8 @@ pub(crate) async fn resume(
     member::start(node, identity, plan).await
 }
 
-/// Learns the addresses of the join list's nodes from themselves, until placement answers: after a
-/// restart everybody may have moved, the placement leader too. Complains about other clusters.
+/// Asks the nodes of the join list for their addresses until the placement leader responds. After a restart, any store
+/// may have a new address, including the placement leader. Logs once if a node belongs to another cluster.
 pub(crate) async fn find_peers(node: Arc<NodeState>) {
     let mut complained = false;
     while let Ok(member) = node.member() {
@@ -146,6 +145,6 @@ fn learn(node: &NodeState, peer: cribwork_proto::cribwork::admin::IdentifyRespon
     let state = node.addresses.get(id).map(|known| known.state).unwrap_or_default();
     let (address, http, zone) = (peer.address, peer.http, peer.zone);
     if node.addresses.set(StoreInfo { id, address, http, zone, state }) {
-        tracing::info!(store = %id, "learnt a new address");
+        tracing::info!(store = %id, "learned a store's new address");
     }
 }

@@ -1,5 +1,5 @@
-//! How much each range serves whose leader is here, a second: as it was during the last one, for who splits busy
-//! ranges, and on average over the last half minute, for placement, which moves nothing for what passes.
+//! Requests per second of the ranges that this store leads. The load splitter uses the last second's rate. The
+//! placement driver gets an average over half a minute, so that a short spike moves nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,11 +8,11 @@ use cribwork_multiraft::Replica;
 use cribwork_types::RangeId;
 use parking_lot::Mutex;
 
-/// Looks over which a load is averaged.
+/// Number of one-second samples in the average.
 const LOOKS: u64 = 30;
-/// Looks after which the average of a new leader says more than what the last one had reported.
+/// Samples after which a new leader's average is better than what the previous leader reported.
 const LOOKS_MIN: u64 = 20;
-/// Placement is told again if the average has moved by one part in so many, and by so much.
+/// The average is reported again once it has changed by both 1/`REPORT_DIVISOR` and `REPORT_MIN`.
 const NEWS_PART: u64 = 8;
 const NEWS_MIN: u64 = 100;
 
@@ -25,14 +25,14 @@ pub(crate) struct RangeLoads {
 #[derive(Default)]
 struct Known {
     looked: Option<Duration>,
-    /// Of ranges led here, in order.
+    /// The ranges that this store leads, ordered by id.
     ranges: Vec<(RangeId, Average)>,
 }
 
-/// What a range has served since its leader is here.
+/// A range's average load since this store became its leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Average {
-    /// Up to [`LOOKS`].
+    /// Number of samples so far, capped at [`SAMPLES`].
     looks: u64,
     /// In thousandths, so that small loads are not rounded away.
     load_milli: u64,
@@ -50,10 +50,10 @@ impl Average {
         (self.looks >= LOOKS_MIN).then_some(self.load_milli / 1000)
     }
 
-    /// True if placement is to be told again; it counts as told then.
+    /// True if the average must be reported again. It then counts as reported.
     fn is_news(&mut self) -> bool {
         let Some(load) = self.load() else { return false };
-        // The first word of a new leader is news in any case: it may follow a busy one.
+        // A new leader always reports its first average, which replaces the previous leader's.
         let first = self.looks == LOOKS_MIN;
         let moved = load.abs_diff(self.told);
         let is_news = first || (moved >= NEWS_MIN && moved >= self.told / NEWS_PART);
@@ -64,11 +64,11 @@ impl Average {
     }
 }
 
-/// What one look found.
+/// The result of one sample of all ranges.
 pub(crate) struct Looked {
-    /// The ranges led here that served anything, with what that was, a second.
+    /// The ranges led by this store that served any requests, with their requests per second.
     pub(crate) served: Vec<(Arc<Replica>, u64)>,
-    /// Ranges of which placement is to be told.
+    /// The ranges whose average the next heartbeat must report.
     pub(crate) news: Vec<RangeId>,
 }
 
@@ -80,7 +80,7 @@ impl RangeLoads {
         known.ranges[at].1.load()
     }
 
-    /// Looks at all replicas, which are in order. To be called about once a second, by one caller.
+    /// Samples all `replicas` (ordered by id). A single caller must call this about once a second.
     pub(crate) fn look(&self, replicas: &[Arc<Replica>], now: Duration) -> Looked {
         let mut known = self.known.lock();
         let since = known.looked.replace(now).unwrap_or_default();

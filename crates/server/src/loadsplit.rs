@@ -1,8 +1,9 @@
-//! Ranges that serve too much are split by their leader's store, at a key that has half of the load on either side.
+//! Load-based splitting: the leader's store splits a hot range at a key that halves its load.
 //!
-//! Once a second the store looks at what each range served. From one that is over the limit it takes samples of
-//! the keys that requests touch; if it stays so for [`PATIENCE`] looks, they say where to cut it, or that no
-//! cut would help ([`load_bounds`]). Both sides are measured anew. Where they are led is for placement to see to.
+//! Once a second, the store checks the load of each range. It samples the keys that requests touch in each range over
+//! the limit. If the range stays over the limit for [`BUSY_CHECKS`] checks, the samples yield a split key, or show that
+//! no split would help ([`load_bounds`]). Both halves are then measured again. The placement driver decides where their
+//! leaders go.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -29,15 +30,15 @@ use cribwork_pd::place::SPLIT_LOAD;
 
 /// The limit under [`Quirk::BusyRanges`].
 const BUSY_LOAD: u64 = 6;
-/// Time between two looks.
+/// Interval between checks.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Looks for which a range has to be over the limit before it is split.
+/// Number of consecutive checks for which a range must be over the limit before it is split.
 const PATIENCE: u32 = 10;
 /// The same under [`Quirk::BusyRanges`].
 const BUSY_PATIENCE: u32 = 4;
-/// Samples that are wanted of each look.
+/// Target number of samples per check.
 const SAMPLES_A_LOOK: u64 = 32;
-/// Samples that are kept of a range; the oldest go.
+/// Samples kept per range. The oldest are dropped.
 const SAMPLES_MAX: usize = 512;
 
 /// Counters of splits by load.
@@ -52,9 +53,9 @@ impl LoadSplitMetrics {
     pub(crate) fn register(registry: &mut Registry) -> Self {
         let m = Self::default();
         let counters = [
-            ("splits", "Ranges split because of what they served", &m.done),
-            ("failures", "Splits because of load that failed", &m.failed),
-            ("kept_whole", "Times that a busy range was found to be indivisible", &m.kept_whole),
+            ("splits", "Ranges split because of their load", &m.done),
+            ("failures", "Failed splits by load", &m.failed),
+            ("kept_whole", "Times a busy range was found to be unsplittable", &m.kept_whole),
         ];
         for (name, help, counter) in counters {
             registry.register(format!("cribwork_loadsplit_{name}"), help, counter.clone());
@@ -66,7 +67,7 @@ impl LoadSplitMetrics {
 /// A range over the limit.
 #[derive(Default)]
 struct Busy {
-    /// Looks since it is, or since the last attempt to split it.
+    /// Checks since it exceeded the limit, or since the last attempt to split it.
     looks: u32,
     samples: VecDeque<LoadSample>,
     /// Why it was not split.
@@ -81,10 +82,10 @@ pub(crate) struct LoadSplitter {
     runtime: Arc<dyn Runtime>,
     metrics: LoadSplitMetrics,
     loads: RangeLoads,
-    /// 0 for never.
+    /// The load above which a range is split; 0 disables splitting.
     limit: AtomicU64,
     busy: Mutex<BTreeMap<RangeId, Busy>>,
-    /// Ranges of which the next heartbeat has to tell.
+    /// Ranges that the next heartbeat must report.
     news: Mutex<BTreeSet<RangeId>>,
 }
 
@@ -109,7 +110,7 @@ impl LoadSplitter {
         })
     }
 
-    /// Placement has said from which load on ranges are split; 0 for never.
+    /// Sets the split load from a heartbeat response. Zero disables splitting.
     pub(crate) fn set_limit(&self, load: u64) {
         self.limit.store(load, Ordering::Relaxed);
     }
@@ -122,22 +123,22 @@ impl LoadSplitter {
         }
     }
 
-    /// What a range serves a second, on average; `None` if its leader is new here.
+    /// The range's average requests per second; `None` if this store has only just become its leader.
     pub(crate) fn load(&self, range: RangeId) -> Option<u64> {
         self.loads.of(range)
     }
 
-    /// Why a range that serves too much is not split.
+    /// Why the busy `range` is not split, if it is unsplittable.
     pub(crate) fn kept_whole(&self, range: RangeId) -> Option<String> {
         self.busy.lock().get(&range).and_then(|busy| busy.why.clone())
     }
 
-    /// Ranges of which there is something else to tell than when this was last asked.
+    /// Returns the ranges whose load or unsplittable reason has changed since the last call.
     pub(crate) fn take_news(&self) -> BTreeSet<RangeId> {
         std::mem::take(&mut *self.news.lock())
     }
 
-    /// Looks once a period. Runs until `stop`.
+    /// Checks once per period. Runs until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let look = async {
             loop {
@@ -153,7 +154,7 @@ impl LoadSplitter {
         }
     }
 
-    /// Takes samples of busy ranges; those that have been busy for long enough.
+    /// Samples the busy ranges, and returns those that have been busy long enough to split.
     fn look(&self) -> Vec<Arc<Replica>> {
         let Looked { served, news } = self.loads.look(&self.multi.replicas(), self.runtime.now());
         self.news.lock().extend(news);
@@ -177,7 +178,7 @@ impl LoadSplitter {
             }
             busy.insert(replica.range_id(), one);
         }
-        // The others are not busy any more, or not led here.
+        // The remaining ranges are no longer busy, or no longer led by this store.
         for (range, one) in before {
             if let Some(replica) = self.multi.replica(range) {
                 replica.load().take_samples(0);
@@ -200,21 +201,22 @@ impl LoadSplitter {
         };
         match self.ranges.split_here(range, bound).await {
             Ok((_, right)) => {
-                tracing::info!(%range, right = %right.id, "split: it served too much");
+                tracing::info!(%range, right = %right.id, "split a range by load");
                 self.metrics.done.inc();
                 self.busy.lock().remove(&range);
                 replica.load().take_samples(0);
             }
             Err(error) => {
-                // Leadership may have moved, or members change: it is tried again if it stays busy.
-                tracing::info!(%range, %error, "a busy range stays whole for now");
+                // A leadership transfer or conf change may have intervened. The split is retried if the range stays
+                // busy.
+                tracing::info!(%range, %error, "cannot split a busy range now");
                 self.metrics.failed.inc();
             }
         }
     }
 
     fn keep_whole(&self, range: RangeId, why: String) {
-        tracing::info!(%range, why, "a busy range stays whole");
+        tracing::info!(%range, why, "a busy range is unsplittable");
         self.metrics.kept_whole.inc();
         if let Some(busy) = self.busy.lock().get_mut(&range) {
             busy.why = Some(why);
@@ -222,7 +224,7 @@ impl LoadSplitter {
         self.news.lock().insert(range);
     }
 
-    /// The best bound with data on both sides, or why there is none.
+    /// Returns the best split key with data on both sides, or the reason why there is none.
     fn find_bound(&self, span: &KeyRange, samples: &[LoadSample]) -> Result<Bytes, String> {
         let bounds = load_bounds(samples, span).map_err(|whole| whole.why().to_owned())?;
         let snapshot = self.engine.snapshot();
@@ -239,6 +241,6 @@ impl LoadSplitter {
                 return Ok(bound);
             }
         }
-        Err("there is no data on one side of any key that would divide the load".to_owned())
+        Err("every key that would divide the load has no data on one side".to_owned())
     }
 }

@@ -1,4 +1,4 @@
-//! A node that belongs to a cluster: the parts that run only then, and how they are put together.
+//! Assembles and starts the components that run once the node is a member of a cluster.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ use cribwork_pd::pd::leaders::Leaders;
 use cribwork_pd::place::{Place, PlaceMetrics, PlaceParts};
 use cribwork_rpc::{ServerError, StoreInfo};
 
-/// The running parts of a member.
+/// The components of a store that is a member of a cluster.
 pub(crate) struct Member {
     pub(crate) identity: StoreIdentity,
     pub(crate) multi: MultiRaft,
@@ -56,15 +56,15 @@ impl Member {
         self.identity.store
     }
 
-    /// Ends the streams to and from other stores. Groups can send no more.
+    /// Closes the streams to and from other stores. Raft groups cannot send afterwards.
     pub(crate) fn disconnect(&self) {
         self.transport.shutdown();
         self.sender.0.store(None);
     }
 }
 
-/// The groups' way to other stores. The transport holds the groups (it delivers to them), so the
-/// groups must not hold it for ever, or neither would ever be freed.
+/// Sends Raft messages through the transport until it is detached. The transport holds the Raft groups, to deliver to
+/// them, so detaching is what breaks the reference cycle.
 struct DetachableSender(ArcSwapOption<Transport>);
 
 impl Sender for DetachableSender {
@@ -76,7 +76,7 @@ impl Sender for DetachableSender {
     }
 }
 
-/// Who hears of changes to local ranges.
+/// Fans out changes of local ranges to the components that observe them.
 struct Observers {
     reports: Arc<ReportQueue>,
     lock_waits: Arc<LockWaits>,
@@ -102,8 +102,8 @@ impl Observer for Observers {
     }
 }
 
-/// Starts everything that a member runs, makes the ranges that the plan gives it if that has not
-/// happened yet, and opens the gates. Called once, with the identity stored.
+/// Starts the store's components, creates the ranges that the plan assigns to it unless they exist, and opens the
+/// service gates. Called once, after the identity has been persisted.
 pub(crate) async fn start(
     node: &Arc<NodeState>,
     identity: StoreIdentity,
@@ -117,8 +117,8 @@ pub(crate) async fn start(
     let observers = Observers { reports, lock_waits: lock_waits.clone(), monitor };
     let (multi, writer) = open_groups(node, store, observers)?;
     if !node.records.ranges_made()? {
-        // Before any peer is let in: a message for a range that is not there yet would make an
-        // empty replica of it, which waits for a snapshot.
+        // This must precede any peer traffic: a message for a missing range would create an uninitialised replica,
+        // which waits for a snapshot.
         multi.create_ranges(planned_for(store, &plan)).await?;
         node.records.set_ranges_made()?;
     }
@@ -168,11 +168,11 @@ pub(crate) async fn start(
     };
     node.set_member(member).await;
     monitor::start(node);
-    tracing::info!(cluster = %identity.cluster, %store, "member of the cluster");
+    tracing::info!(cluster = %identity.cluster, %store, "running as a member of the cluster");
     Ok(())
 }
 
-/// Lets clients in.
+/// Starts serving clients.
 fn open_gates(node: &Arc<NodeState>, kv: &KvService, place: &Place) {
     node.gates.open(
         kv.clone(),
@@ -182,7 +182,7 @@ fn open_gates(node: &Arc<NodeState>, kv: &KvService, place: &Place) {
     );
 }
 
-/// What the tasks that run beside the services are built on.
+/// The components that the background workers depend on.
 struct Started {
     multi: MultiRaft,
     place: Place,
@@ -192,7 +192,7 @@ struct Started {
     writer: LogWriter,
 }
 
-/// Starts to delete what nobody can read any more, and to give its room back.
+/// Starts garbage collection, and the compactions that reclaim its disk space.
 fn start_collector(
     node: &NodeState,
     identity: &StoreIdentity,
@@ -221,8 +221,8 @@ fn start_collector(
     collector
 }
 
-/// Starts to tell placement what this store has, and to split what grows too large
-/// or serves too much.
+/// Starts the store heartbeat and the workers that it configures: garbage collection, splits by size and by load, and
+/// the disk monitor.
 fn start_reporter(node: &NodeState, identity: &StoreIdentity, parts: &Started) -> Arc<Reporter> {
     let Started { multi, place, ranges, queue, .. } = parts;
     let sizes = RangeSizes::new(node.engine.clone());
@@ -275,7 +275,7 @@ fn start_reporter(node: &NodeState, identity: &StoreIdentity, parts: &Started) -
     reporter
 }
 
-/// Starts to compare replicas.
+/// Starts the background consistency check.
 fn start_verifier(node: &NodeState, identity: &StoreIdentity, parts: &Started) -> Arc<Verifier> {
     let verifier = Verifier::new(VerifierParts {
         store: identity.store,
@@ -292,7 +292,7 @@ fn start_verifier(node: &NodeState, identity: &StoreIdentity, parts: &Started) -
     verifier
 }
 
-/// What is known of the other stores: from the plan, overruled by what was heard since.
+/// Fills the address book from the plan, then overrides it with the persisted addresses and this node's own.
 fn fill_addresses(
     node: &NodeState,
     store: StoreId,
@@ -310,7 +310,7 @@ fn fill_addresses(
     Ok(())
 }
 
-/// Begins a new run of the store. If a peer proves it stale later on, the node stops.
+/// Begins a new run of the store. If a peer later proves the store stale, the node stops.
 async fn open_ledger(
     node: &NodeState,
     identity: StoreIdentity,
@@ -332,7 +332,7 @@ async fn open_ledger(
     .await
 }
 
-/// Lets the groups talk to those of the other stores, through streams that the ledger has checked.
+/// Connects the Raft groups to other stores, through streams that the ledger has admitted.
 fn connect_groups(
     node: &Arc<NodeState>,
     identity: &StoreIdentity,
@@ -379,8 +379,7 @@ fn open_groups(
     Ok((MultiRaft::open(node.config.raft.options(store), parts)?, writer))
 }
 
-/// The ranges of the plan that have a replica on `store`, the placement group among them, each with
-/// its first leader.
+/// The planned ranges with a replica on `store`, including the placement group, each with its initial leader.
 fn planned_for(store: StoreId, plan: &BootstrapPlan) -> Vec<(RangeDescriptor, ReplicaDescriptor)> {
     let groups = [&plan.placement].into_iter().chain(&plan.ranges);
     let mine = groups.filter(|range| range.replica_on(store).is_some());

@@ -27,26 +27,26 @@ use lag::LagWatch;
 use peers::{Change, PeerWatch};
 use poll::ClusterFigures;
 
-/// Time between two checks of the peers: half of the default liveness timeout.
+/// Interval between checks of the peers: half of the default liveness timeout.
 const PEERS_PERIOD: Duration = Duration::from_millis(250);
-/// Checks of the peers for each check of the followers, and each line about new leaderships.
+/// Peer checks per check of the followers, and per log line about new leaderships.
 const CHECKS_PER_SECOND: u32 = 4;
 
-/// What a node has observed lately.
+/// What a node has recently observed about its peers, its followers and the cluster.
 #[derive(Default)]
 pub(crate) struct Monitor {
     peers: Mutex<PeerWatch>,
     lag: Mutex<LagWatch>,
-    /// Ranges that this store has begun to lead since the last line in the log.
+    /// Ranges that this store has begun to lead since the last log line about them.
     taken_over: AtomicU64,
     /// Why a cluster last refused to register this node.
     join_refusal: Mutex<String>,
-    /// The last poll of all stores, while this node leads placement.
+    /// The last poll of all stores, while this node is the placement leader.
     cluster: Mutex<Option<ClusterFigures>>,
 }
 
 impl Monitor {
-    /// Remembers why this node cannot join. True if the reason is new.
+    /// Records why this node cannot join. Returns true if the reason is new.
     pub(crate) fn note_join_refusal(&self, why: &str) -> bool {
         std::mem::replace(&mut *self.join_refusal.lock(), why.to_owned()) != why
     }
@@ -75,7 +75,7 @@ impl Monitor {
 
 impl Observer for Monitor {
     fn leader_changed(&self, range: RangeId, _: Option<ReplicaDescriptor>, term: u64, own: bool) {
-        // A range is led from its creation in term 1, so nothing is taken over there.
+        // A range has a leader from its creation in term 1, which is not a takeover.
         if own && term > 1 && range != RangeId::PLACEMENT {
             self.taken_over.fetch_add(1, Ordering::Relaxed);
         }
@@ -84,7 +84,7 @@ impl Observer for Monitor {
     fn range_changed(&self, _: Arc<RangeDescriptor>) {}
 }
 
-/// The peers that should send liveness messages, each with its process if it does.
+/// The peers that should send liveness heartbeats, each with its process id, or `None` if it is silent.
 fn expected_peers(node: &NodeState, member: &Member) -> Vec<(StoreId, Option<u64>)> {
     let stays =
         |store| node.addresses.get(store).is_some_and(|it| it.state != StoreState::Decommissioned);

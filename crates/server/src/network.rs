@@ -1,4 +1,4 @@
-//! How a node listens and connects: TCP in production, a simulated network elsewhere.
+//! The node's network interface: TCP in production, a simulated network in tests.
 
 use std::future::Future;
 use std::io;
@@ -10,41 +10,41 @@ use cribwork_transport::{Connector, TcpConnector};
 use cribwork_types::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Bytes both ways.
+/// A bidirectional byte stream.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 
-/// A connection that somebody opened to this node.
+/// An accepted inbound connection.
 pub struct Accepted {
-    /// Its bytes.
+    /// The byte stream.
     pub io: Box<dyn Io>,
-    /// Who opened it.
+    /// The remote address.
     pub peer: SocketAddr,
 }
 
-/// What [`Listener::accept`] gives.
+/// The future that [`Listener::accept`] returns.
 pub type Accepting<'l> = Pin<Box<dyn Future<Output = io::Result<Accepted>> + Send + 'l>>;
 
-/// A listening port. Closed when dropped.
+/// A listening socket. Dropping it closes the socket.
 pub trait Listener: Send + 'static {
-    /// Where it really listens.
+    /// The bound address.
     fn address(&self) -> SocketAddr;
 
-    /// The next connection.
+    /// Waits for the next connection.
     fn accept(&mut self) -> Accepting<'_>;
 }
 
-/// A node's way to the world.
+/// Opens a node's listening sockets and outbound connections.
 pub trait Network: Send + Sync + 'static {
     /// Listens on `address` (`host:port`).
     fn listen(&self, address: &str) -> BoxFuture<io::Result<Box<dyn Listener>>>;
 
-    /// Opens connections to other nodes.
+    /// Returns the connector for outbound connections to other nodes.
     fn connector(&self) -> Arc<dyn Connector>;
 }
 
-/// TCP.
+/// The operating system's TCP stack.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TcpNetwork;
 
@@ -77,7 +77,7 @@ impl Listener for TcpPort {
         Box::pin(async move {
             let (io, peer) = self.listener.accept().await?;
             if let Err(error) = io.set_nodelay(true) {
-                tracing::debug!(%peer, %error, "cannot switch off delays");
+                tracing::debug!(%peer, %error, "cannot set TCP_NODELAY");
             }
             Ok(Accepted { io: Box::new(io), peer })
         })

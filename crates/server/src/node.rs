@@ -1,4 +1,4 @@
-//! The life of a node: open the store, listen, become a member, stop.
+//! Starting and stopping a node: open the store, listen, become a member, shut down.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,28 +30,28 @@ use cribwork_pd::place::Place;
 use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
 use cribwork_runtime::TokioRuntime;
 
-/// How long leaderships may take to move away before the node stops anyway.
+/// How long a shutdown waits for leadership transfers.
 const HAND_OVER_MAX: Duration = Duration::from_secs(10);
-/// Period of the look at whether the node is ready.
+/// Interval at which [`RunningNode::wait_ready`] checks readiness.
 const READY_POLL: Duration = Duration::from_millis(20);
 
-/// What a node is started with.
+/// Arguments of [`Node::start`].
 pub struct NodeOptions {
-    /// Its settings.
+    /// The node's settings.
     pub config: Config,
     /// Clock, randomness and tasks.
     pub runtime: Arc<dyn Runtime>,
-    /// How it listens and connects.
+    /// Listening sockets and outbound connections.
     pub network: Arc<dyn Network>,
-    /// Its store; by default the RocksDB in the settings' data directory.
+    /// The storage engine. `None` opens RocksDB in the configured data directory.
     pub engine: Option<Arc<dyn Engine>>,
-    /// What to do when the store fails; by default the process ends, because a store that failed
-    /// once must not answer again.
+    /// Called when the storage engine fails. `None` exits the process, because a store that has failed must not serve
+    /// another request.
     pub on_fatal: Option<FatalHook>,
 }
 
 impl NodeOptions {
-    /// A node on disk and TCP, on the tokio runtime that calls this.
+    /// Options for a node that uses RocksDB, TCP and the caller's tokio runtime.
     pub fn new(config: Config) -> Self {
         let runtime = Arc::new(TokioRuntime::new(tokio::runtime::Handle::current()));
         Self { config, runtime, network: Arc::new(TcpNetwork), engine: None, on_fatal: None }
@@ -62,12 +62,12 @@ impl NodeOptions {
 pub struct Node;
 
 impl Node {
-    /// Opens the store and both ports. A node that is a member of a cluster serves when this
-    /// returns; a fresh one waits for `init`, or for a cluster in its join list.
+    /// Opens the store and both ports. A node that is already a member of a cluster is serving when this returns. A
+    /// fresh node waits for `init`, or joins a cluster that it finds through its join list.
     ///
     /// # Errors
-    /// [`ServerError::Config`], [`ServerError::Engine`] for a data directory that is foreign, in use
-    /// or of another format, [`ServerError::Listen`] for a port that is taken.
+    /// [`ServerError::Config`] for invalid settings; [`ServerError::Engine`] if the data directory holds other files,
+    /// is in use or has another format; [`ServerError::Listen`] if a port is in use.
     pub async fn start(options: NodeOptions) -> Result<RunningNode, ServerError> {
         let config = options.config;
         config.check()?;
@@ -149,8 +149,8 @@ fn spawn_server(
     has_ended
 }
 
-/// The HTTP address for others: if the port listens on every address, the host by which they know
-/// the gRPC port.
+/// The HTTP address to advertise. If the port is bound to all interfaces, uses the host of the advertised gRPC
+/// `address`.
 fn reachable_http(address: &str, http: SocketAddr) -> String {
     match (http.ip().is_unspecified(), address.rsplit_once(':')) {
         (true, Some((host, _))) => format!("{host}:{}", http.port()),
@@ -158,13 +158,13 @@ fn reachable_http(address: &str, http: SocketAddr) -> String {
     }
 }
 
-/// A node that runs. Dropping it leaves it running until its tokio runtime ends; only
-/// [`RunningNode::shutdown`] hands leaderships over.
+/// A running node. If it is dropped, it keeps running until its tokio runtime ends; only [`RunningNode::shutdown`]
+/// transfers its leaderships.
 pub struct RunningNode {
     state: Arc<NodeState>,
     grpc_address: SocketAddr,
     http_address: SocketAddr,
-    /// Closed when the servers have ended.
+    /// Each channel closes when its server has exited.
     servers: [oneshot::Receiver<()>; 2],
 }
 
@@ -187,17 +187,17 @@ impl RunningNode {
         &self.state
     }
 
-    /// Where the gRPC port really listens.
+    /// The bound address of the gRPC port.
     pub fn grpc_addr(&self) -> SocketAddr {
         self.grpc_address
     }
 
-    /// Where the HTTP port really listens.
+    /// The bound address of the HTTP port.
     pub fn http_addr(&self) -> SocketAddr {
         self.http_address
     }
 
-    /// The gRPC address that other nodes and clients are told.
+    /// The gRPC address advertised to other nodes and to clients.
     pub fn advertised(&self) -> &str {
         &self.state.address
     }
@@ -207,36 +207,36 @@ impl RunningNode {
         self.state.runtime.clone()
     }
 
-    /// Cluster and store, once the node is a member.
+    /// The cluster id and store id, once the node is a member.
     pub fn identity(&self) -> Option<(ClusterId, StoreId)> {
         self.state.member.get().map(|member| (member.cluster(), member.store()))
     }
 
-    /// The groups of a member.
+    /// The store's Raft groups, once the node is a member.
     pub fn multi(&self) -> Option<MultiRaft> {
         self.state.member.get().map(|member| member.multi.clone())
     }
 
-    /// The key-value service of a member, for clients in this process.
+    /// The key-value service, for clients in this process, once the node is a member.
     pub fn kv(&self) -> Option<KvService> {
         self.state.member.get().map(|member| member.kv.clone())
     }
 
-    /// The placement host of a member, for clients in this process.
+    /// The placement driver, for clients in this process, once the node is a member.
     pub fn place(&self) -> Option<Place> {
         self.state.member.get().map(|member| member.place.clone())
     }
 
-    /// The node's own metrics.
+    /// The node's metrics registry.
     pub fn registry(&self) -> Arc<Mutex<Registry>> {
         self.state.registry.clone()
     }
 
-    /// Makes a cluster of this node and its join list, as the command `init` does.
+    /// Initialises a cluster from this node and its join list, like `cribwork init`.
     ///
     /// # Errors
     /// [`ServerError::AlreadyInitialised`], [`ServerError::InitRefused`] (nothing was written),
-    /// [`ServerError::InitUnfinished`] (call again).
+    /// [`ServerError::InitUnfinished`] (call again to resume).
     pub async fn init(&self, ranges: u32) -> Result<InitResponse, ServerError> {
         InitHook::init(&InitOnly::new(Arc::downgrade(&self.state)), ranges).await
     }
@@ -248,25 +248,25 @@ impl RunningNode {
         let _ = is_member.wait_for(|is_member| *is_member).await;
     }
 
-    /// Why the node is not ready, as `/ready` says; `Ok` if it is.
+    /// Checks readiness, like `/ready`.
     ///
     /// # Errors
-    /// The reason, for people.
+    /// A human-readable reason why the node is not ready.
     pub fn readiness(&self) -> Result<(), String> {
         self.state.readiness()
     }
 
-    /// Completes when every local range has a leader and placement answers.
+    /// Completes when every local range has a leader and the placement leader responds to heartbeats.
     pub async fn wait_ready(&self) {
         while self.readiness().is_err() {
             self.state.runtime.sleep(READY_POLL).await;
         }
     }
 
-    /// Hands every leadership to another node, ends all connections, and makes everything durable.
+    /// Transfers all leaderships to other nodes, closes all connections and flushes the store.
     ///
     /// # Errors
-    /// [`ServerError::Engine`] if the last flush fails.
+    /// [`ServerError::Engine`] if the final flush fails.
     pub async fn shutdown(self) -> Result<(), ServerError> {
         let state = &self.state;
         state.set_stopping().await;
@@ -274,7 +274,7 @@ impl RunningNode {
             monitor::announce_stop(state, member).await;
             let handed_over = state.runtime.timeout(HAND_OVER_MAX, member.multi.shutdown()).await;
             if handed_over.is_err() {
-                tracing::warn!("stopping although not all leaderships have moved");
+                tracing::warn!("stopping although some leadership transfers have not finished");
             }
         }
         let engine: Arc<dyn Engine> = state.engine.clone();
@@ -293,7 +293,7 @@ impl RunningNode {
         }
         for server in self.servers {
             grpc::wait_briefly(&*self.state.runtime, async {
-                // An error means that the server ended, which is all that is waited for.
+                // The sender is dropped when the server exits, so the error is the expected result.
                 let _ = server.await;
             })
             .await;

@@ -1,4 +1,4 @@
-//! What nodes ask of each other beside Raft traffic: the `Node` service.
+//! The `Node` service: all calls between nodes other than Raft messages.
 
 use std::sync::{Arc, Weak};
 
@@ -24,7 +24,7 @@ use crate::node_state::NodeState;
 use cribwork_pd::place::forward::is_forwarded;
 use cribwork_rpc::ServerError;
 
-/// Answers other nodes. Holds the node weakly: its connections may outlive it.
+/// Implements the `Node` service. Holds the node weakly, because connections may outlive it.
 #[derive(Clone)]
 pub(crate) struct NodeService {
     node: Weak<NodeState>,
@@ -46,7 +46,7 @@ impl NodeService {
     }
 }
 
-/// Runs `work` to its end even if the caller goes away meanwhile: what must not stop half-way.
+/// Runs `work` in its own task, so that it completes even if the caller is cancelled.
 pub(crate) async fn detached<T: Send + 'static>(
     runtime: &dyn Runtime,
     work: BoxFuture<Result<T, ServerError>>,
@@ -54,7 +54,7 @@ pub(crate) async fn detached<T: Send + 'static>(
     let (sender, receiver) = oneshot::channel();
     runtime.spawn(Box::pin(async move {
         let result = work.await;
-        // Nobody listens any more if the caller has gone.
+        // The send fails if the caller was cancelled.
         drop(sender.send(result));
     }));
     receiver.await.unwrap_or(Err(ServerError::Shutdown))
@@ -122,7 +122,7 @@ impl Node for NodeService {
             admin::IdKind::Range => IdKind::Range,
             admin::IdKind::Replica => IdKind::Replica,
             admin::IdKind::Unspecified => {
-                return Err(ServerError::Invalid("no kind of id".to_owned()).into());
+                return Err(ServerError::Invalid("the kind of id is not specified".to_owned()).into());
             }
         };
         let (forwarded, count) = (is_forwarded(&request), request.into_inner().count);
@@ -236,7 +236,7 @@ impl Node for NodeService {
     }
 }
 
-/// A range that `leader` has just split: nobody knows its size yet.
+/// Describes a range that `leader` has just split. Its size is not known yet.
 fn range_info(range: &RangeDescriptor, leader: StoreId) -> RangeInfo {
     let replica = |replica: &cribwork_types::ReplicaDescriptor| ReplicaInfo {
         id: replica.id.get(),

@@ -1,4 +1,4 @@
-//! What all services of a node share, before and after it becomes a member of a cluster.
+//! State shared by all services of a node, before and after it becomes a member of a cluster.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -22,14 +22,14 @@ use crate::monitor::Monitor;
 use crate::report::DECOMMISSIONED;
 use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError, StoreInfo};
 
-/// Services that health checks may ask for by name.
+/// Services whose status gRPC health checks can request by name.
 const MEMBER_SERVICES: [&str; 3] = ["tikvpb.Tikv", "pdpb.PD", "cribwork.admin.Admin"];
 
-/// Called with the first failure of the store, which must end the process: what the store holds is
-/// no longer known.
+/// Called on the first failure of the storage engine. It must end the process, because the store's contents are unknown
+/// from then on.
 pub type FatalHook = Arc<dyn Fn(EngineError) + Send + Sync>;
 
-/// One node.
+/// The state of one node.
 pub(crate) struct NodeState {
     pub(crate) config: Config,
     pub(crate) runtime: Arc<dyn Runtime>,
@@ -44,31 +44,31 @@ pub(crate) struct NodeState {
     pub(crate) health: HealthReporter,
     pub(crate) monitor: Arc<Monitor>,
     pub(crate) on_fatal: FatalHook,
-    /// gRPC address under which others reach this node.
+    /// The advertised gRPC address.
     pub(crate) address: String,
-    /// HTTP address under which others reach this node.
+    /// The advertised HTTP address.
     pub(crate) http: String,
-    /// Random: names this process.
+    /// A random id of this process.
     pub(crate) instance: u64,
-    /// Given when the node stops: ends servers, connections and background tasks.
+    /// Cancelled when the node stops. Ends servers, connections and background tasks.
     pub(crate) stop: CancellationToken,
-    /// Set as soon as the node begins to stop, while it still serves.
+    /// Set at the start of a shutdown, while the node is still serving.
     pub(crate) stopping: AtomicBool,
-    /// Held while the node becomes a member, so that it becomes one only once.
+    /// Held while the node becomes a member, so that this happens only once.
     pub(crate) joining: tokio::sync::Mutex<()>,
-    /// Held by the one initialisation that this node conducts.
+    /// Held while this node coordinates an initialisation.
     pub(crate) initialising: tokio::sync::Mutex<()>,
     pub(crate) member: OnceLock<Member>,
     pub(crate) is_member: watch::Sender<bool>,
 }
 
 impl NodeState {
-    /// The parts of a member.
+    /// The running store, or [`ServerError::Uninitialised`] if the node is not a member yet.
     pub(crate) fn member(&self) -> Result<&Member, ServerError> {
         self.member.get().ok_or(ServerError::Uninitialised)
     }
 
-    /// What other stores are told about this one.
+    /// The description of this store that other stores receive.
     pub(crate) fn own_info(&self, store: StoreId) -> StoreInfo {
         StoreInfo {
             id: store,
@@ -89,7 +89,7 @@ impl NodeState {
         self.is_member.send_replace(true);
     }
 
-    /// Tells health checks that the node takes no more requests.
+    /// Marks the node as stopping, and reports `NOT_SERVING` to health checks.
     pub(crate) async fn set_stopping(&self) {
         self.stopping.store(true, Ordering::Release);
         for service in MEMBER_SERVICES.into_iter().chain([""]) {
@@ -97,7 +97,7 @@ impl NodeState {
         }
     }
 
-    /// Refuses a call that is meant for another cluster. 0 is a node that has none yet.
+    /// Rejects a call that is meant for another cluster, or that arrives before this node is a member.
     pub(crate) fn check_cluster(&self, theirs: u64) -> Result<(), ServerError> {
         let ours = self.member()?.cluster();
         match theirs == ours.get() {
@@ -106,7 +106,7 @@ impl NodeState {
         }
     }
 
-    /// Why the node cannot serve every range that it holds right now, or never will; `Ok` if it can.
+    /// `Ok` if every local range has a leader and the placement leader responds; otherwise the reason.
     pub(crate) fn readiness(&self) -> Result<(), String> {
         if self.stopping.load(Ordering::Acquire) {
             return Err("stopping".to_owned());
@@ -133,7 +133,7 @@ impl NodeState {
         }
         match member.reporter.placement_leader() {
             Some(_) => Ok(()),
-            None => Err("the placement leader does not answer".to_owned()),
+            None => Err("the placement leader does not respond".to_owned()),
         }
     }
 }
@@ -141,10 +141,10 @@ impl NodeState {
 pub(crate) fn is_leaderless(replica: &Replica) -> bool {
     let view = replica.leader();
     let leads = view.leader.is_some_and(|leader| leader.id == replica.replica_id());
-    // A leader that has not applied what earlier ones committed serves nothing yet.
+    // A new leader cannot serve until it has applied the entries of earlier terms.
     match leads {
         true => !view.is_self,
-        // One that is only remembered, or whose node is gone, leads nothing.
+        // The last known leader does not count unless its store is live.
         false => !replica.has_live_leader(),
     }
 }

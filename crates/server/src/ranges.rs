@@ -1,5 +1,5 @@
-//! What the key-value service and other nodes ask of local ranges: splits, transfers of leadership
-//! and changes of members, with ids and timestamps from placement.
+//! Operations on local ranges for the key-value service and other nodes: splits, merge steps, leadership transfers and
+//! conf changes. Ids and timestamps come from the placement driver.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,13 +25,13 @@ use cribwork_pd::pd::leaders::Leaders;
 use cribwork_pd::place::Place;
 use cribwork_rpc::ServerError;
 
-/// Times that a split is tried while the range changes under it.
+/// Attempts at a split while the range keeps changing.
 const SPLIT_ATTEMPTS: u32 = 5;
-/// Pause between two of them.
+/// Backoff between those attempts.
 const SPLIT_PAUSE: Duration = Duration::from_millis(20);
 
-/// Whether `change` may have to wait until `member` has the data of the range. New voters have to catch up first; if
-/// there are none, enough of the voters that stay.
+/// Whether `change` may have to wait for `member` to catch up. It waits for the new voters, or, if there are none, for
+/// a quorum of the remaining voters.
 fn waits_for(change: &ReplicaChange, member: &ReplicaDescriptor) -> bool {
     match change {
         ReplicaChange::AddLearner { .. } => false,
@@ -60,10 +60,10 @@ impl LocalRanges {
         Arc::new(Self { store, multi, place, runtime })
     }
 
-    /// A replica of a range that people may name.
+    /// The local replica of a range of the key space.
     pub(crate) fn replica(&self, range: RangeId) -> Result<Arc<Replica>, ServerError> {
         let missing = RaftError::RangeNotFound { range, store: self.store };
-        // The placement group is no range: nobody splits or moves it by name.
+        // The placement group is not part of the key space, so it cannot be split or merged.
         let found = self.multi.replica(range).filter(|_| range != RangeId::PLACEMENT);
         found.ok_or(ServerError::Raft(missing))
     }
@@ -87,13 +87,13 @@ impl LocalRanges {
         self.split_here(range, bound).await
     }
 
-    /// A replica of a range, or of the placement group, which only placement itself changes.
+    /// The local replica of any Raft group, including the placement group.
     pub(crate) fn group(&self, range: RangeId) -> Result<Arc<Replica>, ServerError> {
         let missing = RaftError::RangeNotFound { range, store: self.store };
         self.multi.replica(range).ok_or(ServerError::Raft(missing))
     }
 
-    /// Hands the leadership of a range to the replica on `to`.
+    /// Transfers the leadership of a range to the replica on `to`.
     pub(crate) async fn transfer_leader(
         &self,
         range: RangeId,
@@ -102,8 +102,8 @@ impl LocalRanges {
         Ok(self.group(range)?.transfer_leader(to).await?)
     }
 
-    /// Changes the members of a range that this store leads; the range afterwards. Nothing has changed yet if
-    /// a member that the change waits for is being sent a snapshot: then how far that has got comes with it.
+    /// Runs a conf change on a range that this store leads, and returns the resulting descriptor. If the change is
+    /// waiting for a member that is receiving a snapshot, returns the unchanged descriptor and the snapshot's progress.
     pub(crate) async fn change_replicas(
         &self,
         range: RangeId,
@@ -111,7 +111,7 @@ impl LocalRanges {
     ) -> Result<(Arc<RangeDescriptor>, Option<SnapshotProgress>), ServerError> {
         let replica = self.group(range)?;
         let changed = replica.change_replicas(change.clone()).await;
-        // Somebody else's data does not bring the change any further.
+        // Snapshots to other members are no progress for this change.
         match (changed, replica.snapshot_progress(|member| waits_for(&change, member))) {
             (Err(RaftError::ChangeFailed { .. }), Some(progress)) => {
                 Ok((replica.descriptor(), Some(progress)))
@@ -120,7 +120,7 @@ impl LocalRanges {
         }
     }
 
-    /// Does what a range, or this store, is asked for a merge; the range afterwards.
+    /// Runs one step of a merge, and returns the resulting descriptor.
     pub(crate) async fn merge_step(
         &self,
         step: MergeStepRequest,
@@ -139,7 +139,7 @@ impl LocalRanges {
             }
             MergeStepKind::Abandon => replica.abandon_merge(merge, planned).await?,
             MergeStepKind::Unspecified => {
-                return Err(ServerError::Invalid("no step of a merge".to_owned()));
+                return Err(ServerError::Invalid("the merge step is not specified".to_owned()));
             }
         }
         Ok(replica.descriptor())
@@ -150,7 +150,7 @@ impl LocalRanges {
         replica: &Arc<Replica>,
         bound: Bytes,
     ) -> Result<(RangeDescriptor, RangeDescriptor), ServerError> {
-        // First, so that a store that does not lead takes no ids.
+        // Check leadership first, so that a follower allocates no ids.
         let token = replica.token().await?;
         let stores: Vec<StoreId> =
             replica.descriptor().replicas.iter().map(|replica| replica.store).collect();
@@ -172,7 +172,7 @@ impl RangeOps for LocalRanges {
         let mut attempt = 1;
         loop {
             match self.try_split(&replica, bound.clone()).await {
-                // Another split or a new term came in between. Ids once taken are not used again.
+                // Another split or a new term intervened. The retry allocates new ids.
                 Err(ServerError::Raft(RaftError::EpochChanged { .. } | RaftError::Busy { .. }))
                     if attempt < SPLIT_ATTEMPTS && replica.descriptor().span.contains(&bound) =>
                 {

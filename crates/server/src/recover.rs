@@ -1,12 +1,12 @@
-//! A cluster goes on after most of its nodes were lost for good, from what the others' stores hold.
+//! Loss-of-quorum recovery: rebuilds a cluster from the surviving stores after most nodes are permanently lost.
 //!
-//! All that the lost nodes had a part in is changed at once, while nobody runs: ranges ([`Recovery`]), the tables of
-//! placement ([`Tables`]), and who the stores are ([`Remembered`]). The stores that are left become members of a new
-//! cluster, with another id. So nodes that come back after all are strangers, for the others and for clients, however
-//! many of them there are.
+//! Recovery runs offline, and rewrites everything that refers to the lost nodes: the ranges ([`Recovery`]), the
+//! placement driver's tables ([`Tables`]) and the stores' identities ([`Remembered`]). The survivors become a new
+//! cluster with a new id. If lost nodes return, the survivors and their clients reject them, however many there are.
 //!
-//! Each store is written to in one batch. If not all are, the same done again goes on: what was written is chosen
-//! once more, because its logs are the newest now. Until then no node starts on a store that was written to.
+//! Each store is written in one batch. If recovery is interrupted, running it again completes it: the replicas that it
+//! wrote now have the newest logs, so they are chosen again. Until then, a node refuses to start on a store that was
+//! written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,27 +19,27 @@ use crate::identity::{Remembered, end_recovery};
 use cribwork_pd::place::recover::{Next, Tables};
 use cribwork_rpc::{ServerError, StoreInfo};
 
-/// What is to be written to the stores that are left, and what it means.
+/// A planned loss-of-quorum recovery: the writes to the surviving stores, and a summary of their effect.
 pub struct ClusterRecovery {
     /// The cluster that the stores belonged to.
     pub former: ClusterId,
-    /// The one that they are from then on.
+    /// The cluster that the stores belong to afterwards.
     pub cluster: ClusterId,
-    /// The stores that are lost, as far as is known.
+    /// The stores that are known to be lost.
     pub lost: Vec<StoreId>,
-    /// What becomes of each range, by id. Range 0 is the placement group.
+    /// The outcome for each range, ordered by id. Range 0 is the placement group.
     pub ranges: Vec<RecoveredRange>,
-    /// Where placement's tables are from then on.
+    /// The store that holds the placement driver's tables afterwards.
     placement: StoreId,
     writes: BTreeMap<StoreId, WriteBatch>,
 }
 
 impl ClusterRecovery {
-    /// Looks at all `stores` that are left, and changes nothing. Whichever is not among them is lost.
+    /// Plans a recovery from the surviving `stores`, without writing. All other stores are considered lost.
     ///
     /// # Errors
-    /// [`ServerError::Uninitialised`] or [`ServerError::Invalid`] for stores that are not of one cluster;
-    /// [`ServerError::Raft`] as [`Recovery::new`] and [`Recovery::plan`].
+    /// [`ServerError::Uninitialised`] or [`ServerError::Invalid`] unless all stores belong to one cluster;
+    /// [`ServerError::Raft`] as for [`Recovery::new`] and [`Recovery::plan`].
     pub fn plan(stores: &[StoreView<'_>], runtime: &dyn Runtime) -> Result<Self, ServerError> {
         let nodes = stores.iter().map(|store| Remembered::read(store.snapshot));
         let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
@@ -66,14 +66,14 @@ impl ClusterRecovery {
         Ok(Self { former, cluster, lost, ranges, placement, writes })
     }
 
-    /// Writes to the stores that were looked at, durably.
+    /// Durably applies the plan to the stores that it was made from.
     ///
     /// # Errors
-    /// [`ServerError::Engine`] if one cannot be written to. Then those that were do not start before all of this was
-    /// done again, successfully.
+    /// [`ServerError::Engine`] if a write fails. The stores already written then refuse to start until a recovery has
+    /// been planned and written successfully.
     pub fn write(&self, stores: &BTreeMap<StoreId, Arc<dyn Engine>>) -> Result<(), ServerError> {
-        // Placement's tables last: they tell what there was to do, and nothing can join the new cluster while the node
-        // that has them does not start.
+        // The placement store goes last: its tables record what remains to be done, and no node can join the new
+        // cluster until that store starts.
         let mut stores: Vec<_> = stores.iter().collect();
         stores.sort_by_key(|(store, _)| **store == self.placement);
         for (store, engine) in stores.iter().copied() {
@@ -86,15 +86,15 @@ impl ClusterRecovery {
     }
 }
 
-/// The cluster until now, and the next one: new, unless some stores belong to it already.
+/// Returns the former and the next cluster id. The next one is random, unless an interrupted recovery has chosen it.
 fn clusters(
     nodes: &[Remembered],
     runtime: &dyn Runtime,
 ) -> Result<(ClusterId, ClusterId), ServerError> {
-    let none = || ServerError::Invalid("no store is left".to_owned());
+    let none = || ServerError::Invalid("there is no surviving store".to_owned());
     let first = nodes.first().ok_or_else(none)?.identity.cluster;
     let moved = nodes.iter().find_map(|node| Some((node.former?, node.identity.cluster)));
-    // Zero is no cluster.
+    // Zero means "no cluster".
     let new = || (first, ClusterId(runtime.random_u64().max(1)));
     let (former, next) = moved.unwrap_or_else(new);
     let is_stranger = |node: &&Remembered| ![former, next].contains(&node.identity.cluster);
@@ -128,10 +128,10 @@ mod tests {
     use cribwork_runtime::TokioRuntime;
     use prometheus_client::registry::Registry;
 
-    /// A row of each range but that of placement.
+    /// One row for each range other than the placement group.
     const ROWS: [&str; 3] = ["a", "n", "z"];
 
-    /// A store of a machine whose power goes after so many writes and syncs of all its stores.
+    /// An engine that loses power after `most` writes and syncs, counted over all engines that share `steps`.
     struct Dying {
         engine: Arc<MemoryEngine>,
         steps: Arc<AtomicUsize>,
@@ -183,7 +183,7 @@ mod tests {
         }
     }
 
-    /// A store of cluster 7, which began with three, that holds no ranges.
+    /// An empty store of cluster 7, which was initialised with three stores.
     fn member(store: u64) -> Arc<MemoryEngine> {
         let (engine, store) = (MemoryEngine::new(), StoreId(store));
         let identity = StoreIdentity { cluster: ClusterId(7), store, boot_count: 1 };
@@ -201,7 +201,7 @@ mod tests {
         Remembered::read(&*engine.snapshot()).unwrap()
     }
 
-    /// A range with a replica on each of `stores`, of which the first leads.
+    /// A range with a replica on each of `stores`. The first is the leader.
     fn range(id: u64, start: &str, end: &str, stores: &[u64]) -> RangeDescriptor {
         let bound = |name: &str| match name {
             "" => Bytes::new(),
@@ -220,7 +220,7 @@ mod tests {
         }
     }
 
-    /// A store with its replicas of `ranges`, the first of which is placement's group, and their rows.
+    /// A store with its replicas of `ranges` and their rows. The first range is the placement group.
     async fn filled(
         store: u64,
         ranges: &[RangeDescriptor],
@@ -247,7 +247,7 @@ mod tests {
         ROWS.map(|row| engine.get(Cf::Raw, row.as_bytes()).unwrap().is_some())
     }
 
-    /// What there is to do on stores 1 and 2.
+    /// Plans a recovery from stores 1 and 2.
     fn planned(stores: &[Arc<MemoryEngine>; 2], runtime: &dyn Runtime) -> ClusterRecovery {
         let snapshots = stores.each_ref().map(|engine| engine.snapshot());
         let views = [(1, &snapshots[0]), (2, &snapshots[1])]
@@ -255,7 +255,7 @@ mod tests {
         ClusterRecovery::plan(&views, runtime).unwrap()
     }
 
-    /// Writes to both as long as there is power.
+    /// Writes the recovery to both stores, losing power after `most` steps.
     fn write(
         recovery: &ClusterRecovery,
         stores: &[Arc<MemoryEngine>; 2],
@@ -269,13 +269,13 @@ mod tests {
         recovery.write(&BTreeMap::from(engines))
     }
 
-    /// On which stores the ranges are from then on.
+    /// The stores of all replicas after the recovery.
     fn homes(recovery: &ClusterRecovery) -> Vec<u64> {
         let replicas = recovery.ranges.iter().flat_map(|it| &it.descriptor.replicas);
         replicas.map(|replica| replica.store.get()).collect()
     }
 
-    /// Stores 3 to 5 are lost. Of range 1 two replicas are left, of the others one.
+    /// Stores 3 to 5 are lost. Two replicas of range 1 survive, and one of each other range.
     #[tokio::test]
     async fn a_recovery_that_dies_at_any_step_is_ended_by_the_next_one() {
         let runtime: Arc<dyn Runtime> =
@@ -298,7 +298,7 @@ mod tests {
                     let has_begun = stores.iter().any(|it| remembered(it).former.is_some());
                     let place = remembered(&stores[placement as usize - 1]);
                     let waits = place.former.is_some() || place.identity.cluster == ClusterId(7);
-                    assert!(waits, "placement begins too early: {steps} steps");
+                    assert!(waits, "the placement store could start too early: {steps} steps");
                     let next = planned(&stores, &*runtime);
                     assert_eq!((next.former, homes(&next)), (ClusterId(7), homes(&first)));
                     assert!(!has_begun || next.cluster == first.cluster, "after {steps} steps");
@@ -328,14 +328,14 @@ mod tests {
         assert_eq!(asked().unwrap(), (former, next));
 
         let recovery = planned(&stores, &runtime);
-        assert_eq!(recovery.ranges.len(), 3, "placement, all keys, and what lies above them");
-        assert_eq!(recovery.lost, [StoreId(3)], "although placement's tables are lost");
+        assert_eq!(recovery.ranges.len(), 3, "the placement group, all keys, and the top range");
+        assert_eq!(recovery.lost, [StoreId(3)], "although the placement tables are lost");
         write(&recovery, &stores, usize::MAX).unwrap();
         for engine in &stores {
             let node = remembered(engine);
             assert_eq!((node.identity.cluster, node.former), (next, None));
         }
-        // What is whole now has nothing to do with a store that was not there.
+        // A store that missed the finished recovery cannot be added to it.
         let late = member(3);
         let refused = clusters(&[remembered(one), remembered(&late)], &runtime).unwrap_err();
         assert!(refused.to_string().contains("store 3 belongs to cluster 7"), "{refused}");

@@ -1,12 +1,10 @@
-//! What a store tells placement: which ranges it holds and leads, at once when that changes, and that
-//! it lives, once a second. Placement answers with what it wants done.
+//! The store heartbeat. A store reports its ranges to the placement leader as soon as they change, and sends a
+//! heartbeat every second otherwise. The response carries operators and cluster settings.
 //!
 //! ```text
-//!  replicas --Observer--> ReportQueue --10 ms--> Reporter --Heartbeat--> placement leader
-//!  replicas <--transfer of leadership--------------------- operators ---'
+//!  replicas --Observer--> ReportQueue --10 ms--> HeartbeatSender --Heartbeat--> placement leader
+//!  replicas <--leadership transfer------------------------------- operators ---'
 //! ```
-//!
-//! The queue knows nothing above it, so that replicas, which hold it, do not hold the whole node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,33 +36,33 @@ use crate::sizes::RangeSizes;
 use cribwork_pd::place::Place;
 use cribwork_rpc::{AddressBook, HybridClock, ServerError, StoreInfo};
 
-/// Time between two heartbeats when nothing changes.
+/// Interval between heartbeats while nothing changes.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Changes within this time travel together: a dead node's ranges change leaders in bursts.
+/// Changes within this window share a heartbeat. When a node dies, its ranges change leaders in bursts.
 const COALESCE: Duration = Duration::from_millis(10);
-/// Pause after a heartbeat that did not reach placement.
+/// Backoff after a failed heartbeat.
 const RETRY: Duration = Duration::from_millis(100);
-/// A heartbeat older than this says nothing about who leads placement.
+/// How long a response counts as evidence of which store is the placement leader.
 const FRESH: Duration = Duration::from_secs(5);
-/// Replicas up to which a store looks at all of them for each heartbeat, however soon that follows the last.
+/// With up to this many replicas, every heartbeat scans all of them, however soon it follows the last.
 const FEW_REPLICAS: usize = 1000;
-/// Operators of placement that run at once; placement repeats what was left out.
+/// Maximum number of concurrent operators. The placement leader resends those that were skipped.
 const OPERATORS_MAX: usize = 32;
-/// What there is to say of a store that has left its cluster for good.
-pub(crate) const DECOMMISSIONED: &str = "was decommissioned and gets no data any more: stop this \
-     node, or start it with an empty data directory, so that it joins as a new store";
+/// The message for a decommissioned store; it follows the store's name.
+pub(crate) const DECOMMISSIONED: &str = "was decommissioned and receives no more data: stop this \
+     node, or restart it with an empty data directory to join as a new store";
 
-/// Gathers changes until the next heartbeat.
+/// Collects the ranges to report in the next heartbeat.
 #[derive(Default)]
 pub(crate) struct ReportQueue {
-    /// At most one entry a local range.
+    /// At most one entry per local range.
     changed: Mutex<BTreeSet<RangeId>>,
     news: Notify,
     placement_news: Notify,
 }
 
 impl ReportQueue {
-    /// There is something to tell of `range` with the next heartbeat, whenever that is.
+    /// Includes `range` in the next heartbeat, without sending that heartbeat sooner.
     pub(crate) fn add(&self, range: RangeId) {
         self.changed.lock().insert(range);
     }
@@ -77,7 +75,7 @@ impl ReportQueue {
         self.news.notify_one();
     }
 
-    /// Something else than a range has changed: the next heartbeat is to leave soon.
+    /// Sends the next heartbeat early, because the state of the store has changed.
     pub(crate) fn hurry(&self) {
         self.news.notify_one();
     }
@@ -86,7 +84,7 @@ impl ReportQueue {
         std::mem::take(&mut *self.changed.lock())
     }
 
-    /// What was taken did not arrive.
+    /// Requeues the ranges of a heartbeat that failed.
     fn give_back(&self, mut ranges: BTreeSet<RangeId>) {
         self.changed.lock().append(&mut ranges);
     }
@@ -102,25 +100,25 @@ impl Observer for ReportQueue {
     }
 }
 
-/// What a look at all replicas has found.
+/// The result of the last scan of all replicas.
 #[derive(Clone, Copy, Default)]
 struct Survey {
-    /// Runtime clock; none if the next heartbeat needs another look in any case.
+    /// Time of the scan, by the runtime clock. `None` forces a scan in the next heartbeat.
     at: Option<Duration>,
     leaders: u64,
     replicas: u64,
 }
 
 impl Survey {
-    /// While leaders are elected, heartbeats follow each other within milliseconds. A store with ten thousand
-    /// replicas would do little else than look at them, and while all are idle that would be most of what it does.
+    /// Rate-limits scans. During elections, heartbeats are milliseconds apart, and a store with 10,000 replicas would
+    /// do little but scan them. On an idle store, scans would also be most of the work.
     fn is_due(&self, now: Duration, replicas: usize) -> bool {
         let rest = unhurried(PERIOD, replicas);
         replicas <= FEW_REPLICAS || self.at.is_none_or(|at| now >= at + rest)
     }
 }
 
-/// Who reports, and from what.
+/// Dependencies of a [`HeartbeatSender`].
 pub(crate) struct ReporterParts {
     pub(crate) cluster: ClusterId,
     pub(crate) store: StoreInfo,
@@ -140,22 +138,22 @@ pub(crate) struct ReporterParts {
     pub(crate) clock: Arc<HybridClock>,
 }
 
-/// Sends heartbeats and does what the answers ask for.
+/// Sends store heartbeats and applies the responses.
 pub(crate) struct Reporter {
     parts: ReporterParts,
-    /// 0 if unknown.
+    /// Store id of the placement leader; 0 if unknown.
     placement_leader: AtomicU64,
-    /// Runtime clock, milliseconds, of the last answer; 0 for none yet.
+    /// Time of the last response in milliseconds, by the runtime clock; 0 before the first.
     answered_ms: AtomicU64,
-    /// Ranges whose leadership is being moved.
+    /// Ranges with a leadership transfer in flight.
     moving: Mutex<BTreeSet<RangeId>>,
     /// Ranges last reported as led by this store.
     led: Mutex<BTreeSet<RangeId>>,
-    /// Ranges without a leader or data at the last look at all replicas.
+    /// Chooses the replicas whose membership the placement leader is asked to confirm.
     doubts: Mutex<Doubts>,
-    /// What placement has told of replicas that differ from the others of their ranges.
+    /// The inconsistent replicas that the placement leader last reported.
     differing: Mutex<Vec<ReportDifferingRequest>>,
-    /// Where this store is in its life, as placement says; none before its first answer.
+    /// This store's state according to the placement leader; `None` before the first response.
     state: Mutex<Option<StoreState>>,
     survey: Mutex<Survey>,
 }
@@ -175,7 +173,7 @@ impl Reporter {
         })
     }
 
-    /// The store that leads placement, as it said itself a moment ago.
+    /// The placement leader's store, if it has responded recently.
     pub(crate) fn placement_leader(&self) -> Option<StoreId> {
         let age = self.now_ms().saturating_sub(self.answered_ms.load(Ordering::Acquire));
         match self.placement_leader.load(Ordering::Acquire) {
@@ -185,27 +183,27 @@ impl Reporter {
         }
     }
 
-    /// Where this store is in its life, as placement said last.
+    /// This store's state, as last reported by the placement leader.
     pub(crate) fn state(&self) -> Option<StoreState> {
         *self.state.lock()
     }
 
-    /// Fills in what heartbeats say about the disk.
+    /// Fills in the disk figures that heartbeats carry.
     pub(crate) fn describe_disk(&self, node: &mut NodeInfo) {
         node.used_bytes = self.parts.sizes.used_bytes();
         node.capacity_bytes = self.parts.disk.space().capacity_bytes;
         node.disk_full = self.parts.disk.is_full();
     }
 
-    /// True if this store has left the cluster for good.
+    /// True if this store has been decommissioned.
     pub(crate) fn is_decommissioned(&self) -> bool {
         *self.state.lock() == Some(StoreState::Decommissioned)
     }
 
-    /// Tells placement's host of elections in its group, at once. Runs until `stop`.
+    /// Notifies the local placement driver of every leader change in the placement group. Runs until `stop`.
     pub(crate) async fn watch_placement(self: Arc<Self>, stop: CancellationToken) {
         loop {
-            // Leadership may have come before this task did, so first without being told.
+            // Notify before waiting: this store may have become the leader before the task started.
             self.parts.place.leader_changed();
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -228,9 +226,9 @@ impl Reporter {
                     }
                     Err(error) => {
                         failures += 1;
-                        // Elections pass in silence.
+                        // Do not log the few failures that an election causes.
                         if failures % 50 == 10 {
-                            tracing::warn!(%error, failures, "placement does not answer");
+                            tracing::warn!(%error, failures, "the placement leader does not respond");
                         }
                         self.parts.runtime.sleep(RETRY).await;
                     }
@@ -243,7 +241,7 @@ impl Reporter {
         }
     }
 
-    /// Until something changes or it is time again; only a moment if placement waits.
+    /// Waits for a change or the next period, then for [`COALESCE`]. If `urgent`, waits only for the latter.
     async fn wait(&self, urgent: bool) {
         let runtime = &self.parts.runtime;
         if !urgent {
@@ -252,7 +250,7 @@ impl Reporter {
         runtime.sleep(COALESCE).await;
     }
 
-    /// One heartbeat; true if the next one must be full.
+    /// Sends one heartbeat. Returns true if the next one must report all ranges.
     async fn beat(self: &Arc<Self>, full: bool) -> Result<bool, ServerError> {
         self.look_at_sizes();
         let changed = self.parts.queue.take();
@@ -277,7 +275,7 @@ impl Reporter {
         }
     }
 
-    /// A heartbeat, and of which ranges it says whether this store leads them.
+    /// Builds a heartbeat. Also returns each reported range, and whether this store claims to lead it.
     fn request(
         &self,
         full: bool,
@@ -310,7 +308,7 @@ impl Reporter {
         (request, told)
     }
 
-    /// Reports of all ranges, or of the `changed` ones that this store leads or was said to lead.
+    /// Reports all ranges if `full`; otherwise the `changed` ones that this store leads or last reported leading.
     fn reports(
         &self,
         full: bool,
@@ -326,7 +324,7 @@ impl Reporter {
         for replica in replicas.iter().filter(|replica| is_reported(replica)) {
             let range = replica.range_id();
             let report = self.report(replica);
-            // What followers see of a change, its leader reports.
+            // Followers do not report changes: their leader does.
             if full || report.is_leader || led.contains(&range) {
                 told.push((range, report.is_leader));
                 ranges.push(report);
@@ -335,8 +333,8 @@ impl Reporter {
         (ranges, told)
     }
 
-    /// How many replicas there are and how many lead, and what placement is to be asked about: nothing, if
-    /// it is too early for another look at all of them.
+    /// Counts replicas and leaders, and picks the replicas to check for staleness. If the next scan is not due, returns
+    /// the last counts and no replicas.
     fn survey(&self) -> (Survey, Vec<DoubtfulReplica>) {
         let (all, now) = (self.parts.multi.replicas(), self.parts.runtime.now());
         let mut last = self.survey.lock();
@@ -356,7 +354,7 @@ impl Reporter {
         for replica in all {
             match replica.is_initialised() && replica.has_live_leader() {
                 false => lost.insert(replica.range_id()),
-                // Leaders too: one that slept while it was deposed and removed is told by nobody else.
+                // This includes leaders: one that was deposed and removed while quiesced learns it in no other way.
                 true => quiet.insert(replica.range_id()),
             };
         }
@@ -371,9 +369,9 @@ impl Reporter {
         all.iter().filter(|replica| asked.contains(&replica.range_id())).map(report).collect()
     }
 
-    /// Takes placement's answer; true if the next heartbeat must be full.
+    /// Applies a heartbeat response. Returns true if the next heartbeat must report all ranges.
     fn take_in(self: &Arc<Self>, response: HeartbeatResponse, was_full: bool) -> bool {
-        // Before anybody can take it for ready because placement answers.
+        // Record the state first, so that a decommissioned store never appears ready.
         if let Some(own) = response.stores.iter().find(|it| it.id == self.parts.store.id.get()) {
             self.note_state(StoreInfo::state_named(&own.state));
         }
@@ -384,24 +382,24 @@ impl Reporter {
         self.parts.place.heard(StoreId(leader), members);
         self.parts.clock.observe(Timestamp::new(response.tso_physical_ms, 0));
         self.parts.place.hear_time(StoreId(leader), response.time_ms);
-        // Of its own address, a store knows best.
+        // This store's own entry is authoritative, so the response does not overwrite it.
         let others = response.stores.into_iter().filter(|it| it.id != self.parts.store.id.get());
         let news = others.filter(|it| self.parts.addresses.set(it.clone().into())).count();
         if news > 0
             && let Err(error) = self.parts.records.save_stores(&self.parts.addresses.all())
         {
-            tracing::warn!(%error, "cannot remember the addresses of other stores");
+            tracing::warn!(%error, "cannot persist the addresses of other stores");
         }
         for descriptor in response.gone {
             match RangeDescriptor::decode(descriptor) {
                 Ok(now) => drop(self.parts.multi.check_gone(&now)),
-                Err(error) => tracing::warn!(%error, "placement sends a damaged descriptor"),
+                Err(error) => tracing::warn!(%error, "the placement leader sent a malformed descriptor"),
             }
         }
         for merged in response.merged {
             match RangeDescriptor::decode(merged.descriptor) {
                 Ok(now) => drop(self.parts.multi.check_merged(RangeId(merged.range), &now)),
-                Err(error) => tracing::warn!(%error, "placement sends a damaged descriptor"),
+                Err(error) => tracing::warn!(%error, "the placement leader sent a malformed descriptor"),
             }
         }
         self.parts.splitter.set_limit(response.split_size_bytes);
@@ -415,7 +413,7 @@ impl Reporter {
         if let Some(after) = response.cold_after_ms {
             self.parts.multi.set_cold_after(Duration::from_millis(after));
         }
-        // A new leader may yet have to hear of them from this store.
+        // A new placement leader's list is incomplete until it has received this store's full heartbeat.
         if !response.want_full {
             self.quarantine(response.differing);
         }
@@ -429,28 +427,28 @@ impl Reporter {
         if state == StoreState::Decommissioned && before != Some(state) {
             match before {
                 None => tracing::error!(%store, "this store {DECOMMISSIONED}"),
-                Some(_) => tracing::info!(%store, "this store has left: the node can be stopped"),
+                Some(_) => tracing::info!(%store, "this store has left the cluster: the node can be stopped"),
             }
         }
     }
 
-    /// Takes what is known of replicas that differ: they serve no reads, and all others do.
+    /// Replaces the set of inconsistent replicas. Exactly these serve no reads.
     fn quarantine(&self, differing: Vec<ReportDifferingRequest>) {
         let replica = |it: &ReportDifferingRequest| (RangeId(it.range), ReplicaId(it.replica));
         self.parts.multi.set_differing(differing.iter().map(replica).collect());
         *self.differing.lock() = differing;
     }
 
-    /// Does what placement asks, each step in a task of its own.
+    /// Runs the placement leader's operators, each in its own task.
     pub(crate) fn execute(self: &Arc<Self>, operators: Vec<Operator>) {
         for operator in operators {
             let Some(operator::Step::TransferLeader(transfer)) = operator.step else {
-                tracing::warn!("placement asks for a step that this build does not know");
+                tracing::warn!("ignoring an operator step that this build does not support");
                 continue;
             };
             let (range, to) = (RangeId(transfer.range), StoreId(transfer.to_store));
             let Some(replica) = self.parts.multi.replica(range) else { continue };
-            // Each answer repeats an order until placement has heard that it is done.
+            // Every response repeats an operator until the placement leader sees that it has finished.
             let mut moving = self.moving.lock();
             if !replica.leads() || moving.len() >= OPERATORS_MAX || !moving.insert(range) {
                 continue;
@@ -458,8 +456,8 @@ impl Reporter {
             let reporter = self.clone();
             self.parts.runtime.spawn(Box::pin(async move {
                 match replica.transfer_leader(to).await {
-                    Ok(()) => tracing::debug!(%range, %to, "moved leadership for placement"),
-                    Err(error) => tracing::info!(%range, %to, %error, "leadership stays"),
+                    Ok(()) => tracing::debug!(%range, %to, "transferred leadership for an operator"),
+                    Err(error) => tracing::info!(%range, %to, %error, "leadership transfer failed"),
                 }
                 reporter.moving.lock().remove(&range);
             }));
@@ -497,7 +495,7 @@ impl Reporter {
     }
 }
 
-/// The placement group is no part of the key space; a replica without data knows nothing.
+/// The placement group is not part of the key space, and an uninitialised replica has nothing to report.
 fn is_reported(replica: &Arc<Replica>) -> bool {
     replica.range_id() != RangeId::PLACEMENT && replica.is_initialised()
 }
@@ -510,11 +508,11 @@ mod tests {
     fn many_replicas_are_looked_at_now_and_then() {
         let at = Duration::from_secs;
         let (never, lately) = (Survey::default(), Survey { at: Some(at(5)), ..Survey::default() });
-        assert!(never.is_due(at(5), 10_000), "the first heartbeat tells all");
+        assert!(never.is_due(at(5), 10_000), "the first heartbeat always scans");
         assert!(!lately.is_due(at(5) + COALESCE, 10_000));
         assert!(lately.is_due(at(5) + PERIOD, 1_500) && !lately.is_due(at(14), 10_000));
         assert!(lately.is_due(at(15), 10_000));
-        assert!(lately.is_due(at(5) + COALESCE, 10), "it costs nothing");
+        assert!(lately.is_due(at(5) + COALESCE, 10), "a small scan is cheap");
     }
 
     #[test]

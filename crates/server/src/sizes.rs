@@ -1,4 +1,4 @@
-//! About how many bytes each local range takes: looked at now and then, those that were written to first.
+//! Approximate sizes of the local ranges. They are refreshed a few at a time, recently written ranges first.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,23 +9,23 @@ use cribwork_multiraft::Replica;
 use cribwork_types::{Cf, KeyRange, RangeId};
 use parking_lot::Mutex;
 
-/// Time between two looks.
+/// Minimum interval between refreshes.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Looks between two that list the store's files, and forget ranges that are gone.
+/// Every this many refreshes, the store's files are measured and departed ranges are dropped.
 const DISK_EVERY: u64 = 10;
-/// Ranges that one look estimates whether they were written to or not, in turns.
+/// Ranges that each refresh estimates in round-robin order, whether or not they were written.
 const IN_TURN_MAX: usize = 8;
-/// Looks for which a range lets its turns pass. An estimate walks all its rows in memtables: with few ranges, whose turn
-/// comes every second, that would take a twentieth of a busy node.
+/// The round robin skips a range for this many refreshes after an estimate. An estimate scans the range's memtable
+/// rows, which would cost a busy node with few ranges 5 % of its CPU if done every second.
 const FRESH_LOOKS: u64 = 10;
-/// Not one that is smaller than this.
+/// A range below this size is never skipped.
 const SMALL_BYTES: u64 = 64 << 10;
-/// Ranges that one look estimates because they were written to, the most written first.
+/// Ranges that each refresh estimates because they were written, the most written first.
 const WRITTEN_MAX: usize = 8;
-/// A range is reported again if its size moved by so much.
+/// A range is reported again when its size changes by this much.
 const NEWS_BYTES: u64 = 1 << 20;
 
-/// Sizes of a store's ranges, and of its disk.
+/// Sizes of a store's ranges and of its files.
 pub(crate) struct RangeSizes {
     engine: Arc<dyn Engine>,
     known: Mutex<Known>,
@@ -35,26 +35,26 @@ pub(crate) struct RangeSizes {
 struct Known {
     looked: Option<Duration>,
     looks: u64,
-    /// Of the store's files.
+    /// Total size of the store's files.
     used_bytes: u64,
     ranges: BTreeMap<RangeId, Size>,
-    /// The range whose turn came last.
+    /// The round-robin cursor: the last range that it visited.
     turn: RangeId,
 }
 
-/// What is known of one range.
+/// The last estimate of one range.
 #[derive(Clone, Copy, Default)]
 struct Size {
     size_bytes: u64,
-    /// [`Replica::written_bytes`] at the last look.
+    /// [`Replica::written_bytes`] at the time of the estimate.
     written_bytes: u64,
-    /// Which look that was, and the version of the range then.
+    /// The number of the refresh that made the estimate, and the range's epoch version then.
     look: u64,
     version: u64,
 }
 
 impl Size {
-    /// True if look number `look` need not estimate it again, at a range of that `version`.
+    /// True if refresh number `refresh` can skip the range, which now has epoch `version`.
     fn is_fresh(&self, look: u64, version: u64) -> bool {
         self.size_bytes >= SMALL_BYTES && self.version == version && look < self.look + FRESH_LOOKS
     }
@@ -65,26 +65,28 @@ impl RangeSizes {
         Arc::new(Self { engine, known: Mutex::default() })
     }
 
-    /// Bytes of the store's files at the last look.
+    /// Total size of the store's files, as last measured.
     pub(crate) fn used_bytes(&self) -> u64 {
         self.known.lock().used_bytes
     }
 
-    /// Bytes of `range` at the last look; 0 before the first.
+    /// The last size estimate of `range`; 0 before the first.
     pub(crate) fn of(&self, range: RangeId) -> u64 {
         self.known.lock().ranges.get(&range).map_or(0, |known| known.size_bytes)
     }
 
-    /// The ranges that took more than `bytes` at the last look, in order.
+    /// The ranges whose last estimate exceeds `bytes`, ordered by id.
     pub(crate) fn above(&self, bytes: u64) -> Vec<RangeId> {
         let known = self.known.lock();
         let large = known.ranges.iter().filter(|(_, size)| size.size_bytes > bytes);
         large.map(|(range, _)| *range).collect()
     }
 
-    /// Looks at some of `replicas`, which are in order, and at the disk, once a period. A range that
-    /// `notable_bytes` were written to is looked at before its turn: not with every byte, because the
-    /// estimate walks memtables. The ranges whose size moved.
+    /// Re-estimates some of `replicas` (ordered by id), at most once per period. Returns the ranges whose size has
+    /// changed enough to report.
+    ///
+    /// A range is estimated ahead of its turn once `notable_bytes` have been written to it. The threshold exists
+    /// because an estimate scans memtables.
     pub(crate) fn look(
         &self,
         replicas: &[Arc<Replica>],
@@ -109,14 +111,14 @@ impl RangeSizes {
         moved.map(|replica| replica.range_id()).collect()
     }
 
-    /// Looks at one range at once; its bytes.
+    /// Re-estimates one range immediately, and returns its size.
     pub(crate) fn look_at(&self, replica: &Arc<Replica>) -> u64 {
         let mut known = self.known.lock();
         self.measure(&mut known, replica);
         known.ranges.get(&replica.range_id()).map_or(0, |known| known.size_bytes)
     }
 
-    /// True if the size moved by much.
+    /// Estimates one range. Returns true if the size has changed enough to report.
     fn measure(&self, known: &mut Known, replica: &Arc<Replica>) -> bool {
         let written_bytes = replica.written_bytes();
         let range = replica.descriptor();
@@ -128,16 +130,16 @@ impl RangeSizes {
     }
 }
 
-/// The placement group is no part of the key space; a replica without data has no bounds.
+/// The placement group is not part of the key space, and an uninitialised replica has no bounds.
 fn has_size(replica: &Replica) -> bool {
     replica.range_id() != RangeId::PLACEMENT && replica.is_initialised()
 }
 
-/// What one look estimates: what was written to most, and a few in turn.
+/// Chooses the ranges of one refresh: the most written ones, and a few in round-robin order.
 fn due<'a>(known: &mut Known, here: &[&'a Arc<Replica>], notable: u64) -> Vec<&'a Arc<Replica>> {
     let written = |replica: &Replica| {
         let all = replica.written_bytes();
-        // To most ranges little was ever written.
+        // Skip the lookup for the many ranges with few writes in total.
         let size = if all < notable { None } else { known.ranges.get(&replica.range_id()) };
         all.saturating_sub(size.map_or(0, |size| size.written_bytes))
     };

@@ -1,5 +1,5 @@
-//! Can a cluster spare a store? Asked before one that is damaged is given up: it may hold the last copy of
-//! something, or the one that makes a majority.
+//! The safe-to-rebuild check, made before a damaged store is discarded. The store may hold the last copy of a range, or
+//! a replica that the range needs for its quorum.
 
 use std::time::Duration;
 
@@ -10,17 +10,17 @@ use cribwork_types::{Runtime, RuntimeExt};
 use crate::config::Config;
 use cribwork_rpc::{PeerClients, ServerError};
 
-/// How long the others have until they can do without: longer than they take to call a node down.
+/// How long to wait for the check to pass. It exceeds the time that the placement driver takes to mark a store down.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Time for one of them to answer.
+/// Timeout of the requests to one node.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
-/// Pause between two rounds of questions.
+/// Interval between rounds of requests.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Waits until the nodes of the join list say that every range is whole without the store of this node.
+/// Waits until a node of the join list reports that every range is available without this node's store.
 ///
 /// # Errors
-/// [`ServerError::StillNeeded`] with what they said last.
+/// [`ServerError::StillNeeded`], with the last reason reported.
 pub(crate) async fn wait_for_others(
     config: &Config,
     peers: &PeerClients,
@@ -32,7 +32,7 @@ pub(crate) async fn wait_for_others(
         let mut why = "the join list names no other node".to_owned();
         for address in config.join.iter().filter(|address| *address != own) {
             let asked = runtime.timeout(ANSWER_LIMIT, ask(peers, address)).await;
-            let answer = asked.unwrap_or(Err(ServerError::Timeout { what: "the answer" }));
+            let answer = asked.unwrap_or(Err(ServerError::Timeout { what: "the response" }));
             match answer.map(|(nodes, status)| needed(own, &nodes, &status)) {
                 Ok(None) => return Ok(()),
                 Ok(Some(needed)) => {
@@ -61,22 +61,22 @@ async fn ask(
     Ok((nodes, client.status(StatusRequest {}).await?.into_inner()))
 }
 
-/// Why the store under the address `own` cannot be spared, if so. Every other one has to be up: then each range
-/// that has a leader has its majority among them.
+/// Why the cluster still needs the store at address `own`, if it does. All other stores must be up, so that every range
+/// with a leader has a quorum among them.
 fn needed(own: &str, nodes: &[NodeInfo], status: &StatusResponse) -> Option<String> {
     let ours = nodes.iter().filter(|node| node.address == own && node.state != "decommissioned");
     let ours: Vec<&str> = ours.map(|node| node.state.as_str()).collect();
     match ours[..] {
         [] | ["down"] => {}
-        ["up" | "draining"] => return Some("this node was heard of a moment ago".to_owned()),
-        _ => return Some("this node's earlier store is being made anew still".to_owned()),
+        ["up" | "draining"] => return Some("this node sent a heartbeat a moment ago".to_owned()),
+        _ => return Some("this node's earlier store is still being re-replicated".to_owned()),
     }
     let others_down = (status.nodes_down as usize).saturating_sub(ours.len());
     match (others_down, status.leaderless) {
         (0, 0) => None,
         (0, leaderless) => Some(format!("{leaderless} ranges have no leader without it")),
         (down, _) => {
-            Some(format!("{down} other nodes are down, or leave and are not replaced yet"))
+            Some(format!("{down} other nodes are down, or are leaving and not yet replaced"))
         }
     }
 }
@@ -100,12 +100,12 @@ mod tests {
         let others = [("b:1", "up"), ("c:1", "up")];
         let with = |state| [&[("a:1", state)], &others[..]].concat();
         assert_eq!(said(&with("down"), 1, 0), None);
-        assert_eq!(said(&others, 0, 0), None, "it has left before");
+        assert_eq!(said(&others, 0, 0), None, "it has already left");
         assert_eq!(said(&with("decommissioned"), 0, 0), None);
         assert!(said(&with("up"), 0, 0).unwrap().contains("a moment ago"));
         assert!(said(&with("down"), 1, 3).unwrap().contains("3 ranges"));
         assert!(said(&with("down"), 2, 0).unwrap().contains("1 other nodes are down"));
-        // It was set aside a while ago, and is not made anew yet.
+        // An earlier store at this address was moved aside, and is not re-replicated yet.
         let again = [("a:1", "decommissioning"), ("a:1", "down"), ("b:1", "up")];
         assert!(said(&again, 2, 0).unwrap().contains("earlier store"));
         let begun = [("a:1", "decommissioning"), ("b:1", "up")];

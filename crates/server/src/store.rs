@@ -1,4 +1,4 @@
-//! The store on disk of a process: how it is opened, and what becomes of one that fails or is damaged.
+//! Opens the on-disk store, and handles a store that fails or is damaged or stale.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use cribwork_rpc::{PeerClients, ServerError};
 
 /// Exit code of a process whose disk failed (`EX_SOFTWARE` of sysexits).
 const EXIT_DISK_FAILED: i32 = 70;
-/// How long a failed disk may take to note that.
+/// How long the exiting process waits for the damage marker to be written.
 const NOTE_LIMIT: Duration = Duration::from_secs(1);
 
 /// The engine's options. Table files may take half of the `files` that the process may open; connections need the rest.
@@ -28,7 +28,7 @@ fn engine_options(config: &Config, files: Option<usize>) -> EngineOptions {
     EngineOptions { open_files_max: options.open_files_max.min(half), ..options }
 }
 
-/// Passes on a store that is neither an older copy nor a duplicate, as far as the peers can tell now.
+/// Returns `engine` unless a reachable peer proves that it is an older copy or a duplicate.
 pub(crate) async fn checked(
     engine: Arc<dyn Engine>,
     config: &Config,
@@ -38,16 +38,16 @@ pub(crate) async fn checked(
     check_before_start(&*engine, config, peers, runtime).await?.map_or(Ok(engine), Err)
 }
 
-/// The refusal of a running store as stale, in the form that a [`FatalHook`] takes.
+/// Wraps the error for a stale store, so that it can be passed to a [`FatalHook`].
 pub(crate) fn stale(refusal: &ServerError) -> EngineError {
     EngineError::Io { what: STALE_CODE, detail: refusal.to_string() }
 }
 
-/// Opens the store of the data directory. One that is damaged or stale is set aside for a new one if the settings
-/// say so, and the others can do without it.
+/// Opens the store in the data directory. With `rebuild-damaged`, a damaged or stale store is moved aside and replaced
+/// by an empty one, provided that the cluster does not need it.
 ///
 /// # Errors
-/// [`EngineError`] of [`RocksEngine::open`] and [`set_aside`], [`ServerError::StillNeeded`].
+/// [`EngineError`] from [`RocksEngine::open`] and [`set_aside`]; [`ServerError::StillNeeded`].
 pub(crate) async fn open(
     config: &Config,
     peers: &PeerClients,
@@ -60,7 +60,7 @@ pub(crate) async fn open(
         if let Some(why) = noted {
             let note = dir.join("DAMAGED");
             let note = note.display();
-            tracing::warn!(why, %note, "the store was found damaged: see --rebuild-damaged, or remove the note");
+            tracing::warn!(why, %note, "the store was found damaged: use --rebuild-damaged, or remove the marker file");
         }
         let checked = checked(open()?, config, peers, runtime).await;
         if let Err(ServerError::Engine(error @ EngineError::Corruption { .. })) = &checked {
@@ -88,17 +88,17 @@ pub(crate) async fn open(
     };
     tracing::error!(
         why,
-        "the store is damaged or stale: asking the others whether they can do without it"
+        "the store is damaged or stale: checking whether it is safe to rebuild"
     );
     spare::wait_for_others(config, peers, runtime).await?;
     let aside = set_aside(dir)?;
     let aside = aside.display();
-    tracing::warn!(%aside, "the damaged store was set aside: this node joins with nothing");
+    tracing::warn!(%aside, "the damaged store was set aside: this node joins as a new, empty store");
     Ok(open()?)
 }
 
-/// What a process does whose store fails: a failed fsync may have dropped the pages that it was to write, and
-/// a damaged block may have neighbours, so answering on would be lying.
+/// The default [`FatalHook`], which exits the process. A failed fsync may have dropped dirty pages, and a corrupt block
+/// may not be the only one, so further responses could be wrong.
 pub(crate) fn end_process(config: &Config, runtime: &Arc<dyn Runtime>) -> FatalHook {
     let (dir, runtime) = (config.data_dir.clone(), runtime.clone());
     Arc::new(move |error: EngineError| {
@@ -107,22 +107,22 @@ pub(crate) fn end_process(config: &Config, runtime: &Arc<dyn Runtime>) -> FatalH
             std::process::exit(EXIT_DISK_FAILED);
         }
         let (code, hint) = (error.code(), error.hint());
-        tracing::error!(%error, code, hint, "disk error: stopping rather than serving what may be lost");
+        tracing::error!(%error, code, hint, "disk error: stopping, because stored data may be lost or corrupt");
         if matches!(error, EngineError::Corruption { .. }) {
-            // Elsewhere: a disk that fails may not answer any more, and this process has to end.
+            // Write on another thread: a failing disk may hang, and the process must still exit.
             let (noted, is_noted) = std::sync::mpsc::sync_channel(1);
             let dir = dir.clone();
             runtime.spawn_worker(
                 "note-damage",
                 Box::pin(async move {
                     if let Err(error) = note_damage(&dir, &error) {
-                        tracing::warn!(%error, "cannot note the damage");
+                        tracing::warn!(%error, "cannot write the damage marker");
                     }
-                    // Nobody waits any more if it took too long.
+                    // The send fails if the wait has timed out.
                     let _ = noted.send(());
                 }),
             );
-            // Whether or not it could be noted.
+            // Exit whether or not the marker was written.
             let _ = is_noted.recv_timeout(NOTE_LIMIT);
         }
         std::process::exit(EXIT_DISK_FAILED);
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
     use cribwork_runtime::TokioRuntime;
 
-    /// Nobody else is asked, and nothing is set aside: what is not mounted is not damaged.
+    /// A missing database may just be unmounted, so no peer is asked and nothing is moved aside.
     #[tokio::test]
     async fn a_damaged_store_that_is_not_there_is_not_replaced() {
         let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

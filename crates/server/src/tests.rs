@@ -1,4 +1,4 @@
-//! Whole nodes in one process: real stores, real ports, one tokio runtime a node.
+//! Tests of whole nodes in one process, with real stores, real ports and one tokio runtime per node.
 
 mod clocks;
 mod cluster;

@@ -1,12 +1,13 @@
-//! Are the replicas of a range equal? The leader's store has all of them take a fingerprint at one entry of
-//! the log, and compares; on demand, and by itself, slowly.
+//! The consistency check. The leader's store has every replica of a range checksum its data at the same log index, and
+//! compares the checksums. It runs on demand, and slowly in the background.
 //!
-//! By itself it compares ranges that have changed, and all others once in [`AGAIN`]: what lies on a disk can
-//! change without anybody writing. The placement group is one of them. The pace follows the number of ranges
-//! that the store leads, so that a round over all of them takes no longer than that for up to 17,280.
+//! The background check covers ranges that have changed, and all others once per [`RECHECK_INTERVAL`], because data on
+//! disk can be corrupted without a write. It includes the placement group. The pace scales with the number of ranges
+//! that the store leads, so that a full round fits into that interval for up to 17,280 ranges.
 //!
-//! Where more than half of the voters agree and one differs, placement is told, once a second comparison says
-//! the same. That one serves no reads then (it is *quarantined*), until it is replaced or a comparison finds all equal.
+//! If a quorum of voters agrees and exactly one voter differs, and a second check confirms it, the store reports the
+//! inconsistent replica to the placement leader. That replica is *quarantined*: it serves no reads until it is replaced
+//! or a later check finds all replicas equal.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,21 +32,21 @@ use crate::ranges::LocalRanges;
 use cribwork_pd::place::Place;
 use cribwork_rpc::{AddressBook, PeerClients, ServerError};
 
-/// How long a replica may take until it has applied the entry and summed up what it holds.
+/// How long a replica may take to apply the entry and compute its checksums.
 const REPLICA_LIMIT: Duration = Duration::from_secs(5);
-/// How long the leader waits for a replica's answer.
+/// How long the leader waits for a replica's response.
 const ANSWER_LIMIT: Duration = Duration::from_secs(6);
-/// When a range is due again to which nobody has written.
+/// Interval at which an unchanged range is checked again.
 const AGAIN: Duration = Duration::from_secs(24 * 60 * 60);
-/// Most time between two ranges of the background check.
+/// Maximum interval between two ranges of the background check.
 const PERIOD_MAX: Duration = Duration::from_secs(60);
-/// Least time: a range of 96 MiB costs its stores a third of a second of one core each, and reads that much
-/// of their disks.
+/// Minimum interval. Checking a 96 MiB range costs each of its stores a third of a second of CPU, and reads the whole
+/// range from disk.
 const PERIOD_MIN: Duration = Duration::from_secs(5);
-/// The same under [`Quirk::EagerVerify`].
+/// The interval under [`Quirk::EagerVerify`].
 const EAGER_PERIOD: Duration = Duration::from_secs(2);
 
-/// Counters of comparisons.
+/// Counters of consistency checks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct VerifyMetrics {
     compared: Counter,
@@ -57,9 +58,9 @@ impl VerifyMetrics {
     pub(crate) fn register(registry: &mut Registry) -> Self {
         let m = Self::default();
         let counters = [
-            ("compared", "Ranges whose replicas this store compared as leader", &m.compared),
-            ("differing", "Replicas found to differ from the others: damage", &m.differing),
-            ("missing", "Replicas that gave nothing to compare", &m.missing),
+            ("compared", "Consistency checks that this store ran as leader", &m.compared),
+            ("differing", "Inconsistent replicas found; indicates corruption", &m.differing),
+            ("missing", "Replicas that returned no checksum", &m.missing),
         ];
         for (name, help, counter) in counters {
             registry.register(format!("cribwork_verify_{name}"), help, counter.clone());
@@ -68,7 +69,7 @@ impl VerifyMetrics {
     }
 }
 
-/// What comparisons need.
+/// Dependencies of a [`ConsistencyChecker`].
 pub(crate) struct VerifierParts {
     pub(crate) store: StoreId,
     pub(crate) cluster: ClusterId,
@@ -81,23 +82,23 @@ pub(crate) struct VerifierParts {
     pub(crate) metrics: VerifyMetrics,
 }
 
-/// The last time that a range was compared by itself.
+/// The last background check of a range.
 #[derive(Clone, Copy, Debug)]
 struct Look {
-    /// Runtime clock.
+    /// Its time, by the runtime clock.
     at: Duration,
-    /// The entry; 0 if not all replicas took part, or some differed.
+    /// The log index that was checked; 0 if a replica was missing or inconsistent.
     index: u64,
 }
 
 impl Look {
-    /// True if a range that was compared then, and has applied this much by now, is to be compared again.
+    /// True if the range, which has now applied up to `applied`, is due for another check.
     fn is_over(&self, applied: u64, now: Duration) -> bool {
         applied > self.index || now.saturating_sub(self.at) >= AGAIN
     }
 }
 
-/// Compares replicas of ranges that this store leads.
+/// Checks the consistency of the ranges that this store leads.
 pub(crate) struct Verifier {
     parts: VerifierParts,
     looks: Mutex<BTreeMap<RangeId, Look>>,
@@ -108,10 +109,10 @@ impl Verifier {
         Arc::new(Self { parts, looks: Mutex::default() })
     }
 
-    /// Compares all replicas of `range` at one entry.
+    /// Compares the checksums of all replicas of `range` at one log index.
     ///
     /// # Errors
-    /// [`ServerError`] if this store does not lead the range, or the entry cannot be committed.
+    /// [`ServerError`] if this store does not lead the range, or the checksum entry cannot be committed.
     pub(crate) async fn compare(
         self: &Arc<Self>,
         range: RangeId,
@@ -148,7 +149,7 @@ impl Verifier {
         Ok((VerifyRangeResponse { range: range.get(), index, replicas, differing_stores }, odd))
     }
 
-    /// Compares once more, and tells placement if the same replica differs again: memory errs, too.
+    /// Checks again, and reports the replica if it still differs. The first mismatch may have been a memory error.
     async fn confirm(&self, first: &Differing) {
         let range = first.range;
         let told = match self.compare_once(range).await {
@@ -156,25 +157,25 @@ impl Verifier {
                 self.parts.place.report_differing(&again).await
             }
             Ok(_) => {
-                tracing::warn!(%range, "a replica differed, but not when it was compared again");
+                tracing::warn!(%range, "a replica was inconsistent, but not in a second check");
                 Ok(())
             }
             Err(error) => Err(error),
         };
         if let Err(error) = told {
-            tracing::warn!(%range, %error, "placement does not know yet that a replica differs");
+            tracing::warn!(%range, %error, "cannot report an inconsistent replica yet");
         }
     }
 
-    /// Tells placement that the replica of `range` which differed is like the others again.
+    /// Reports to the placement leader that all replicas of `range` are consistent again.
     async fn acquit(&self, range: RangeId) {
         match self.parts.place.report_equal(range).await {
-            Ok(()) => tracing::info!(%range, "all replicas are equal again"),
-            Err(error) => tracing::warn!(%range, %error, "a replica stays quarantined for now"),
+            Ok(()) => tracing::info!(%range, "all replicas are consistent again"),
+            Err(error) => tracing::warn!(%range, %error, "cannot lift a replica's quarantine yet"),
         }
     }
 
-    /// What this store's replica held behind the entry at `index`.
+    /// The checksums of this store's replica at log index `index`.
     pub(crate) async fn read(
         &self,
         range: RangeId,
@@ -196,7 +197,7 @@ impl Verifier {
         let missing = match self.parts.runtime.timeout(ANSWER_LIMIT, asked).await {
             Ok(Ok(sums)) => return sums,
             Ok(Err(error)) => error.to_string(),
-            Err(_) => "its store does not answer".to_owned(),
+            Err(_) => "its store does not respond".to_owned(),
         };
         let (store, replica) = (member.store.get(), member.id.get());
         ReplicaSums { store, replica, missing, ..ReplicaSums::default() }
@@ -216,7 +217,7 @@ impl Verifier {
         Ok(client.read_fingerprint(request).await?.into_inner())
     }
 
-    /// Compares ranges, one after the other. Runs until `stop`.
+    /// Runs the background check, one range at a time, until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}
@@ -239,15 +240,15 @@ impl Verifier {
     async fn look(self: &Arc<Self>, replica: &Replica, now: Duration) {
         let range = replica.range_id();
         let index = match self.compare(range).await {
-            // The comparison has added an entry itself.
+            // This index is that of the check's own log entry.
             Ok(done) if is_settled(&done) => done.index,
             Ok(_) => 0,
             Err(error) => {
-                tracing::debug!(%range, %error, "replicas were not compared");
+                tracing::debug!(%range, %error, "the consistency check did not run");
                 0
             }
         };
-        // Any other has its next turn after all that are due.
+        // A failed check stays due, but goes to the back of the queue.
         self.looks.lock().insert(range, Look { at: now, index });
     }
 
@@ -256,7 +257,7 @@ impl Verifier {
         replicas.iter().filter(|replica| replica.leads()).cloned().collect()
     }
 
-    /// Of the ranges led here that are due, the one whose last comparison is furthest back.
+    /// Among the due ranges that this store leads, the one that was checked least recently.
     fn next(&self, now: Duration) -> Option<Arc<Replica>> {
         let mut looks = self.looks.lock();
         looks.retain(|range, _| self.parts.multi.replica(*range).is_some());
@@ -269,12 +270,12 @@ impl Verifier {
     }
 }
 
-/// True if all replicas took part and are equal.
+/// True if all replicas returned checksums and all are equal.
 fn is_settled(found: &VerifyRangeResponse) -> bool {
     found.differing_stores.is_empty() && found.replicas.iter().all(|it| it.missing.is_empty())
 }
 
-/// Time between the beginnings of two comparisons on a store that leads so many ranges.
+/// Interval between the starts of two checks, on a store that leads `led` ranges.
 fn period(led: usize) -> Duration {
     if at_work(Quirk::EagerVerify) {
         return EAGER_PERIOD;
@@ -296,7 +297,7 @@ fn told(store: StoreId, sums: FamilySums) -> ReplicaSums {
     }
 }
 
-/// Stores whose replica is not what most are; with two of a kind on either side, what the leader's is not.
+/// The stores whose checksums differ from the most common ones. The leader's checksums break a tie.
 fn differing(replicas: &[ReplicaSums], leader: StoreId) -> Vec<u64> {
     let there: Vec<&ReplicaSums> = replicas.iter().filter(|it| it.missing.is_empty()).collect();
     let alike = |one: &ReplicaSums| there.iter().filter(|it| it.families == one.families).count();
@@ -307,7 +308,7 @@ fn differing(replicas: &[ReplicaSums], leader: StoreId) -> Vec<u64> {
     there.iter().filter(|it| it.families != model.families).map(|it| it.store).collect()
 }
 
-/// The one voter that differs from others that agree, if these are more than half of all.
+/// The inconsistent voter, if there is exactly one and a quorum of voters agrees against it.
 fn odd_one(range: &RangeDescriptor, replicas: &[ReplicaSums], index: u64) -> Option<Differing> {
     if range.is_joint() {
         return None;
@@ -359,7 +360,7 @@ mod tests {
         let look = Look { at: Duration::from_secs(7), index: 5 };
         assert!(!look.is_over(5, look.at + AGAIN / 2));
         assert!(look.is_over(6, look.at), "it has changed");
-        assert!(look.is_over(5, look.at + AGAIN), "its disk may have");
+        assert!(look.is_over(5, look.at + AGAIN), "its disk may be corrupt");
     }
 
     #[test]
@@ -367,7 +368,7 @@ mod tests {
         let odd = |replicas: &[ReplicaSums]| differing(replicas, StoreId(1));
         assert_eq!(odd(&[sums(1, 7), sums(2, 7), sums(3, 7)]), [0; 0]);
         assert_eq!(odd(&[sums(1, 7), sums(2, 8), sums(3, 7)]), [2]);
-        // The leader itself may be the odd one.
+        // The leader itself may be the inconsistent replica.
         assert_eq!(odd(&[sums(1, 8), sums(2, 7), sums(3, 7)]), [1]);
         assert_eq!(odd(&[sums(1, 8), sums(2, 7)]), [2]);
         assert_eq!(odd(&[sums(1, 8), silent(2), sums(3, 8)]), [0; 0]);
@@ -388,7 +389,7 @@ mod tests {
         assert_eq!(odd(&[(1, 7), (2, 7), (3, 7)], 3), None);
         assert_eq!(odd(&[(1, 7), (2, 8), (3, 7)], 3), Some((2, 2)));
         assert_eq!(odd(&[(1, 7), (2, 8), (3, 9)], 3), None);
-        assert_eq!(odd(&[(1, 7), (2, 8)], 3), None, "the third may be like either");
+        assert_eq!(odd(&[(1, 7), (2, 8)], 3), None, "the third may match either");
         assert_eq!(odd(&[(1, 7), (2, 8)], 2), None);
         assert_eq!(odd(&[(1, 7), (2, 8), (3, 7), (4, 7)], 5), Some((2, 3)));
         assert_eq!(odd(&[(1, 7), (2, 8), (3, 7), (4, 7), (5, 9)], 5), None);

@@ -6,12 +6,12 @@ use cribwork_rpc::units::format_size;
 
 const MIB: u64 = 1 << 20;
 
-/// From here on the defaults fit. They are made for a machine with 4 GiB, of which the kernel keeps a part.
+/// The defaults apply from this much memory on. They are tuned for a 4 GiB machine, of which the kernel keeps a part.
 const FULL_SIZE_FROM: u64 = 3584 * MIB;
 /// Memory beyond this makes the block cache grow.
 const GROWTH_FROM: u64 = 4096 * MIB;
-/// The block cache gets one part in so many of that. The rest is left to the page cache, which holds the same blocks
-/// compressed, and to other nodes on the machine.
+/// The block cache gets the memory over [`GROWTH_FROM`] divided by this. The rest is left to the page cache, which
+/// holds the same blocks compressed, and to other nodes on the machine.
 const BLOCK_CACHE_PART: u64 = 8;
 
 impl Config {
@@ -29,7 +29,7 @@ impl Config {
     }
 }
 
-/// Sizes the settings that `file` does not give, and refuses given ones that cannot fit.
+/// Sizes the settings that `file` omits, and rejects explicit ones that cannot fit into `memory`.
 pub(super) fn fit(config: &mut Config, memory: u64, file: &toml::Table) -> Result<(), ServerError> {
     let given = |table: &str, key: &str| file.get(table).is_some_and(|it| it.get(key).is_some());
     let message_min = *LARGE_MESSAGE_BYTES.start();
@@ -52,7 +52,7 @@ pub(super) fn fit(config: &mut Config, memory: u64, file: &toml::Table) -> Resul
     if !given("engine", "block-cache") {
         engine.block_cache += memory.saturating_sub(GROWTH_FROM) / BLOCK_CACHE_PART / MIB * MIB;
     }
-    // The budget must hold two answers. The one of these settings that is not given follows the other.
+    // The budget must hold two responses. If the file sets only one of the two limits, the other is adjusted.
     if !given("limits", "answer-memory-max") {
         let two_answers = limits.answer_bytes_max.saturating_mul(2);
         limits.answer_memory_max = limits.answer_memory_max.max(two_answers);

@@ -6,14 +6,14 @@ use std::path::Path;
 use super::{Config, LogFormat, sizing};
 use cribwork_rpc::{ServerError, units};
 
-/// The largest configuration file.
+/// Size limit of a configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 impl Config {
-    /// Reads settings from TOML text; what is not given has its default.
+    /// Parses settings from TOML text. Omitted settings keep their defaults.
     ///
     /// # Errors
-    /// [`ServerError::Config`] that names line and column.
+    /// [`ServerError::Config`], with the line and column.
     pub fn from_toml(text: &str) -> Result<Self, ServerError> {
         toml::from_str(text).map_err(|error| ServerError::Config(printable(&error)))
     }
@@ -47,10 +47,10 @@ impl Config {
         Ok(config)
     }
 
-    /// Reads `HOST:PORT` or a URL such as `http://HOST:PORT/`, and returns `HOST:PORT`.
+    /// Parses `HOST:PORT` or a URL such as `http://HOST:PORT/`, and returns `HOST:PORT`.
     ///
     /// # Errors
-    /// A sentence that names the text and what is wrong with it.
+    /// A message that quotes the text and says what is wrong with it.
     pub fn parse_address(text: &str) -> Result<String, String> {
         units::parse_address(text)
     }
@@ -72,18 +72,18 @@ impl Config {
         units::parse_endpoints(text)
     }
 
-    /// Reads `true`, `on`, `yes` or `1`, or their opposites, in any case.
+    /// Parses `true`, `on`, `yes` or `1`, or their opposites, ignoring case.
     ///
     /// # Errors
-    /// A sentence that names the text and the accepted words.
+    /// A message that quotes the text and lists the accepted values.
     pub fn parse_bool(text: &str) -> Result<bool, String> {
         units::parse_bool(text)
     }
 
-    /// Reads a log level, or a list such as `info,cribwork_client=debug`, and spells it as a `tracing` filter.
+    /// Parses a log level, or a list such as `info,cribwork_client=debug`, and returns it as a `tracing` filter.
     ///
     /// # Errors
-    /// A sentence that names the text and the levels.
+    /// A message that quotes the text and lists the levels.
     pub fn parse_log_level(text: &str) -> Result<String, String> {
         units::parse_log_level(text)
     }
@@ -98,7 +98,7 @@ impl LogFormat {
     }
 }
 
-/// The error quotes the line. Control characters in it are escaped, and so are spaces that only look like one.
+/// Formats a TOML error, which quotes the offending line. Escapes control characters and non-ASCII whitespace.
 fn printable(error: &toml::de::Error) -> String {
     let escape = |c: char| match c {
         ' ' | '\t' | '\n' => c.to_string(),
@@ -115,7 +115,7 @@ fn read(path: &Path) -> Result<String, ServerError> {
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
         .map_err(|error| fail(error.to_string()))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(fail("a configuration file may have 1MiB at most".to_owned()));
+        return Err(fail("a configuration file must not be larger than 1MiB".to_owned()));
     }
     // UTF-16 without a byte order mark is valid UTF-8 in which every other byte is zero.
     let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));

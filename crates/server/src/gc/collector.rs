@@ -1,4 +1,4 @@
-//! Which of the ranges that this store leads need something, one after the other.
+//! The garbage collection loops, which visit the ranges that this store leads one at a time.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,30 +20,30 @@ use cribwork_kv::KvService;
 use cribwork_kv::failure::Failure;
 use cribwork_pd::pd::leaders::Leaders;
 
-/// Time between two looks at all ranges, if they are few ([`unhurried`]).
+/// Interval between passes over all ranges. It is longer on a store with many replicas.
 const PERIOD: Duration = Duration::from_secs(1);
 /// The same under [`Quirk::BriefVersions`].
 const BRIEF_PERIOD: Duration = Duration::from_millis(50);
-/// Periods for which garbage waits, each time, while the store elects many leaders.
+/// Maximum number of periods that a pass is delayed while the store runs many elections.
 const ELECTIONS_PATIENCE: usize = 20;
 
-/// What the collector works with.
+/// Dependencies of a [`Collector`].
 pub(crate) struct CollectorParts {
     pub(crate) store: StoreId,
     pub(crate) kv: KvService,
     pub(crate) multi: MultiRaft,
     pub(crate) leaders: Leaders,
     pub(crate) sizes: Arc<RangeSizes>,
-    /// Told of ranges that have no old locks any more.
+    /// Receives the ranges that have been cleared of old locks.
     pub(crate) queue: Arc<ReportQueue>,
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) metrics: GcMetrics,
 }
 
-/// What is known of a range that this store leads. Forgotten with its leadership.
+/// GC progress of a range that this store leads. Dropped when the store loses leadership.
 #[derive(Clone, Copy, Default)]
 struct Known {
-    /// Version of the range, and up to where it had no locks then.
+    /// The range's epoch version, and the timestamp up to which it had no locks at that version.
     unlocked: Option<(u64, Timestamp)>,
     versions: Option<Swept>,
     expired: Option<Swept>,
@@ -52,12 +52,12 @@ struct Known {
 /// Collects the garbage of the ranges that this store leads.
 pub(crate) struct Collector {
     pub(super) parts: CollectorParts,
-    /// Up to where placement wants to be told that there are no locks.
+    /// The timestamp up to which the placement leader wants locks resolved.
     wanted: AtomicU64,
-    /// Up to where there are none anywhere.
+    /// The GC safe point: no range has a lock at or below it.
     safe_point: AtomicU64,
-    /// In one piece: nodes of a tree, made while thousands of instances were live, would keep pages of memory that are
-    /// otherwise free.
+    /// A hash map is one allocation. Tree nodes allocated while thousands of replicas were active would pin otherwise
+    /// free memory pages.
     ranges: Mutex<HashMap<RangeId, Known>>,
 }
 
@@ -71,21 +71,21 @@ impl Collector {
         })
     }
 
-    /// Placement has said how far garbage collection is to go, and how far it may.
+    /// Advances the resolve-locks target and the GC safe point, from a heartbeat response.
     pub(crate) fn set(&self, wanted: u64, safe_point: u64) {
         self.wanted.fetch_max(wanted, Ordering::Relaxed);
         self.safe_point.fetch_max(safe_point, Ordering::Relaxed);
     }
 
-    /// Up to which timestamp the range, if it still has that version, has no locks; zero if nobody has looked.
+    /// The timestamp up to which the range has no locks, if it was checked at epoch `version`; otherwise zero.
     pub(crate) fn unlocked_ts(&self, range: RangeId, version: u64) -> Timestamp {
         let known = self.ranges.lock().get(&range).and_then(|known| known.unlocked);
         known.filter(|known| known.0 == version).map_or(Timestamp::ZERO, |known| known.1)
     }
 
-    /// Works until `stop`.
+    /// Runs until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
-        // Others wait for the locks, and a sweep may take minutes.
+        // Two loops, because the whole cluster waits for lock resolution, and a sweep may take minutes.
         let locks = async {
             loop {
                 self.rest().await;
@@ -95,7 +95,7 @@ impl Collector {
         };
         let sweeps = async {
             loop {
-                // A value is counted before it is applied, so a sweep may have missed those counted since this.
+                // A value is counted before it is applied, so the sweep only covers those counted before the pause.
                 let settled = self.parts.kv.core.mortal_values();
                 self.rest().await;
                 self.sweep(settled).await;
@@ -112,8 +112,8 @@ impl Collector {
         let period = if at_work(Quirk::BriefVersions) { BRIEF_PERIOD } else { PERIOD };
         let replicas = self.parts.multi.replicas().len();
         self.parts.runtime.sleep(unhurried(period, replicas)).await;
-        // After a start, each range that gets its leader would be looked at at once, while the others wait for theirs.
-        // Ranges without a majority elect for ever, and hold up nothing for long.
+        // After a restart, checking each newly elected leader would delay the elections of the other ranges. The wait
+        // is bounded, because ranges without a quorum campaign forever.
         for _ in 0..ELECTIONS_PATIENCE {
             if !self.parts.multi.elects_many() {
                 return;
@@ -122,7 +122,7 @@ impl Collector {
         }
     }
 
-    /// The ranges that this store leads, in order.
+    /// The ranges that this store leads, ordered by id.
     fn led(&self) -> Vec<Arc<Replica>> {
         self.parts.multi.replicas().iter().filter(|it| is_led(it)).cloned().collect()
     }
@@ -137,7 +137,7 @@ impl Collector {
             let done = self.look_for_locks(replica).await;
             held_back += i64::from(matches!(done, Ok(false)));
             self.note(replica, "locks", done.map(drop));
-            // Most are done in no time, and there may be thousands.
+            // Most ranges finish without awaiting, and there may be thousands.
             yield_now().await;
         }
         self.parts.metrics.held_back.set(held_back);
@@ -155,18 +155,18 @@ impl Collector {
 
     fn note(&self, replica: &Replica, what: &str, done: Result<(), Failure>) {
         if let Err(failure) = done {
-            // Leadership and bounds move: the next look finds out.
+            // Leadership or the range's bounds may have changed. The next pass retries.
             self.parts.metrics.failures.inc();
             let is_lasting = matches!(failure, Failure::Key(_) | Failure::Internal(_));
             let (range, why) = (replica.range_id(), failure.into_text());
             match is_lasting {
-                true => tracing::warn!(%range, why, "garbage collection is held up at {what}"),
-                false => tracing::debug!(%range, why, "cannot collect {what} for now"),
+                true => tracing::warn!(%range, why, "garbage collection of {what} is blocked"),
+                false => tracing::debug!(%range, why, "cannot collect {what} now"),
             }
         }
     }
 
-    /// True if no old lock is in the way.
+    /// Resolves the range's old locks. Returns true if none is left.
     async fn look_for_locks(&self, replica: &Arc<Replica>) -> Result<bool, Failure> {
         let (range, wanted) = (replica.range_id(), Timestamp(self.wanted.load(Ordering::Relaxed)));
         if self.unlocked_ts(range, replica.descriptor().epoch.version) >= wanted {
@@ -191,8 +191,8 @@ impl Collector {
         Ok(())
     }
 
-    /// `settled` counts the values with a TTL that were written before the last pause. `now_ms` is the time of
-    /// the cluster, fetched on first use.
+    /// `settled` is the number of TTL writes before the last pause. `now_ms` caches the cluster's time, fetched on
+    /// first use.
     async fn sweep_expired(
         &self,
         replica: &Arc<Replica>,
@@ -200,7 +200,7 @@ impl Collector {
         now_ms: &mut Option<u64>,
     ) -> Result<(), Failure> {
         let (range, before) = (replica.range_id(), self.known(replica.range_id()).expired);
-        // Values with an end come from clients of this store, or lay there before it led the range.
+        // A value with a TTL was either written through this store, or existed before it led the range.
         let mortal = self.parts.kv.core.mortal_values();
         let hidden = |end_ms| end_ms <= self.parts.kv.core.clock.now_ms();
         let more = before
@@ -219,7 +219,7 @@ impl Collector {
         Ok(())
     }
 
-    /// A walk over the range that would begin now.
+    /// The state of the range for a sweep that starts now.
     fn pass(&self, replica: &Replica) -> Pass {
         Pass {
             at: self.parts.runtime.now(),

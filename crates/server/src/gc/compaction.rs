@@ -1,8 +1,8 @@
-//! Giving the room of deleted rows back to the disk. A deletion is a row itself until a compaction takes both
-//! away, and where nothing is written any more, none comes by itself.
+//! Reclaims the disk space of deleted rows. A deletion is a tombstone until a compaction drops it together with the
+//! row, and RocksDB does not compact key spans that receive no writes.
 //!
-//! Two things start a compaction: many deleted rows in a range, which slow down scans, and deleted values that
-//! take a large share of its space ([`space`](super::space)).
+//! Two things trigger a compaction: many deleted rows in a range, which slow down scans, and deleted values that take a
+//! large share of its space ([`space`](super::space)).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,41 +16,41 @@ use tokio_util::sync::CancellationToken;
 use super::metrics::GcMetrics;
 use super::space::{Group, Unchecked, part_starts};
 
-/// Time between two looks.
+/// Interval between checks.
 const PERIOD: Duration = Duration::from_secs(5);
 /// Rows deleted in a range before it is worth a compaction.
 const ROWS_MIN: u64 = 16_384;
-/// So long after the last deletion it counts as over. A busy machine may hold up a walk for seconds, and what is
-/// deleted after the compaction has to wait for another one.
+/// Deletions count as finished this long after the last one. A busy machine may stall a sweep for seconds, and rows
+/// deleted after a compaction must wait for the next.
 const QUIET: Duration = Duration::from_secs(30);
-/// From so many rows on it does not wait until they are all.
+/// With this many deleted rows, a range is compacted without waiting for the deletions to finish.
 const ROWS_MANY: u64 = 64 * ROWS_MIN;
-/// Time from one compaction of a range to its next, at least.
+/// Minimum interval between compactions of a range.
 const AGAIN_MIN: Duration = Duration::from_secs(300);
-/// A pause is so many times as long as the compaction before it.
+/// A pause lasts this many times as long as the compaction before it.
 const PAUSE_FACTOR: u32 = 2;
 /// The same after a check that found too little garbage: such checks take about a twentieth of a core.
 const CHECK_PAUSE_FACTOR: u32 = 19;
-/// No pause is longer, so one slow step does not hold up all others.
+/// Maximum pause, so that one slow step does not hold up all others.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// A round starts no further check after this time, so that the next round can note new deletions.
 const ROUND_MAX: Duration = Duration::from_secs(10);
-/// Least time between two compactions of the logs.
+/// Minimum interval between compactions of the logs.
 const LOGS_AGAIN_MIN: Duration = Duration::from_secs(60);
 
-/// What is known of one range here.
+/// The deletions in one local range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Known {
-    /// [`Replica::deleted_rows`] at the last look, and since when: runtime clock.
+    /// [`Replica::deleted_rows`] at the last check, and when it last changed, by the runtime clock.
     seen: u64,
     since: Duration,
-    /// The same at the last compaction, and when that was: runtime clock.
+    /// The same count at the last compaction, and the time of that compaction.
     compacted: u64,
     at: Option<Duration>,
 }
 
 impl Known {
-    /// Takes in how many rows have been deleted by `now`; true if it is time for a compaction.
+    /// Records the number of rows `deleted` by `now`. Returns true if a compaction is due.
     fn look(&mut self, deleted: u64, now: Duration) -> bool {
         if deleted != self.seen {
             (self.seen, self.since) = (deleted, now);
@@ -62,7 +62,7 @@ impl Known {
     }
 }
 
-/// Compacts what much was deleted from, on every store that holds it.
+/// Compacts spans with many deletions. Runs on every store, for leaders and followers alike.
 pub(crate) struct Compaction {
     pub(crate) multi: MultiRaft,
     pub(crate) engine: Arc<dyn Engine>,
@@ -71,7 +71,7 @@ pub(crate) struct Compaction {
 }
 
 impl Compaction {
-    /// Works until `stop`. Blocks its thread while the store compacts.
+    /// Runs until `stop`. Blocks its thread during compactions.
     pub(crate) async fn run(self, stop: CancellationToken) {
         tokio::select! {
             biased;
@@ -82,7 +82,8 @@ impl Compaction {
 
     async fn work(&self) {
         let (mut known, mut unchecked) = (BTreeMap::new(), Unchecked::default());
-        // Whether user data was compacted since the logs were, and when they may be again.
+        // Whether user data was compacted since the logs last were, and the earliest time for the next compaction of
+        // the logs.
         let (mut logs_due, mut logs_at) = (false, Duration::ZERO);
         loop {
             self.runtime.sleep(PERIOD).await;
@@ -197,14 +198,14 @@ mod tests {
         assert!(!known.look(ROWS_MIN, at(110)), "there may be more to come");
         assert!(
             !known.look(ROWS_MIN + 1, at(130)) && !known.look(ROWS_MIN + 1, at(150)),
-            "it came"
+            "more were deleted"
         );
         assert!(known.look(ROWS_MIN + 1, at(160)));
         (known.compacted, known.at) = (ROWS_MIN + 1, Some(at(160)));
         assert!(!known.look(ROWS_MIN + 1, at(200)));
         let more = 3 * ROWS_MIN;
-        assert!(!known.look(more, at(210)) && !known.look(more, at(300)), "a moment ago");
+        assert!(!known.look(more, at(210)) && !known.look(more, at(300)), "compacted recently");
         assert!(known.look(more, at(160) + AGAIN_MIN));
-        assert!(Known::default().look(ROWS_MANY, at(0)), "it does not wait for ever");
+        assert!(Known::default().look(ROWS_MANY, at(0)), "many rows do not wait");
     }
 }

@@ -1,4 +1,4 @@
-//! Old locks: finding them, finishing them, and being sure that there are none.
+//! The resolve-locks phase: clears a range of old locks before the GC safe point can advance.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,15 +17,15 @@ use cribwork_kv::view::View;
 use cribwork_pd::pd::leaders::Fate;
 use cribwork_rpc::dialect::Dialect;
 
-/// Locks that one look takes in.
+/// Maximum number of locks per scan.
 const LOCKS_MAX: usize = 256;
 
 impl Collector {
-    /// The version of the range if it has no lock of a transaction that started at `ts` or before. Else those are
-    /// finished whose transactions are over.
+    /// Returns the range's epoch version if it has no lock with a start timestamp at or below `ts`. Otherwise resolves
+    /// the locks of finished transactions, and returns `None`.
     ///
-    /// All that such a transaction locks before it commits, this sees: its leader has read nothing older, and a
-    /// commit timestamp that is computed here from now on lies above `ts`.
+    /// The scan sees every lock that such a transaction takes before it commits: the leader's snapshot is current, and
+    /// any commit timestamp computed on this store from now on is above `ts`.
     pub(super) async fn unlocked(
         &self,
         replica: &Arc<Replica>,
@@ -43,8 +43,8 @@ impl Collector {
         }
         let context = as_read(&handle, self.parts.store);
         drop(handle);
-        // By primary, too: a pessimistic lock may name one that its transaction has given up since, and that knows
-        // nothing of the others.
+        // Group by primary too: a pessimistic lock may name a primary that its transaction has since abandoned, whose
+        // status says nothing about the other locks.
         let mut txns: BTreeMap<(Timestamp, Bytes), Vec<LockInfo>> = BTreeMap::new();
         for lock in locks {
             txns.entry((lock.lock_version, lock.primary.clone())).or_default().push(lock);

@@ -1,4 +1,4 @@
-//! What garbage collection counts.
+//! Metrics of garbage collection.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -21,16 +21,16 @@ impl GcMetrics {
         let m = Self::default();
         let counters = [
             ("versions", "Versions that this store deleted as leader", &m.versions),
-            ("expired", "Raw values that it deleted because their time was up", &m.expired),
-            ("locks", "Locks that it resolved because they were in the way", &m.locks),
-            ("sweeps", "Walks over a whole range that ended well", &m.sweeps),
-            ("failures", "Steps that failed, and are done again later", &m.failures),
-            ("compactions", "Ranges of which it compacted what was deleted", &m.compactions),
+            ("expired", "Expired raw values that this store deleted as leader", &m.expired),
+            ("locks", "Old locks that this store resolved for garbage collection", &m.locks),
+            ("sweeps", "Completed garbage collection scans of a range", &m.sweeps),
+            ("failures", "Failed garbage collection steps, which are retried", &m.failures),
+            ("compactions", "Compactions run to reclaim deleted rows", &m.compactions),
         ];
         for (name, help, counter) in counters {
             registry.register(format!("cribwork_gc_{name}"), help, counter.clone());
         }
-        let help = "Ranges led here in which old locks are in the way, at the last look";
+        let help = "Ranges led by this store whose old locks blocked GC at the last check";
         registry.register("cribwork_gc_held_back", help, m.held_back.clone());
         m
     }

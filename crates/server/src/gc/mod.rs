@@ -1,15 +1,21 @@
-//! What a store does by itself about data that nobody can read any more. Its ranges' leaders delete it, by
-//! entries of the log, so that replicas stay equal; each store for itself gives the room back.
+//! Garbage collection of old MVCC versions and expired raw values. Leaders delete through the Raft log, so that
+//! replicas stay identical. Each store then reclaims its own disk space.
 //!
 //! ```text
-//!  placement --wanted--> locks:  resolve what is old, report when there is none   (leader)
-//!            --safe point-> sweep: old versions, expired raw values               (leader)
-//!                                        |
-//!                           compaction: what was deleted leaves the disk          (every store)
+//!  placement driver --target------> locks: resolve old locks, report when none is left   (leader)
+//!                   --safe point--> sweep: delete old versions and expired raw values    (leader)
+//!                                     |
+//!                                   compaction: reclaim the space of deleted rows        (every store)
 //! ```
 //!
-//! All of it is background work: it runs a fraction of the time, in small steps, and starts again from the
-//! beginning after anything that goes wrong. How far placement lets it go is in `place::garbage`.
+//! - `collector`: the loops that visit each range that this store leads.
+//! - `locks`: the resolve-locks phase.
+//! - `sweep`: the paced scans that delete, and when they are due.
+//! - `compaction`: manual compactions; `space` chooses the spans to check for them.
+//! - `metrics`: the counters.
+//!
+//! All of it is background work: it runs in small steps, for a fraction of the time, and starts over after any failure.
+//! The GC safe point is computed by `cribwork-pd`.
 
 mod collector;
 mod compaction;

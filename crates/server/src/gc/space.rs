@@ -1,7 +1,7 @@
-//! Which parts of the key space to check for the space of deleted values, and when.
+//! Chooses which parts of the key space to check for reclaimable space, and when.
 //!
-//! The key space is cut into *parts* at the bounds of the local replicas. A part between two replicas belongs
-//! to no replica, and holds whatever those that moved away left in the table files.
+//! The key space is divided into *parts* at the bounds of the local replicas. A part between two replicas belongs to
+//! neither, and holds whatever replicas that moved away left in the table files.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ const GROUP_PARTS_MAX: usize = 1024;
 pub(super) struct Unchecked {
     /// By family and start.
     parts: BTreeMap<(Cf, Bytes), Part>,
-    /// Whether the last group was taken for having the latest deletion.
+    /// Whether the last group was chosen for having the latest deletion.
     took_latest: bool,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct Group {
 
 struct Part {
     end: Bytes,
-    /// When the first and the last deletion were noted: runtime clock.
+    /// Times of the first and the last deletion, by the runtime clock.
     first: Duration,
     last: Duration,
 }

@@ -1,4 +1,4 @@
-//! Walks over a range that delete what nobody can read any more: a step, a pause, a step.
+//! Sweeps: paced scans of one range that delete old versions or expired raw values.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,63 +16,65 @@ use cribwork_kv::failure::{self, Failure};
 use cribwork_kv::txn_write::txn_keys;
 use cribwork_kv::view::View;
 
-/// Rows that one step looks at, and bytes of the keys that it deletes.
+/// Limits of one step: rows scanned, and bytes of deleted keys.
 const STEP_ROWS: usize = 1024;
 const STEP_BYTES: usize = 256 << 10;
-/// A pause is so many times as long as the step before it.
+/// A pause lasts this many times as long as the step before it.
 const PAUSE_FACTOR: u32 = 4;
-/// Shortest pause: one step that takes no time must not follow another.
+/// Minimum pause, so that steps which take no measurable time do not run back to back.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// Longest: a step that stood still for a second was no work.
+/// Maximum pause. A step that took very long was stalled, not working.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// Pause after a step that has deleted all that it looked at, while nobody writes.
+/// Pause after a step that deleted all of its rows, while no client writes.
 const LEISURE: Duration = Duration::from_millis(300);
-/// Versions that are deleted for each row that clients write, if that is quicker.
+/// Under write load, the sweep may instead delete this many versions per row written.
 const DELETED_PER_WRITTEN: u64 = 4;
-/// Time between two looks at how much they have written.
+/// Interval at which a pause checks the number of rows written.
 const LEISURE_LOOK: Duration = Duration::from_millis(10);
-/// Rows of the raw API that one step looks at. They come with their values, unlike versions.
+/// Raw rows scanned per step. Fewer than for versions, because their values are read too.
 const STEP_RAW_ROWS: usize = 256;
-/// Families of the raw API.
+/// Column families of the raw API.
 const RAW: [Cf; 3] = [Cf::Raw, Cf::RawLock, Cf::RawWrite];
 
-/// Time from one walk over a range to the next, at least.
+/// Minimum interval between sweeps of a range.
 const AGAIN_MIN: Duration = Duration::from_secs(3);
-/// A range of which less than this was written is walked over only every so often, unless it is small.
+/// Unless a range is small, it is swept only once per `INTERVAL_MAX` while the bytes written to it are less than its
+/// size divided by this.
 const WRITTEN_PART: u64 = 16;
 const AGAIN_SELDOM: Duration = Duration::from_secs(600);
 const SMALL_BYTES: u64 = 4 << 20;
 
-/// How a range is when a walk over it begins.
+/// The state of a range at the start of a sweep.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Pass {
-    /// Runtime clock.
+    /// Time by the runtime clock.
     pub(super) at: Duration,
-    /// Unix milliseconds, by the cluster's clock as this store knows it.
+    /// Unix milliseconds, by this store's estimate of the cluster's clock.
     pub(super) clock_ms: u64,
-    /// Of the range.
+    /// The range's epoch version.
     pub(super) version: u64,
     /// [`Replica::written_bytes`].
     pub(super) written_bytes: u64,
     pub(super) size_bytes: u64,
 }
 
-/// A walk that has come to its end.
+/// The result of a completed sweep.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Swept {
     pub(super) pass: Pass,
-    /// Of what it was: the safe point, or how many values with an end had been written.
+    /// For versions, the safe point used. For expired values, the number of TTL writes covered.
     pub(super) up_to: u64,
-    /// There will be garbage even if nothing is written.
+    /// True if a later safe point will yield more garbage even without new writes.
     pub(super) more_later: bool,
-    /// When the first of the values that were left ends, Unix milliseconds.
+    /// The earliest expiry among the remaining values, in Unix milliseconds.
     pub(super) next_end_ms: Option<u64>,
-    /// Walks in a row, up to this one, that were made only because values had expired.
+    /// Consecutive sweeps, including this one, that ran only because values had expired.
     pub(super) expiry_walks: u32,
 }
 
 impl Pass {
-    /// Whether what a walk would find, after the one `before`, is worth its while. Versions may go up to `safe_point`.
+    /// Whether another sweep is worthwhile after the sweep `before`, given that versions may be deleted up to
+    /// `safe_point`.
     pub(super) fn is_due(&self, before: Option<&Swept>, safe_point: Timestamp) -> bool {
         let Some(before) = before.filter(|before| before.pass.version == self.version) else {
             return true;
@@ -82,7 +84,7 @@ impl Pass {
         if at_work(Quirk::BriefVersions) {
             return true;
         }
-        // Of the time from which the walk before had to leave versions, half or more is open now.
+        // True once the safe point covers at least half of the time span that the previous sweep had to keep.
         let up_to_ms = Timestamp(before.up_to).physical_ms();
         let left_ms = before.pass.clock_ms.saturating_sub(up_to_ms);
         let open_ms = safe_point.physical_ms().saturating_sub(up_to_ms);
@@ -90,7 +92,7 @@ impl Pass {
         let pause = if ripe || self.is_cheap_after(before) {
             AGAIN_MIN
         } else if self.has_expired_since(before) {
-            // Values written together are gone soon after they expire. A steady trickle backs off.
+            // Values written together are deleted soon after they expire. A steady trickle backs off.
             AGAIN_MIN.saturating_mul(2_u32.saturating_pow(before.expiry_walks)).min(AGAIN_SELDOM)
         } else {
             AGAIN_SELDOM
@@ -99,13 +101,13 @@ impl Pass {
         anything && since >= pause
     }
 
-    /// [`Swept::expiry_walks`] of a walk that begins now.
+    /// The [`SweepResult::expiry_sweeps`] of a sweep that starts now.
     pub(super) fn expiry_walks(&self, before: Option<&Swept>) -> u32 {
         let before = before.filter(|it| self.has_expired_since(it) && !self.is_cheap_after(it));
         before.map_or(0, |before| before.expiry_walks.saturating_add(1))
     }
 
-    /// True if the range is small, or a walk costs little beside what was written since the one `before`.
+    /// True if the range is small, or a sweep is cheap relative to the writes since the sweep `before`.
     fn is_cheap_after(&self, before: &Swept) -> bool {
         let written = self.written_bytes.saturating_sub(before.pass.written_bytes);
         self.size_bytes <= SMALL_BYTES || written >= self.size_bytes / WRITTEN_PART
@@ -116,14 +118,14 @@ impl Pass {
     }
 }
 
-/// Whether the next step is due, so long `after` one that has `deleted` versions, with rows `written` since.
+/// Whether the next step is due, `after` a step that `deleted` versions, given the rows `written` since.
 fn has_rested(deleted: usize, after: Duration, written: u64) -> bool {
     after >= LEISURE * deleted as u32 / STEP_ROWS as u32
         || written * DELETED_PER_WRITTEN >= deleted as u64
 }
 
 impl Collector {
-    /// A view of the range, if it is still the one that the walk began with.
+    /// Takes a snapshot of the range. Fails if its epoch version has changed since the sweep started.
     async fn view(&self, replica: &Arc<Replica>, pass: &Pass) -> Result<ReadHandle, Failure> {
         let handle = replica.read().await?;
         match handle.descriptor.epoch.version == pass.version {
@@ -132,15 +134,15 @@ impl Collector {
         }
     }
 
-    /// Lets others work, for longer than it took since `begun`.
+    /// Pauses in proportion to the time since `begun`.
     async fn pause(&self, begun: Duration) {
         let runtime = &self.parts.runtime;
         let took = runtime.now().saturating_sub(begun);
         runtime.sleep((took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
 
-    /// The same after a step that has deleted so many `versions`. Every replica applies that, and its readers wait
-    /// meanwhile: so there are few such steps a second, unless garbage is being made faster.
+    /// Pauses after a step that deleted `versions`. Every replica applies the deletion while its readers wait, so only
+    /// a few such steps run per second, unless clients create garbage faster.
     async fn pause_after_deleting(&self, versions: usize, begun: Duration) {
         let runtime = &self.parts.runtime;
         let written = || self.parts.kv.core.written_rows.load(Ordering::Relaxed);
@@ -151,7 +153,7 @@ impl Collector {
         }
     }
 
-    /// Deletes the versions that reads at `to` and later do without.
+    /// Deletes the versions that no read at `to` or later can see.
     pub(super) async fn collect_versions(
         &self,
         replica: &Arc<Replica>,
@@ -171,12 +173,12 @@ impl Collector {
             swept.more_later |= found.more_later;
             if found.records > 0 {
                 if handle.safe_point < to {
-                    // From here on nobody reads what is about to go.
+                    // Make the range reject reads of the versions that are about to be deleted.
                     replica.raise_safe_point(&handle.token, to).await?;
                 }
                 let context = as_read(&handle, self.parts.store);
                 drop(handle);
-                // Whoever still writes a record of these keys has done so before they are deleted.
+                // The deletion takes the keys' latches, so it follows any write to them that is in flight.
                 let (core, batch) = (&self.parts.kv.core, found.batch);
                 core.write(context.as_ref(), txn_keys(found.keys.iter()), |_| Ok((batch, ())))
                     .await?;
@@ -188,7 +190,7 @@ impl Collector {
             }
             match self.parts.multi.check_room(replica.range_id(), false) {
                 Ok(()) => self.pause_after_deleting(found.records, begun).await,
-                // Nobody writes, because all wait for this.
+                // The disk is full, so no writes will end a longer pause: they are waiting for this sweep.
                 Err(_) => self.pause(begun).await,
             }
         }
@@ -196,8 +198,8 @@ impl Collector {
         Ok(swept)
     }
 
-    /// Deletes raw values whose time is up at `now_ms`, the time of the cluster: clocks of single nodes only hide
-    /// them.
+    /// Deletes raw values that have expired at `now_ms`, the cluster's time. A single node's clock only hides expired
+    /// values.
     pub(super) async fn collect_expired(
         &self,
         replica: &Arc<Replica>,

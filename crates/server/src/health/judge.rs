@@ -1,6 +1,7 @@
-//! From a survey to a verdict. Pure.
+//! Derives a verdict from a survey. No I/O.
 //!
-//! A fault is named once, by its cause: the peers of a dead store all miss it, and that is not a second problem.
+//! Each fault is reported once, by its cause. For example, all peers of a dead store lose contact with it, but that is
+//! not a second problem.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ use super::verdict::{Health, Problem, ProblemKind as Kind, Verdict};
 
 /// A disk is slow only if its syncs take this many times as long as those of the others, as for the schedulers.
 const TIMES_SLOWER: u64 = 5;
-/// Ids that one message lists.
+/// Maximum number of ids in one message.
 const LISTED_MAX: usize = 8;
 
 const CHECK_NETWORK: &str =
@@ -123,7 +124,7 @@ impl Judge<'_> {
         }
         let fix = format!(
             "restart it with an --advertise address of its own that nodes and clients can reach; \
-             `cribwork node-config {id}` shows the present one"
+             `cribwork node-config {id}` shows the current one"
         );
         if survey.answers_at_its_address(node) {
             if node.state == UNREACHABLE {
@@ -139,7 +140,7 @@ impl Judge<'_> {
         let other = survey.store_at(address);
         let why = match (other, answer) {
             (Some(other), _) => format!("store {other} answers there"),
-            (None, Some(Ok(_))) => "a node that is not of this cluster answers there".to_owned(),
+            (None, Some(Ok(_))) => "a node outside this cluster answers there".to_owned(),
             (None, Some(Err(why))) => why.to_string(),
             (None, None) => "not asked".to_owned(),
         };
@@ -163,7 +164,8 @@ impl Judge<'_> {
         self.add(Kind::Down, Some(id), format!("store {id} is down ({address}: {why})"), hint);
     }
 
-    /// Names a store that hears none of several others, unless that is true of most. Gives the remaining stores.
+    /// Reports each store that receives nothing from any other, unless that is true of half or more. Returns the
+    /// remaining stores.
     fn cut_off(&mut self, reports: &[&NodeReport], present: &BTreeSet<u64>) -> BTreeSet<u64> {
         let is_alone = |report: &&&NodeReport| {
             let silent = report.silent_peers.iter().filter(|peer| present.contains(peer));
@@ -181,7 +183,7 @@ impl Judge<'_> {
         present - &alone
     }
 
-    /// Whether a store is in contact with the `present` ones and with placement.
+    /// Checks that a store is in contact with the `present` ones and with the placement leader.
     fn network(&mut self, report: &NodeReport, present: &BTreeSet<u64>) {
         let id = store_of(report);
         let among = |peers: &[u64]| -> Vec<u64> {
@@ -203,10 +205,10 @@ impl Judge<'_> {
         }
     }
 
-    /// Disk and clock.
+    /// Checks a store's disk and clock.
     fn machine(&mut self, report: &NodeReport, all: &[&NodeReport]) {
         let id = store_of(report);
-        // Of an older build, only placement knows it.
+        // An older build does not report this itself, so the placement leader's list counts too.
         if report.node.iter().chain(&self.stores).any(|node| node.store == id && node.disk_full) {
             let message = format!("the disk of store {id} is full");
             let hint = "free space there, delete keys or add a node; `cribwork nodes` shows usage";
@@ -249,7 +251,7 @@ impl Judge<'_> {
         }
         if report.differing > 0 {
             let replicas = count(report.differing, "replica");
-            let message = format!("store {id} has {replicas} with other data than the rest");
+            let message = format!("store {id} has {replicas} with inconsistent data");
             self.add(Kind::Differing, Some(id), message, "`cribwork verify` names the ranges");
         }
     }
@@ -267,7 +269,7 @@ impl Judge<'_> {
                 format!("no quorum: only {left} of placement's {all} stores can be reached");
             self.add(Kind::NoQuorum, None, message, RESTORE_QUORUM);
         } else if survey.placement.is_none() {
-            let hint = "an election takes about a second; if this lasts, check that a majority of \
+            let hint = "an election takes about a second; if this persists, check that a majority of \
                         the nodes run and reach each other (`cribwork nodes`)";
             self.add(Kind::NoPlacementLeader, None, "placement has no leader".to_owned(), hint);
         }

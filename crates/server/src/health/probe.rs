@@ -1,5 +1,5 @@
-//! Asks nodes for their reports. Every question has a time limit, and a round asks all nodes at once, so a dead node
-//! costs one limit at most.
+//! Requests the nodes' reports. Every request has a timeout, and a round contacts all nodes concurrently, so a dead
+//! node costs at most one timeout.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use cribwork_rpc::{PeerClients, ServerError};
 
 /// Addresses that one survey asks beyond its endpoints: more than any cluster has stores.
 const ADDRESSES_MAX: usize = 1024;
-/// How many times as long as a report the placement leader may take: a new one first waits for heartbeats.
+/// The placement leader's timeout, as a multiple of a report's. A new leader first waits for heartbeats.
 const PLACEMENT_LIMITS: u32 = 2;
 
 /// Asks nodes about themselves. Connections stay open between rounds.
@@ -31,7 +31,7 @@ pub struct Prober {
 }
 
 impl Prober {
-    /// Over TCP.
+    /// Creates a prober that connects over TCP.
     pub fn new(runtime: Arc<dyn Runtime>) -> Self {
         Self::over(Arc::new(PeerClients::new(TcpNetwork.connector(), runtime.clone())), runtime)
     }
@@ -122,7 +122,7 @@ impl Prober {
         }
     }
 
-    /// What a build without the `Monitor` service can say of itself.
+    /// Builds a minimal report for a node whose build lacks the `Monitor` service.
     async fn identify(&self, address: &str) -> Result<NodeReport, ServerError> {
         let mut client = self.peers.node_client(address).await?;
         let it = client.identify(IdentifyRequest { cluster_id: 0 }).await?.into_inner();

@@ -1,4 +1,4 @@
-//! What was learnt about a cluster by asking its nodes.
+//! The reports collected from a cluster's nodes.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,7 @@ impl Contact {
     }
 }
 
-/// Everything that one round of questions found.
+/// The results of one round of requests to the nodes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Survey {
     /// The endpoints in the user's order, then the other addresses.
@@ -83,10 +83,10 @@ impl Survey {
         self.report(self.placement.as_ref()?.status.placement_leader)?.placement
     }
 
-    /// All stores by id: placement's list, or else what the members remember.
+    /// All stores by id: the placement leader's list, or else the members' address books.
     ///
-    /// A store counts as up only if it answered at its own address. If it did not, it is `unreachable` while there
-    /// are signs that it runs, and `down` otherwise.
+    /// A store counts as up only if it answered at its own address. If it did not, it is `unreachable` while there are
+    /// signs that it runs, and `down` otherwise.
     pub fn nodes(&self) -> Vec<NodeInfo> {
         let mut nodes = self.listed();
         for node in &mut nodes {
@@ -127,9 +127,9 @@ impl Survey {
         self.members().find(|(at, _)| *at == address).map(|(_, report)| store_of(report))
     }
 
-    /// True if the store answered somewhere, or if the cluster still hears it.
+    /// True if the store answered at any address, or if the cluster still receives its heartbeats.
     pub(super) fn runs(&self, node: &NodeInfo) -> bool {
-        // Peers notice a dead process seconds before placement misses its heartbeats.
+        // Peers notice a dead process seconds before the placement leader misses its heartbeats.
         let is_missed = self.members().any(|(_, report)| report.silent_peers.contains(&node.store));
         let serves = [StoreState::Up, StoreState::Draining].map(StoreState::name);
         let is_heard = self.placement.is_some() && serves.contains(&node.state.as_str());

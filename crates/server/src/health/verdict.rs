@@ -30,9 +30,9 @@ pub enum ProblemKind {
     NoNode,
     /// Nodes answer, but none is a member of a cluster.
     NotInitialised,
-    /// A majority of the placement group, or of a range, is down.
+    /// The placement group, or a range, has lost its quorum.
     NoQuorum,
-    /// Placement has no leader, although a majority of its members may be running.
+    /// The placement group has no leader, although a quorum of its members may be running.
     NoPlacementLeader,
     /// Some ranges have no leader.
     Leaderless,
@@ -48,13 +48,13 @@ pub enum ProblemKind {
     Unreachable,
     /// A store does not run.
     Down,
-    /// A store has been told to stop.
+    /// A store is shutting down.
     Stopping,
-    /// Stores that run do not hear each other.
+    /// Running stores receive no messages from each other.
     Disconnected,
-    /// Stores lose contact again and again.
+    /// Stores repeatedly lose contact.
     UnstableNetwork,
-    /// A store takes no new data.
+    /// A store's disk is full, so it accepts no new data.
     DiskFull,
     /// A store's syncs take far longer than those of the others.
     SlowDisk,
@@ -62,7 +62,7 @@ pub enum ProblemKind {
     WrongClock,
     /// Replicas on a store do not keep up with their leaders.
     Lagging,
-    /// Replicas on a store differ from the others of their ranges.
+    /// A store has inconsistent replicas.
     Differing,
     /// Some ranges have fewer working voters than they should.
     UnderReplicated,

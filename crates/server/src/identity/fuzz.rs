@@ -1,4 +1,4 @@
-//! Hostile bytes for the list of stores that a node keeps.
+//! Fuzzes the decoder of the persisted store list.
 
 use cribwork_fuzz::{Shape, target};
 
@@ -17,7 +17,7 @@ fn store_lists() {
     target("store_lists").seeds(seeds).words(["up", "draining", "down"]).run(|bytes| {
         let decoded = decode_stores(Bytes::copy_from_slice(bytes));
         if let Ok(stores) = &decoded {
-            // A state that this build does not know becomes one that it knows, so bytes may differ.
+            // An unknown state decodes as a known one, so the bytes may differ after a round trip.
             assert_eq!(decode_stores(encode_stores(stores)).as_ref(), Ok(stores));
         }
         Shape::decoded(&decoded, Vec::len)

@@ -29,7 +29,7 @@ const GREETING_KIND: u8 = 200;
 /// Longest greeting: a full history, and a little more.
 const GREETING_BYTES_MAX: usize = (history::RUNS_MAX + 2) * 40;
 
-/// What a ledger is built on.
+/// Dependencies of a [`Ledger`].
 pub(crate) struct LedgerParts {
     pub(crate) identity: StoreIdentity,
     pub(crate) engine: Arc<dyn Engine>,
@@ -58,7 +58,7 @@ impl State {
     }
 }
 
-/// How far this store and its peers have come.
+/// The latest marks of this store and of its peers.
 pub(crate) struct Ledger {
     parts: LedgerParts,
     state: Mutex<State>,
@@ -91,7 +91,7 @@ impl Ledger {
         }))
     }
 
-    /// The latest mark of `store` that this node was told.
+    /// The latest mark that this node has received from `store`.
     pub(super) fn recall(&self, store: StoreId) -> Option<Mark> {
         self.state.lock().peers.get(&store).copied()
     }
@@ -104,7 +104,7 @@ impl Ledger {
         Arc::new(Intercept { ledger: self.clone(), groups })
     }
 
-    /// Counts the steps of this run, and tells the peers of each. Runs until `stop`.
+    /// Counts the steps of this run, and sends each to the peers. Runs until `stop`.
     pub(crate) async fn run(self: Arc<Self>, transport: Transport, stop: CancellationToken) {
         let mut called = BTreeSet::new();
         let steps = async {
@@ -193,7 +193,7 @@ impl Ledger {
         (self.parts.on_stale)(refusal(store, &reason));
     }
 
-    /// Checks both stores, and records the caller's current run; which one that is.
+    /// Checks both stores, then records and returns the caller's current mark.
     fn take_handshake(
         &self,
         peer: StoreId,
@@ -242,7 +242,7 @@ impl Ledger {
         }
     }
 
-    /// Takes a greeting that arrived within a stream.
+    /// Handles a greeting that arrived within an open stream.
     fn take_step(&self, peer: StoreId, payload: Bytes) {
         let Some((greeting, current)) = decode(payload) else { return };
         self.check_own(peer, greeting.receiver);

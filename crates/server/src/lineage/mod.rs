@@ -1,16 +1,16 @@
 //! Keeps a store out of its cluster if its data directory is an older copy, or exists twice.
 //!
 //! Such a store has forgotten votes and acknowledged entries, so it could elect a leader that lacks a committed write.
-//! Each store therefore counts its starts and the time within each, durably (a *mark*). Its peers durably remember the
-//! latest mark that they were told, and a store whose history lacks that mark is refused.
+//! Each store therefore durably counts its starts (*runs*) and the time within each; a position in that count is a
+//! *mark*. Its peers persist the latest mark that they received, and refuse a store whose history lacks that mark.
 //!
-//! - `history`: whether a history contains a mark. Pure.
+//! - `history`: whether a history contains a mark. No I/O.
 //! - `records`: marks on disk.
 //! - `ledger`: the marks of a running node, and the check in the handshake of every peer stream.
 //! - `startup`: the same check before the node opens its ports, and the search for a running duplicate.
-//! - `service`: answers that check.
+//! - `service`: the gRPC service that peers call for the startup check.
 //!
-//! Invariant: a node takes no Raft message from a run of a peer before it has durably recorded that run.
+//! Invariant: a node accepts no Raft message from a run of a peer before it has durably recorded that run.
 
 mod history;
 mod ledger;

@@ -1,4 +1,4 @@
-//! The `Lineage` service: tells a starting node what this one remembers of its store.
+//! The `Lineage` service: returns to a starting node the latest mark that this node has of its store.
 
 use std::sync::{Arc, Weak};
 

@@ -23,7 +23,7 @@ use crate::config::Config;
 use crate::identity::Remembered;
 use cribwork_rpc::{PeerClients, ServerError};
 
-/// How long a start waits for peers that neither answer nor refuse the connection.
+/// How long a start waits for peers that neither respond nor refuse the connection.
 const ANSWER_LIMIT: Duration = Duration::from_millis(500);
 
 /// The refusal of the store in `engine`, if it must not run.
@@ -90,7 +90,7 @@ impl Asker<'_> {
         let (cluster_id, store) = (self.identity.cluster.get(), self.identity.store.get());
         let mut client = LineageClient::new(self.peers.channel(address).await.ok()?);
         let Ok(answer) = client.recall(RecallRequest { cluster_id, store }).await else {
-            // An older build can still say which store it is.
+            // An older build lacks this service, but can still report which store it is.
             return self.find_duplicate(address).await;
         };
         let answer = answer.into_inner();
@@ -103,7 +103,7 @@ impl Asker<'_> {
         }
     }
 
-    /// Says so if the node at `address` is this very store. This process does not listen yet.
+    /// Objects if the node at `address` runs this same store. It cannot be this process, which is not listening yet.
     async fn find_duplicate(&self, address: &str) -> Option<Objection> {
         let (cluster_id, store) = (self.identity.cluster.get(), self.identity.store.get());
         let mut client = self.peers.node_client(address).await.ok()?;

@@ -1,19 +1,20 @@
-//! Which voters do not keep up with the leaders on this store. Pure.
+//! Detects voters that do not keep up with the leaders on this store. No I/O.
 //!
-//! A voter lags if it has not acknowledged what its leader had applied three checks ago. This covers a replica that
-//! is stuck, and one that is still catching up: the range could not rely on either for a quorum.
+//! A voter lags if it has not acknowledged what its leader had applied three checks ago. This covers a replica that is
+//! stuck, and one that is still catching up: the range could not rely on either for a quorum.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use cribwork_multiraft::Replication;
 use cribwork_types::{RangeId, StoreId};
 
-/// Checks for which a voter may be behind; there is one a second.
+/// Number of checks, one per second, for which a voter may be behind.
 const CHECKS_BEHIND_MAX: usize = 3;
 
 #[derive(Default)]
 pub(super) struct LagWatch {
-    /// By range and term, the leader's applied index at the last checks, the oldest first. Live leaders only.
+    /// By range and term, the leader's applied index at the last checks, oldest first. Quiesced leaders are not
+    /// tracked.
     applied: BTreeMap<(RangeId, u64), VecDeque<u64>>,
     lagging: Vec<(RangeId, StoreId)>,
 }

@@ -21,13 +21,13 @@ impl Collector for HealthMetrics {
         let Some(node) = self.0.upgrade() else { return Ok(()) };
         let report = report(&node);
         encode_node(&mut encoder, &report)?;
-        // A former leader must not go on publishing its last figures.
+        // A former placement leader must not keep publishing its last figures.
         let cluster = node.monitor.cluster.lock().clone().filter(|_| report.placement.is_some());
         cluster.map_or(Ok(()), |cluster| encode_cluster(&mut encoder, &cluster))
     }
 }
 
-/// Each gauge is the end of its name, its help and its value.
+/// Encodes gauges given as (name suffix, help, value).
 fn encode_gauges(
     encoder: &mut DescriptorEncoder<'_>,
     prefix: &str,
@@ -43,16 +43,16 @@ fn encode_gauges(
 fn encode_node(encoder: &mut DescriptorEncoder<'_>, it: &NodeReport) -> fmt::Result {
     let gauges = [
         ("ready", "1 while /ready passes", u64::from(it.not_ready.is_empty())),
-        ("placement_leader", "The store that leads placement, or 0", it.placement_leader),
-        ("silent_peers", "Peers that this node does not hear", it.silent_peers.len() as u64),
+        ("placement_leader", "Store id of the placement leader, or 0", it.placement_leader),
+        ("silent_peers", "Peers that send no liveness heartbeats", it.silent_peers.len() as u64),
         ("unstable_peers", "Peers that keep going silent", it.unstable_peers.len() as u64),
-        ("leaderless_ranges", "Ranges here that know no live leader", it.leaderless),
-        ("lagging_replicas", "Voters that lag behind leaders here", it.lagging.len() as u64),
-        ("differing_replicas", "Replicas here that differ from the others", it.differing),
+        ("leaderless_ranges", "Local replicas without a live leader", it.leaderless),
+        ("lagging_replicas", "Voters that lag behind local leaders", it.lagging.len() as u64),
+        ("differing_replicas", "Inconsistent replicas on this store", it.differing),
         ("wrong_clock", "1 while the wall clock is not trusted", u64::from(it.wrong_clock)),
     ];
     encode_gauges(encoder, "cribwork_node_", &gauges)?;
-    let (name, help) = ("cribwork_node_sync_seconds", "Recent time of a log sync, or 0 if idle");
+    let (name, help) = ("cribwork_node_sync_seconds", "Recent log sync latency, or 0 if idle");
     let seconds = it.sync_ms.unwrap_or(0) as f64 / 1e3;
     encoder.encode_descriptor(name, help, None, MetricType::Gauge)?.encode_gauge(&seconds)?;
     let (name, help) = ("cribwork_node_build", "Always 1; the label names the build");
@@ -70,16 +70,16 @@ fn encode_cluster(encoder: &mut DescriptorEncoder<'_>, cluster: &ClusterFigures)
         ("ranges", "Ranges", status.ranges),
         ("ranges_leaderless", "Ranges without a leader", status.leaderless),
         ("ranges_under_replicated", "Ranges with too few working voters", status.under_replicated),
-        ("ranges_without_quorum", "Ranges without a live majority", placement.without_quorum),
+        ("ranges_without_quorum", "Ranges without a live quorum", placement.without_quorum),
         ("ranges_below_factor", "Ranges with fewer voters than the factor", placement.below_factor),
-        ("replication_factor", "The setting", placement.replication_factor.into()),
-        ("operators", "Moves and merges under way", status.operators),
-        ("feature_level", "The level that all nodes know", status.feature_level.into()),
+        ("replication_factor", "Configured replication factor", placement.replication_factor.into()),
+        ("operators", "Operators in flight", status.operators),
+        ("feature_level", "Feature level that all nodes support", status.feature_level.into()),
     ];
     encode_gauges(encoder, "cribwork_cluster_", &gauges)?;
     let mut kinds = BTreeMap::<_, i64>::new();
     health.problems.iter().for_each(|problem| *kinds.entry(problem.kind).or_default() += 1);
-    let (name, help) = ("cribwork_cluster_problems", "Present problems, by kind");
+    let (name, help) = ("cribwork_cluster_problems", "Current problems, by kind");
     let mut problems = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
     kinds.iter().try_for_each(|(kind, count)| {
         problems.encode_family(&[("kind", kind.name())])?.encode_gauge(count)

@@ -1,4 +1,4 @@
-//! When a peer counts as down, back or unstable. Pure.
+//! Decides when a peer counts as down, back or unstable. No I/O.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,14 +7,14 @@ use cribwork_types::StoreId;
 
 /// A peer that is silent for this long, beyond the liveness timeout, is logged as down.
 const DOWN_AFTER: Duration = Duration::from_secs(2);
-/// The same for a peer that this process has never heard: the nodes of a cluster start one after another.
+/// The same for a peer that has never contacted this process. It is longer, because nodes start one after another.
 const NEVER_HEARD_AFTER: Duration = Duration::from_secs(30);
-/// A peer that announced a stop has this long to go silent: it first hands its leaderships over.
+/// A peer that announced a stop has this long to go silent: it first transfers its leaderships.
 const STOP_WITHIN: Duration = Duration::from_secs(30);
 /// A peer is unstable if it went silent twice within this time.
 const UNSTABLE_WITHIN: Duration = Duration::from_secs(5);
 
-/// What is worth a line in the log.
+/// A change that is worth logging.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     Down,
@@ -28,7 +28,7 @@ pub(super) enum Change {
 /// All times are by the runtime clock.
 #[derive(Default)]
 struct Peer {
-    /// The process that was heard last.
+    /// The peer's last known process id.
     process: Option<u64>,
     silent_since: Option<Duration>,
     logged_down: bool,
@@ -110,7 +110,7 @@ mod tests {
 
     const PEER: StoreId = StoreId(2);
 
-    /// Checks at these seconds, at which the peer has this process; gives the changes with their seconds.
+    /// Runs checks at the given seconds with the given process ids, and returns the changes with their seconds.
     fn changes(watch: &mut PeerWatch, checks: &[(u64, Option<u64>)]) -> Vec<(u64, Change)> {
         let check = |(at, process): &(u64, Option<u64>)| {
             Some((*at, watch.check(Duration::from_secs(*at), &[(PEER, *process)]).pop()?.1))

@@ -1,7 +1,7 @@
-//! The placement leader asks every store for its report, at the address that the store advertises.
+//! The placement leader requests every store's report, at the address that the store advertises.
 //!
-//! Heartbeats travel the other way, so they cannot show that an address is wrong. What the poll finds goes into
-//! placement's view (`unreachable` stores, under-replicated ranges) and into the cluster's metrics.
+//! Heartbeats travel the other way, so they cannot show that an address is wrong. The results go into the placement
+//! driver's view (`unreachable` stores, under-replicated ranges) and into the cluster's metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
@@ -21,9 +21,9 @@ use cribwork_pd::admin::placement_view;
 use cribwork_pd::place::view::Findings;
 use cribwork_rpc::{ServerError, StoreInfo};
 
-/// Time between two polls. It is longer while a cluster with thousands of ranges is healthy.
+/// Interval between polls. It is longer while a cluster with thousands of ranges is healthy.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Time for a store to answer.
+/// Timeout of the request to one store.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 /// Polls in a row that a store must miss, while its heartbeats arrive, to be unreachable. A store that dies counts
 /// as down before that.
@@ -37,7 +37,7 @@ pub(super) struct ClusterFigures {
     pub(super) placement: PlacementFigures,
 }
 
-/// Polls while the node leads placement.
+/// Polls while this node is the placement leader.
 pub(super) async fn run(node: &Weak<NodeState>) {
     let mut misses = BTreeMap::new();
     while let Some(node) = node.upgrade() {
@@ -57,7 +57,7 @@ pub(super) async fn run(node: &Weak<NodeState>) {
     }
 }
 
-/// Fails if this node does not lead placement.
+/// Polls all stores once. Fails if this node is not the placement leader.
 async fn poll(
     node: &NodeState,
     member: &Member,
@@ -90,7 +90,8 @@ async fn poll(
     Ok(ClusterFigures { health: judge(&survey), status, placement })
 }
 
-/// Counts the polls that each of the `heard` stores has missed in a row, and gives those that missed too many.
+/// Counts the consecutive polls that each of the `heartbeating` stores has missed, and returns those that missed too
+/// many.
 fn count_misses(
     survey: &Survey,
     heard: &[StoreInfo],

@@ -21,12 +21,12 @@ use crate::member::Member;
 use crate::node_state::{NodeState, is_leaderless};
 use cribwork_rpc::ServerError;
 
-/// Lagging replicas that one report lists.
+/// Maximum number of lagging replicas in one report.
 const LAGGING_MAX: usize = 16 * 1024;
-/// How long a stopping node waits for its peers to take note.
+/// How long a stopping node waits for its peers to acknowledge the announcement.
 const ANNOUNCE_LIMIT: Duration = Duration::from_millis(500);
 
-/// Answers from the start of the process, before the node is a member.
+/// Implements the `Monitor` service. It has no gate, so it responds before the node is a member.
 pub(crate) struct MonitorService(pub(crate) Weak<NodeState>);
 
 impl MonitorService {
@@ -62,7 +62,7 @@ impl Monitor for MonitorService {
     }
 }
 
-/// Tells the live peers that this node is about to stop.
+/// Notifies the live peers that this node is about to stop.
 pub(crate) async fn announce_stop(node: &NodeState, member: &Member) {
     let request =
         AnnounceStopRequest { cluster_id: member.cluster().get(), store: member.store().get() };
@@ -83,7 +83,7 @@ fn settings(node: &NodeState) -> Vec<NodeSetting> {
     config.settings().into_iter().map(setting).collect()
 }
 
-/// What the node knows about itself right now.
+/// The node's current report about itself.
 pub(super) fn report(node: &NodeState) -> NodeReport {
     let row = NodeInfo {
         address: node.address.clone(),
@@ -112,7 +112,7 @@ pub(super) fn report(node: &NodeState) -> NodeReport {
     report
 }
 
-/// The other stores and placement, as this node sees them.
+/// Adds this node's view of the other stores and of the placement group.
 fn add_cluster(report: &mut NodeReport, node: &NodeState, member: &Member) {
     let (place, monitor) = (&member.place, &node.monitor);
     report.cluster_id = member.cluster().get();
@@ -132,7 +132,7 @@ fn add_cluster(report: &mut NodeReport, node: &NodeState, member: &Member) {
     report.placement = place.figures().ok();
 }
 
-/// This store's replicas, disk and clock.
+/// Adds the state of this store's replicas, disk and clock.
 fn add_store(report: &mut NodeReport, mut row: NodeInfo, node: &NodeState, member: &Member) {
     row.store = member.store().get();
     member.reporter.state().unwrap_or(StoreState::Up).name().clone_into(&mut row.state);

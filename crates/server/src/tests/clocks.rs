@@ -11,7 +11,7 @@ fn timestamp_ms(node: &TestNode) -> u64 {
     node.wait(node.node().place().unwrap().tso(1)).unwrap().physical_ms()
 }
 
-/// The first node leads placement from `init` on.
+/// The first node is the placement leader from `init` on.
 #[test]
 fn a_placement_leader_that_starts_a_day_ahead_goes_by_its_peers() {
     let (dir, join) = (tempfile::tempdir().unwrap(), free_addresses(3));

@@ -1,4 +1,4 @@
-//! Several nodes that make, join and keep a cluster.
+//! Tests of several nodes that initialise, join and run a cluster.
 
 mod health;
 
@@ -57,8 +57,8 @@ impl Cluster {
         multi.replica(range).is_some_and(|replica| replica.leader().is_self)
     }
 
-    /// Has the leader of a range compare its replicas: where that is, and stores that differ. None while not
-    /// all three take part.
+    /// Runs a consistency check on a range's leader. Returns the leader's node and the inconsistent stores, or `None`
+    /// unless all three replicas take part.
     fn compare(&self, range: RangeId) -> Option<(usize, Vec<u64>)> {
         let leader = (0..3).find(|at| self.leads(*at, range))?;
         let node = &self.nodes[leader];
@@ -77,18 +77,18 @@ impl Cluster {
     /// Writes a row of range 1 to one store only.
     fn damage(&self, at: usize) {
         let mut batch = WriteBatch::new();
-        batch.put(Cf::Default, "b", "of nobody else");
+        batch.put(Cf::Default, "b", "only on this store");
         self.nodes[at].node().state().engine.write(&batch).unwrap();
     }
 
-    /// Takes it away again.
+    /// Undoes [`Cluster::damage`].
     fn mend(&self, at: usize) {
         let mut batch = WriteBatch::new();
         batch.delete(Cf::Default, "b");
         self.nodes[at].node().state().engine.write(&batch).unwrap();
     }
 
-    /// Whether placement says this about range 1.
+    /// Whether the placement driver's explanation of range 1 contains `words`.
     fn explains(&self, words: &str) -> bool {
         self.nodes.iter().any(|node| {
             let place = &node.node().state().member().unwrap().place;
@@ -98,7 +98,7 @@ impl Cluster {
     }
 
     fn shutdown(self) {
-        // One after the other: each hands its leaderships to those that are left.
+        // One at a time: each node transfers its leaderships to the remaining ones.
         self.nodes.into_iter().for_each(TestNode::shutdown);
     }
 }
@@ -253,7 +253,7 @@ fn init_waits_for_nodes_that_start_late() {
     first.shutdown();
 }
 
-/// The conductor dies after it stored the plan: nobody has it yet, and `init` goes on with it.
+/// The coordinator dies after persisting the plan but before sending it. The next `init` resumes with that plan.
 #[test]
 fn an_unfinished_initialisation_is_resumed_with_the_same_plan() {
     let dir = tempfile::tempdir().unwrap();
@@ -275,7 +275,7 @@ fn an_unfinished_initialisation_is_resumed_with_the_same_plan() {
     first.shutdown();
 }
 
-/// Else it would vote a second time as the store that it was.
+/// Otherwise it could vote a second time under its old store id.
 #[test]
 fn a_store_that_lost_its_part_of_an_initialisation_is_not_given_it_again() {
     let dir = tempfile::tempdir().unwrap();
@@ -391,9 +391,9 @@ fn replicas_are_compared_those_of_placement_too_and_a_difference_is_counted() {
         let replica = cluster.nodes[1].node().multi().unwrap().replica(RangeId(1));
         replica.is_some_and(|replica| replica.differs())
     };
-    eventually("its store knows that nobody is to read from it", serves_no_reads);
+    eventually("the replica is quarantined", serves_no_reads);
     cluster.mend(1);
-    eventually("it is taken for one like the others again", || {
+    eventually("the quarantine is lifted", || {
         let equal = cluster.compare(RangeId(1)).is_some_and(|(_, stores)| stores.is_empty());
         equal && !serves_no_reads()
     });
@@ -432,7 +432,7 @@ fn a_replica_that_differs_is_made_anew_if_somebody_allows_it() {
     eventually("the difference is found", || {
         cluster.compare(RangeId(1)).is_some_and(|(_, stores)| !stores.is_empty())
     });
-    eventually("the replica goes", || replica() != Some(before));
+    eventually("the replica is removed", || replica() != Some(before));
     eventually("another replica takes its place", || replica().is_some_and(|now| now != before));
     eventually("all are equal", || {
         cluster.compare(RangeId(1)).is_some_and(|(_, stores)| stores.is_empty())

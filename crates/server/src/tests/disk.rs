@@ -1,4 +1,4 @@
-//! A node whose disk fills up, and has room again.
+//! A node whose disk fills up and is then freed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Garbage collection of a node on its own: placement, locks, versions, expired values.
+//! Garbage collection on a single node: the safe point, locks, old versions and expired values.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 
 use super::harness::{TestNode, eventually};
 
-/// A client of one node, as simple as can be.
+/// A minimal client of one node.
 struct Client<'n> {
     node: &'n TestNode,
     tikv: TikvClient<Channel>,
@@ -74,7 +74,7 @@ impl<'n> Client<'n> {
         commit_version
     }
 
-    /// Writes one key in a transaction of its own; its commit timestamp.
+    /// Writes one key in its own transaction, and returns the commit timestamp.
     fn put(&mut self, key: &str, value: &str) -> u64 {
         let start = self.now();
         assert_eq!(self.prewrite(start, key, value, key).errors, []);
@@ -93,7 +93,7 @@ impl<'n> Client<'n> {
         answer.into_inner().new_safe_point
     }
 
-    /// Rows of a family.
+    /// Counts the rows of a column family.
     fn rows(&self, cf: Cf) -> usize {
         let snapshot = self.node.node().state().engine.snapshot();
         let mut cursor = snapshot.cursor(cf, &KeyRange::all());
@@ -135,7 +135,7 @@ fn old_versions_go_once_no_lock_needs_them() {
 
     let refused = client.get("\u{1}primary", first).error.unwrap().abort;
     assert!(refused.starts_with("GC life time is shorter than transaction duration"), "{refused}");
-    // A copy of the first prewrite comes late. Nothing is left that would tell it from a new one.
+    // A duplicate of the first prewrite arrives late. No record is left to distinguish it from a new one.
     let late = client.prewrite(start, "\u{1}primary", "1", "\u{1}primary").errors;
     assert!(late[0].abort.starts_with("GC life time"), "{late:?}");
     drop(client);
@@ -147,7 +147,8 @@ fn each_lock_ends_as_its_own_primary_says() {
     let dir = tempfile::tempdir().unwrap();
     let node = TestNode::alone(dir.path(), 1);
     let mut client = Client::of(&node);
-    // It asked for locks on "a" and "b", and got only one, which it never let go. So "c" became its primary.
+    // The transaction requested locks on "a" and "b", got only "b" and never released it. It then chose "c" as its
+    // primary.
     let start = client.now();
     let mutation =
         Mutation { op: Op::PessimisticLock.into(), key: "b".into(), ..Mutation::default() };
@@ -195,7 +196,7 @@ fn a_living_transaction_holds_back_the_collection() {
     client.put("a", "2");
     let safe_point = client.now();
     client.raise_safe_point(safe_point);
-    eventually("the lock is in the way", || {
+    eventually("the lock blocks GC", || {
         node.http("/metrics").1.contains("cribwork_gc_held_back 1\n")
     });
     assert_eq!(client.get("a", start).value, "1");

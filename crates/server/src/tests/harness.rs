@@ -1,4 +1,4 @@
-//! Nodes for tests.
+//! Starts and stops nodes for tests.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -15,10 +15,10 @@ use crate::{Config, Node, NodeOptions, RunningNode};
 use cribwork_rpc::ServerError;
 use cribwork_runtime::{TokioRuntime, tokio_runtime};
 
-/// Sleeps of this length and more are the pauses of work in the background, not time-outs.
+/// Sleeps at least this long are pauses of background workers, not timeouts.
 const LONG_PAUSE: Duration = Duration::from_secs(45);
 
-/// The machine's threads and clocks, but for a wall clock that can be set wrong, and long pauses that can be ended.
+/// The real runtime, except that tests can skew the wall clock and cut long pauses short.
 struct OwnClock {
     machine: TokioRuntime,
     ahead_ms: AtomicU64,
@@ -101,7 +101,7 @@ impl TestNode {
         started.unwrap()
     }
 
-    /// Makes a cluster of one node with so many ranges, at an empty `dir`.
+    /// Initialises a single-node cluster with `ranges` ranges in the empty `dir`.
     pub(crate) fn alone(dir: &Path, ranges: u32) -> Self {
         let node = Self::start(&config(dir));
         node.init(ranges).unwrap();
@@ -113,7 +113,7 @@ impl TestNode {
         Self::try_start_over(config, None, Duration::ZERO)
     }
 
-    /// Starts a node over a store of its own kind.
+    /// Starts a node on a custom engine.
     pub(crate) fn start_over(config: &Config, engine: Arc<dyn Engine>) -> Self {
         Self::try_start_over(config, Some(engine), Duration::ZERO)
             .unwrap_or_else(|error| panic!("{error}"))
@@ -144,7 +144,7 @@ impl TestNode {
         self.clock.ahead_ms.store(by.as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// Whatever work in the background waits for its next turn has it now.
+    /// Wakes the background workers that are in a long pause.
     pub(crate) fn end_long_pauses(&self) {
         self.clock.pauses_end.notify_waiters();
     }
@@ -153,7 +153,7 @@ impl TestNode {
         self.node.as_ref().unwrap()
     }
 
-    /// Waits for `future` on the node's runtime, 10 seconds at most.
+    /// Runs `future` on the node's runtime, with a timeout of 10 seconds.
     pub(crate) fn wait<T>(&self, future: impl Future<Output = T>) -> T {
         let limited = self
             .runtime
@@ -169,24 +169,24 @@ impl TestNode {
         self.wait(self.node().wait_ready());
     }
 
-    /// Stops the node, and returns once its store is closed: RocksDB aborts a process that ends before.
+    /// Stops the node, and waits until its store is closed: RocksDB aborts a process that exits earlier.
     pub(crate) fn shutdown(self) {
         let node = self.node.unwrap();
         let stopped = self.runtime.block_on(node.shutdown());
         drop(self.runtime);
-        assert!(self.workers.join_workers(Duration::from_secs(10)), "a thread is still at work");
+        assert!(self.workers.join_workers(Duration::from_secs(10)), "a worker is still running");
         stopped.unwrap();
     }
 
-    /// Ends without any farewell, and copies what the operating system has of its store to `to`:
-    /// the store itself stays open in this process.
+    /// Simulates a crash: stops the node abruptly, and copies its data directory to `to`. The original store stays open
+    /// in this process.
     pub(crate) fn kill(self, to: &Path) {
         let from = self.node().state().config.data_dir.clone();
         self.runtime.shutdown_timeout(Duration::from_secs(5));
         copy(&from, to);
     }
 
-    /// Status and body of a page of the HTTP port.
+    /// Sends a GET request to the HTTP port. Returns the status and the whole response.
     pub(crate) fn http(&self, path: &str) -> (u16, String) {
         http(self.node().http_addr(), path)
     }
@@ -213,11 +213,11 @@ fn http(address: SocketAddr, path: &str) -> (u16, String) {
     (status, answer)
 }
 
-/// Asks until `condition` holds, 10 seconds at most.
+/// Polls until `condition` holds, with a timeout of 10 seconds.
 pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(10);
     while !condition() {
-        assert!(Instant::now() < deadline, "never: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until: {what}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }

@@ -1,4 +1,4 @@
-//! One node on its own.
+//! Tests of a single node.
 
 use bytes::Bytes;
 use cribwork_engine::EngineError;
@@ -146,7 +146,7 @@ fn placement_has_ranges_split_at_many_keys() {
     let encoded = |plain: &[u8]| Bytes::from(key::encode(plain));
     node.wait(async {
         let mut pd = PdClient::new(channel(node.node()).await);
-        // A raw client says "c" as it is. The last one lies in another range.
+        // A raw client sends "c" unencoded. The last key lies in another range.
         let mut split_keys = vec![encoded(b"b"), encoded(b"a"), "c".into(), encoded(b"\xF0")];
         let split = SplitRegionsRequest { split_keys: split_keys.clone(), header: None };
         let done = loop {

@@ -32,7 +32,7 @@ fn a_replica_that_takes_no_entries_is_not_healthy_although_its_store_is_up() {
     let leader = (0..3).find(|at| cluster.leads(*at, range)).unwrap();
     let is_follower = |at: &usize| *at != leader && !cluster.leads(*at, RangeId::PLACEMENT);
     let stuck = (0..3).find(is_follower).unwrap();
-    // The disk itself has room, so the store reports nothing wrong.
+    // The disk itself has free space, so the store reports nothing wrong.
     let multi = |at: usize| cluster.nodes[at].node().multi().unwrap();
     multi(stuck).set_room(Room::Spent);
     let replica = multi(leader).replica(range).unwrap();
@@ -71,7 +71,7 @@ fn checks_and_scrapes_wake_no_cold_replica() {
         };
         replicas.map(|replicas| replicas.iter().filter(is_live).count()).sum()
     };
-    eventually("all is at rest", || {
+    eventually("all ranges are quiesced", || {
         cluster.gauges("cribwork_cluster_healthy") == ["1"] && live() == 0
     });
     assert_eq!(judge(&cluster.survey()).summary, "3 nodes, 31 ranges");
