@@ -32,28 +32,28 @@ const SMALL_RANGE_BYTES: u64 = 4 << 10;
 /// Interval between checks.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Backoff after a failed split of a range.
-const AFTER_FAILURE: Duration = Duration::from_secs(10);
+const FAILURE_BACKOFF: Duration = Duration::from_secs(10);
 /// A scan pauses after this many rows or bytes.
-const WALK_ROWS: usize = 2048;
-const WALK_BYTES: usize = 256 << 10;
+const SCAN_ROWS: usize = 2048;
+const SCAN_BYTES: usize = 256 << 10;
 /// Length of that pause. Merely yielding would run a part of the scan between any two steps of a write.
-const WALK_PAUSE: Duration = Duration::from_millis(1);
+const SCAN_PAUSE: Duration = Duration::from_millis(1);
 
 /// Counters of splits by size.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct AutosplitMetrics {
+pub(crate) struct SplitCheckMetrics {
     done: Counter,
     failed: Counter,
-    kept_whole: Counter,
+    unsplittable: Counter,
 }
 
-impl AutosplitMetrics {
+impl SplitCheckMetrics {
     pub(crate) fn register(registry: &mut Registry) -> Self {
         let m = Self::default();
         let counters = [
             ("splits", "Ranges split because of their size", &m.done),
             ("failures", "Failed splits by size", &m.failed),
-            ("kept_whole", "Oversized ranges found to be unsplittable", &m.kept_whole),
+            ("kept_whole", "Oversized ranges found to be unsplittable", &m.unsplittable),
         ];
         for (name, help, counter) in counters {
             registry.register(format!("cribwork_autosplit_{name}"), help, counter.clone());
@@ -63,35 +63,35 @@ impl AutosplitMetrics {
 }
 
 /// An oversized range that was not split.
-struct KeptWhole {
+struct Unsplittable {
     size_bytes: u64,
     why: String,
 }
 
 /// Splits the oversized ranges that this store leads.
-pub(crate) struct Splitter {
+pub(crate) struct SplitChecker {
     multi: MultiRaft,
     ranges: Arc<LocalRanges>,
     engine: Arc<dyn Engine>,
     sizes: Arc<RangeSizes>,
     runtime: Arc<dyn Runtime>,
-    metrics: AutosplitMetrics,
+    metrics: SplitCheckMetrics,
     limit_bytes: AtomicU64,
-    kept: Mutex<BTreeMap<RangeId, KeptWhole>>,
+    marked: Mutex<BTreeMap<RangeId, Unsplittable>>,
     /// Ranges whose split failed, with the end of their backoff by the runtime clock.
     failed: Mutex<BTreeMap<RangeId, Duration>>,
     /// Ranges that became or stopped being unsplittable. The next heartbeat reports them.
-    news: Mutex<BTreeSet<RangeId>>,
+    changed: Mutex<BTreeSet<RangeId>>,
 }
 
-impl Splitter {
+impl SplitChecker {
     pub(crate) fn new(
         multi: MultiRaft,
         ranges: Arc<LocalRanges>,
         engine: Arc<dyn Engine>,
         sizes: Arc<RangeSizes>,
         runtime: Arc<dyn Runtime>,
-        metrics: AutosplitMetrics,
+        metrics: SplitCheckMetrics,
     ) -> Arc<Self> {
         let limit_bytes = AtomicU64::new(SPLIT_SIZE_BYTES);
         Arc::new(Self {
@@ -102,9 +102,9 @@ impl Splitter {
             runtime,
             metrics,
             limit_bytes,
-            kept: Mutex::default(),
+            marked: Mutex::default(),
             failed: Mutex::default(),
-            news: Mutex::default(),
+            changed: Mutex::default(),
         })
     }
 
@@ -124,41 +124,41 @@ impl Splitter {
     }
 
     /// Why the oversized `range` is not split, if it is unsplittable.
-    pub(crate) fn kept_whole(&self, range: RangeId) -> Option<String> {
-        self.kept.lock().get(&range).map(|kept| kept.why.clone())
+    pub(crate) fn unsplittable_reason(&self, range: RangeId) -> Option<String> {
+        self.marked.lock().get(&range).map(|marked| marked.why.clone())
     }
 
     /// Returns the ranges whose [`SplitChecker::unsplittable_reason`] has changed since the last call.
-    pub(crate) fn take_news(&self) -> BTreeSet<RangeId> {
-        std::mem::take(&mut *self.news.lock())
+    pub(crate) fn take_changed(&self) -> BTreeSet<RangeId> {
+        std::mem::take(&mut *self.changed.lock())
     }
 
     fn forget(&self, range: RangeId) {
-        if self.kept.lock().remove(&range).is_some() {
-            self.news.lock().insert(range);
+        if self.marked.lock().remove(&range).is_some() {
+            self.changed.lock().insert(range);
         }
     }
 
     /// Checks once per period. Runs until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
-        let look = async {
+        let check = async {
             loop {
                 self.runtime.sleep(PERIOD).await;
-                self.look().await;
+                self.check().await;
             }
         };
         tokio::select! {
             () = stop.cancelled() => {}
-            () = look => {}
+            () = check => {}
         }
     }
 
     /// Splits oversized ranges, and their halves, one at a time until none is left.
-    async fn look(&self) {
+    async fn check(&self) {
         let now = self.runtime.now();
         self.failed.lock().retain(|_, until| *until > now);
         let leads = |range| self.multi.replica(range).is_some_and(|replica| replica.leads());
-        self.kept.lock().retain(|range, _| leads(*range));
+        self.marked.lock().retain(|range, _| leads(*range));
         let mut large = self.sizes.above(self.limit_bytes());
         while let Some(range) = large.pop() {
             if let Some(replica) = self.multi.replica(range)
@@ -174,23 +174,23 @@ impl Splitter {
 
     /// True if the range is oversized, unless it is marked unsplittable and its size has changed by at most a quarter.
     fn is_due(&self, replica: &Arc<Replica>) -> bool {
-        let (range, size) = (replica.range_id(), self.sizes.look_at(replica));
+        let (range, size) = (replica.range_id(), self.sizes.refresh_one(replica));
         if size <= self.limit_bytes() {
             self.forget(range);
             return false;
         }
-        let kept = self.kept.lock();
-        kept.get(&range).is_none_or(|kept| size.abs_diff(kept.size_bytes) > kept.size_bytes / 4)
+        let marked = self.marked.lock();
+        marked.get(&range).is_none_or(|marked| size.abs_diff(marked.size_bytes) > marked.size_bytes / 4)
     }
 
     /// Splits one range. Returns both halves, or nothing if it was not split.
     async fn split(&self, replica: &Arc<Replica>) -> Vec<RangeId> {
         let range = replica.range_id();
         let limit = self.limit_bytes();
-        let bound = match self.find_bound(&replica.descriptor().span, self.sizes.of(range)).await {
-            Ok(Found { bound: Some(bound), live_bytes }) if live_bytes > limit / 2 => bound,
-            Ok(Found { bound, live_bytes }) => {
-                self.keep_whole(range, bound.is_some().then_some(live_bytes));
+        let bound = match self.find_split_key(&replica.descriptor().span, self.sizes.of(range)).await {
+            Ok(SplitScan { bound: Some(bound), live_bytes }) if live_bytes > limit / 2 => bound,
+            Ok(SplitScan { bound, live_bytes }) => {
+                self.mark_unsplittable(range, bound.is_some().then_some(live_bytes));
                 return Vec::new();
             }
             Err(error) => {
@@ -209,14 +209,14 @@ impl Splitter {
                 // A leadership transfer or conf change may have intervened. A later check retries.
                 tracing::info!(%range, %error, "cannot split an oversized range now");
                 self.metrics.failed.inc();
-                self.failed.lock().insert(range, self.runtime.now() + AFTER_FAILURE);
+                self.failed.lock().insert(range, self.runtime.now() + FAILURE_BACKOFF);
                 Vec::new()
             }
         }
     }
 
     /// Skips a range until its size changes, because it has no split key or only `live_bytes` of live data.
-    fn keep_whole(&self, range: RangeId, live_bytes: Option<u64>) {
+    fn mark_unsplittable(&self, range: RangeId, live_bytes: Option<u64>) {
         let why = match live_bytes {
             None => {
                 "unsplittable: prefix (its keys share a prefix that no split key can divide)".to_owned()
@@ -224,14 +224,14 @@ impl Splitter {
             Some(live) => format!("only {live} bytes are live data, the rest awaits compaction"),
         };
         tracing::info!(%range, why, "an oversized range is unsplittable");
-        self.metrics.kept_whole.inc();
-        let kept = KeptWhole { size_bytes: self.sizes.of(range), why };
-        self.kept.lock().insert(range, kept);
-        self.news.lock().insert(range);
+        self.metrics.unsplittable.inc();
+        let marked = Unsplittable { size_bytes: self.sizes.of(range), why };
+        self.marked.lock().insert(range, marked);
+        self.changed.lock().insert(range);
     }
 
     /// Scans all of `span` for the key that halves its bytes.
-    async fn find_bound(&self, span: &KeyRange, size_bytes: u64) -> Result<Found, EngineError> {
+    async fn find_split_key(&self, span: &KeyRange, size_bytes: u64) -> Result<SplitScan, EngineError> {
         let mut sampler = SplitSampler::new(size_bytes);
         let snapshot = self.engine.snapshot();
         for cf in Cf::DATA {
@@ -242,9 +242,9 @@ impl Splitter {
                 let (key, value) = (cursor.key(), cursor.value().len());
                 sampler.row(key, key_form(cf), value);
                 (rows, bytes) = (rows + 1, bytes + key.len() + value);
-                if rows >= WALK_ROWS || bytes >= WALK_BYTES {
+                if rows >= SCAN_ROWS || bytes >= SCAN_BYTES {
                     (rows, bytes) = (0, 0);
-                    self.runtime.sleep(WALK_PAUSE).await;
+                    self.runtime.sleep(SCAN_PAUSE).await;
                 }
                 found = cursor.next()?;
             }
@@ -260,7 +260,7 @@ impl Splitter {
         {
             assert!(divides(&*snapshot, span, bound)?, "a split that leaves nothing on one side");
         }
-        Ok(Found { bound, live_bytes })
+        Ok(SplitScan { bound, live_bytes })
     }
 }
 
@@ -294,7 +294,7 @@ pub(crate) fn first_bound(span: &KeyRange) -> Option<Bytes> {
 }
 
 /// The result of a scan for a split key.
-struct Found {
+struct SplitScan {
     bound: Option<Bytes>,
     live_bytes: u64,
 }

@@ -39,9 +39,9 @@ use cribwork_pd::admin::InitHook;
 use cribwork_rpc::ServerError;
 
 /// How long an initialisation waits for the nodes of the join list.
-const INIT_PATIENCE: Duration = Duration::from_secs(30);
+const INIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Backoff between attempts to reach a node.
-const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 /// Timeout of one `Identify` call.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of one `Bootstrap` call, which may create thousands of ranges.
@@ -111,25 +111,25 @@ impl NodeState {
         self: &Arc<Self>,
         join: &[String],
     ) -> Result<Vec<PlannedStore>, ServerError> {
-        let deadline = self.runtime.now() + INIT_PATIENCE;
-        let answers =
+        let deadline = self.runtime.now() + INIT_TIMEOUT;
+        let responses =
             join_all(join.iter().map(|address| async move {
                 (address, self.identify_until(address, deadline).await)
             }));
         let mut nodes: Vec<IdentifyResponse> = Vec::new();
-        for (address, answer) in answers.await {
+        for (address, response) in responses.await {
             let refused = |why: String| ServerError::InitRefused { address: address.clone(), why };
-            let answer = answer.map_err(|error| refused(error.to_string()))?;
-            if answer.cluster_id != 0 {
-                return Err(refused(format!("it belongs to cluster {}", answer.cluster_id)));
+            let response = response.map_err(|error| refused(error.to_string()))?;
+            if response.cluster_id != 0 {
+                return Err(refused(format!("it belongs to cluster {}", response.cluster_id)));
             }
             // Two addresses may lead to one node.
-            if nodes.iter().all(|node| node.instance != answer.instance) {
-                nodes.push(answer);
+            if nodes.iter().all(|node| node.instance != response.instance) {
+                nodes.push(response);
             }
         }
         if nodes.iter().all(|node| node.instance != self.instance) {
-            nodes.insert(0, self.identity_answer()?);
+            nodes.insert(0, self.identify_response()?);
         }
         let planned = |(node, id): (IdentifyResponse, u64)| PlannedStore {
             id: StoreId(id),
@@ -148,13 +148,13 @@ impl NodeState {
     ) -> Result<IdentifyResponse, ServerError> {
         loop {
             let error = match self.identify(address, 0).await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(error) => error,
             };
             if self.runtime.now() >= deadline {
                 return Err(error);
             }
-            self.runtime.sleep(ATTEMPT_PAUSE).await;
+            self.runtime.sleep(RETRY_BACKOFF).await;
         }
     }
 
@@ -168,16 +168,16 @@ impl NodeState {
             let mut client = self.peers.node_client(address).await?;
             Ok(client.identify(IdentifyRequest { cluster_id }).await?.into_inner())
         };
-        let answer = self.runtime.timeout(IDENTIFY_TIMEOUT, call).await;
-        let answer = answer.unwrap_or(Err(ServerError::Timeout { what: "the response" }));
-        if answer.is_err() {
+        let response = self.runtime.timeout(IDENTIFY_TIMEOUT, call).await;
+        let response = response.unwrap_or(Err(ServerError::Timeout { what: "the response" }));
+        if response.is_err() {
             self.peers.forget(address);
         }
-        answer
+        response
     }
 
     /// This node's response to `Identify`. A node that has persisted its own plan reports that plan's cluster.
-    pub(crate) fn identity_answer(&self) -> Result<IdentifyResponse, ServerError> {
+    pub(crate) fn identify_response(&self) -> Result<IdentifyResponse, ServerError> {
         let identity = self.records.identity()?;
         let cluster = match identity {
             Some(identity) => identity.cluster,
@@ -194,7 +194,7 @@ impl NodeState {
     }
 
     async fn distribute(self: &Arc<Self>, plan: &BootstrapPlan) -> Result<(), ServerError> {
-        let deadline = self.runtime.now() + INIT_PATIENCE;
+        let deadline = self.runtime.now() + INIT_TIMEOUT;
         let lowest = plan.stores.iter().min_by_key(|store| &store.address);
         if let Some(first) = lowest
             && let Err(error) = self.send_plan(plan, first, deadline).await
@@ -221,7 +221,7 @@ impl NodeState {
         store: &PlannedStore,
         deadline: Duration,
     ) -> Result<(), ServerError> {
-        if self.records.has_part(store.id)? {
+        if self.records.has_accepted_plan(store.id)? {
             return Ok(());
         }
         loop {
@@ -232,11 +232,11 @@ impl NodeState {
             match sent {
                 Err(error) if !is_other_cluster(&error) && self.runtime.now() < deadline => {
                     tracing::debug!(address = store.address, %error, "cannot deliver the plan yet");
-                    self.runtime.sleep(ATTEMPT_PAUSE).await;
+                    self.runtime.sleep(RETRY_BACKOFF).await;
                 }
                 done => {
                     done?;
-                    return self.records.note_has_part(store.id);
+                    return self.records.record_accepted_plan(store.id);
                 }
             }
         }

@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_takes_what_flags_take() {
+    fn the_file_accepts_the_same_values_as_flags() {
         let plain =
             "listen = 'a:1'\njoin = ['a:1', 'b:2']\nrebuild-damaged = true\nlog.level = 'warn'";
         for text in [

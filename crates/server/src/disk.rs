@@ -23,7 +23,7 @@ const PERIOD: Duration = Duration::from_millis(250);
 /// The default reserve: enough for the memtables, the write-ahead log and one compaction.
 pub(crate) const RESERVE_BYTES: u64 = 1 << 30;
 /// On a small file system, the default reserve is the capacity divided by this.
-const RESERVE_PART: u64 = 20;
+const RESERVE_DIVISOR: u64 = 20;
 /// Stands for "no reserve configured".
 const UNSET: u64 = u64::MAX;
 
@@ -44,7 +44,7 @@ fn room(space: DiskSpace, reserve_bytes: u64, before: Room) -> Room {
 }
 
 /// Checks disk usage, and passes changes to the Raft groups and the store heartbeat.
-pub(crate) struct DiskWatch {
+pub(crate) struct DiskMonitor {
     engine: Arc<dyn Engine>,
     multi: MultiRaft,
     queue: Arc<ReportQueue>,
@@ -55,7 +55,7 @@ pub(crate) struct DiskWatch {
     full: Gauge,
 }
 
-impl DiskWatch {
+impl DiskMonitor {
     pub(crate) fn new(
         engine: Arc<dyn Engine>,
         multi: MultiRaft,
@@ -70,10 +70,10 @@ impl DiskWatch {
             "1 while only the reserve is free, 2 while most of the reserve is used too, else 0";
         registry.register("cribwork_disk_full", help, full.clone());
         let (reserve_bytes, seen) = (AtomicU64::new(UNSET), Mutex::default());
-        let watch =
+        let monitor =
             Self { engine, multi, queue, runtime, reserve_bytes, seen, available_bytes, full };
-        watch.look();
-        Arc::new(watch)
+        monitor.check();
+        Arc::new(monitor)
     }
 
     /// Checks once per period. Runs until `stop`.
@@ -81,7 +81,7 @@ impl DiskWatch {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = self.runtime.sleep(PERIOD) => self.look(),
+                () = self.runtime.sleep(PERIOD) => self.check(),
             }
         }
     }
@@ -90,7 +90,7 @@ impl DiskWatch {
     pub(crate) fn set_reserve(&self, bytes: Option<u64>) {
         let bytes = bytes.map_or(UNSET, |bytes| bytes.min(UNSET - 1));
         if self.reserve_bytes.swap(bytes, Ordering::Relaxed) != bytes {
-            self.look();
+            self.check();
         }
     }
 
@@ -104,10 +104,10 @@ impl DiskWatch {
         self.seen.lock().1 != Room::Enough
     }
 
-    fn look(&self) {
+    fn check(&self) {
         let space = self.engine.disk_space();
         let reserve_bytes = match self.reserve_bytes.load(Ordering::Relaxed) {
-            UNSET => RESERVE_BYTES.min(space.capacity_bytes / RESERVE_PART),
+            UNSET => RESERVE_BYTES.min(space.capacity_bytes / RESERVE_DIVISOR),
             bytes => bytes,
         };
         let mut seen = self.seen.lock();
@@ -120,7 +120,7 @@ impl DiskWatch {
         self.full.set(now as i64);
         self.multi.set_room(now);
         // The placement leader moves leaderships away, and informs the other stores.
-        self.queue.hurry();
+        self.queue.send_soon();
         let available = space.available_bytes;
         match now {
             Room::Enough => tracing::info!(available, "the disk has free space again"),
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_full_before_it_is() {
+    fn a_disk_counts_as_full_when_only_the_reserve_is_left() {
         let fresh = |available| room(space(available), 800, Room::Enough);
         assert_eq!([800, 799, 200, 199, 0].map(fresh), {
             use Room::{Enough, Reserve, Spent};
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn room_that_returns_has_to_be_more_than_went() {
+    fn the_disk_level_improves_with_hysteresis() {
         let after = |before, available| room(space(available), 800, before);
         assert_eq!(after(Room::Reserve, 899), Room::Reserve);
         assert_eq!(after(Room::Reserve, 900), Room::Enough);

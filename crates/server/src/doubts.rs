@@ -16,48 +16,48 @@ use std::ops::Bound;
 use cribwork_types::RangeId;
 
 /// Maximum number of suspect replicas per heartbeat. The rest wait until these are destroyed or find a leader.
-pub(crate) const LOST_MAX: usize = 1024;
+pub(crate) const SUSPECT_MAX: usize = 1024;
 /// Minimum and maximum number of routine checks per heartbeat.
-const QUIET_MIN: usize = 64;
-const QUIET_MAX: usize = 1024;
+const ROUTINE_MIN: usize = 64;
+const ROUTINE_MAX: usize = 1024;
 /// Within those bounds, a heartbeat checks the number of replicas divided by this. With a check every ten seconds,
 /// 10,000 replicas take under three minutes.
-const QUIET_PART: usize = 16;
+const ROUTINE_DIVISOR: usize = 16;
 
 /// The check's state between heartbeats.
 #[derive(Debug)]
-pub(crate) struct Doubts {
+pub(crate) struct StaleReplicaCheck {
     /// The replicas that were suspect at the previous heartbeat.
-    lost: BTreeSet<RangeId>,
+    suspect: BTreeSet<RangeId>,
     /// The round-robin cursor: the last replica that had a routine check.
-    turn: RangeId,
+    cursor: RangeId,
 }
 
-impl Default for Doubts {
+impl Default for StaleReplicaCheck {
     fn default() -> Self {
-        Self { lost: BTreeSet::new(), turn: RangeId(0) }
+        Self { suspect: BTreeSet::new(), cursor: RangeId(0) }
     }
 }
 
-impl Doubts {
+impl StaleReplicaCheck {
     /// Returns the replicas that the next heartbeat checks. `suspect` are those without a leader or without data now,
     /// and `routine` are all others.
     pub(crate) fn next(
         &mut self,
-        lost: BTreeSet<RangeId>,
-        quiet: &BTreeSet<RangeId>,
+        suspect: BTreeSet<RangeId>,
+        routine: &BTreeSet<RangeId>,
     ) -> BTreeSet<RangeId> {
-        let before = std::mem::replace(&mut self.lost, lost);
-        let long = self.lost.intersection(&before).copied().take(LOST_MAX);
-        let after = quiet.range((Bound::Excluded(self.turn), Bound::Unbounded));
-        let most = (quiet.len() / QUIET_PART).clamp(QUIET_MIN, QUIET_MAX);
-        let turns: Vec<RangeId> = after.take(most).copied().collect();
+        let before = std::mem::replace(&mut self.suspect, suspect);
+        let still_suspect = self.suspect.intersection(&before).copied().take(SUSPECT_MAX);
+        let after = routine.range((Bound::Excluded(self.cursor), Bound::Unbounded));
+        let batch_size = (routine.len() / ROUTINE_DIVISOR).clamp(ROUTINE_MIN, ROUTINE_MAX);
+        let batch: Vec<RangeId> = after.take(batch_size).copied().collect();
         // A short batch ends the round.
-        self.turn = match turns.len() == most {
-            true => turns.last().copied().unwrap_or(RangeId(0)),
+        self.cursor = match batch.len() == batch_size {
+            true => batch.last().copied().unwrap_or(RangeId(0)),
             false => RangeId(0),
         };
-        long.chain(turns).collect()
+        still_suspect.chain(batch).collect()
     }
 }
 
@@ -70,23 +70,23 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_for_two_heartbeats_is_asked_about_each_time() {
-        let mut doubts = Doubts::default();
-        assert_eq!(doubts.next(ids([1, 2]), &ids([])), ids([]));
-        assert_eq!(doubts.next(ids([2, 3]), &ids([])), ids([2]));
-        assert_eq!(doubts.next(ids([2, 3]), &ids([])), ids([2, 3]));
-        assert_eq!(doubts.next(ids([]), &ids([])), ids([]));
+    fn a_replica_suspect_for_two_heartbeats_is_checked_every_time() {
+        let mut check = StaleReplicaCheck::default();
+        assert_eq!(check.next(ids([1, 2]), &ids([])), ids([]));
+        assert_eq!(check.next(ids([2, 3]), &ids([])), ids([2]));
+        assert_eq!(check.next(ids([2, 3]), &ids([])), ids([2, 3]));
+        assert_eq!(check.next(ids([]), &ids([])), ids([]));
     }
 
     #[test]
-    fn every_follower_has_its_turn() {
-        let mut doubts = Doubts::default();
+    fn routine_checks_cover_all_replicas_in_round_robin() {
+        let mut check = StaleReplicaCheck::default();
         let all = ids(1..=150);
-        assert_eq!(doubts.next(ids([]), &all), ids(1..=64));
-        assert_eq!(doubts.next(ids([]), &all), ids(65..=128));
-        assert_eq!(doubts.next(ids([]), &all), ids(129..=150));
-        assert_eq!(doubts.next(ids([]), &all), ids(1..=64));
+        assert_eq!(check.next(ids([]), &all), ids(1..=64));
+        assert_eq!(check.next(ids([]), &all), ids(65..=128));
+        assert_eq!(check.next(ids([]), &all), ids(129..=150));
+        assert_eq!(check.next(ids([]), &all), ids(1..=64));
         let many = ids(1..=10_000);
-        assert_eq!(doubts.next(ids([]), &many), ids(65..=689));
+        assert_eq!(check.next(ids([]), &many), ids(65..=689));
     }
 }

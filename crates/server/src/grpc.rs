@@ -32,7 +32,7 @@ use tower::util::MapRequestLayer;
 
 use crate::bootstrap::InitOnly;
 use crate::incoming::Incoming;
-use crate::intake::Intake;
+use crate::intake::InboundQuota;
 use crate::lineage::LineageService;
 use crate::monitor::MonitorService;
 use crate::node_service::NodeService;
@@ -49,7 +49,7 @@ use cribwork_rpc::guests::GuestLimits;
 /// flight, and queues the excess itself.
 const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
 /// Connections may use the open-file limit divided by this. The storage engine needs the rest.
-const CONNECTIONS_OF_FILES: usize = 4;
+const OPEN_FILES_DIVISOR: usize = 4;
 /// Requests with an unfinished body, per allowed connection; each costs about 7 KiB. A client keeps a `BatchCommands`
 /// or timestamp stream open. A unary request that awaits its response does not count.
 const OPEN_REQUESTS_PER_CONNECTION: usize = 2;
@@ -64,7 +64,7 @@ const GRACE: Duration = Duration::from_millis(500);
 /// The port's limits: `configured` connections, or fewer if the open-file limit is low.
 pub(crate) fn limits(configured: usize) -> GuestLimits {
     let files = process_metrics::open_files_max().unwrap_or(usize::MAX);
-    let connections_max = configured.min(files / CONNECTIONS_OF_FILES).max(1);
+    let connections_max = configured.min(files / OPEN_FILES_DIVISOR).max(1);
     let open_requests_max = configured.saturating_mul(OPEN_REQUESTS_PER_CONNECTION);
     GuestLimits { connections_max, open_requests_max }
 }
@@ -198,7 +198,7 @@ impl Gates {
 pub(crate) async fn serve<H: Health>(
     incoming: Incoming,
     gates: Gates,
-    intake: Intake,
+    quota: InboundQuota,
     node: NodeService,
     health: HealthServer<H>,
     runtime: Arc<dyn Runtime>,
@@ -207,12 +207,12 @@ pub(crate) async fn serve<H: Health>(
     let node = NodeServer::new(node)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let intake = Arc::new(intake);
+    let quota = Arc::new(quota);
     let mut router = tune_server(Server::builder())
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .http2_max_pending_accept_reset_streams(Some(CANCELLED_STREAMS_MAX))
         .http2_max_header_list_size(HEADER_BYTES_MAX)
-        .layer(MapRequestLayer::new(move |request| intake.watch(request)))
+        .layer(MapRequestLayer::new(move |request| quota.meter(request)))
         .add_service(gates.tikv)
         .add_service(gates.txn)
         .add_service(gates.peer)

@@ -21,14 +21,14 @@ const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset
 /// Connection limit of the port; ample for monitoring systems and operators.
 const CONNECTIONS_MAX: usize = 256;
 /// Connections may use the open-file limit divided by this.
-const CONNECTIONS_OF_FILES: usize = 16;
+const OPEN_FILES_DIVISOR: usize = 16;
 /// Bytes read from one connection, which serves a single request. This bounds the memory for incomplete headers.
 const CONNECTION_BYTES_MAX: u64 = 16 * 1024;
 
 /// The port's connection limits.
 pub(crate) fn limits() -> GuestLimits {
     let files = process_metrics::open_files_max().unwrap_or(usize::MAX);
-    let connections_max = CONNECTIONS_MAX.min(files / CONNECTIONS_OF_FILES).max(1);
+    let connections_max = CONNECTIONS_MAX.min(files / OPEN_FILES_DIVISOR).max(1);
     GuestLimits { connections_max, open_requests_max: usize::MAX }
 }
 
@@ -40,7 +40,7 @@ pub(crate) async fn serve(incoming: Incoming, node: Weak<NodeState>, stop: Cance
         .route("/health", get(health))
         .route("/ready", get(ready))
         .route("/metrics", get(metrics))
-        .layer(map_response(last_answer))
+        .layer(map_response(close_connection))
         .with_state(node);
     let incoming = incoming.bytes_max(CONNECTION_BYTES_MAX);
     let served = axum::serve(incoming, router).with_graceful_shutdown(stop.cancelled_owned());
@@ -50,7 +50,7 @@ pub(crate) async fn serve(incoming: Incoming, node: Weak<NodeState>, stop: Cance
 }
 
 /// Closes the connection after one request. This bounds what a connection can send, and costs a health probe little.
-async fn last_answer(mut response: Response) -> Response {
+async fn close_connection(mut response: Response) -> Response {
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     response
 }

@@ -22,9 +22,9 @@ const PLAN_KEY: &[u8] = b"\xFFplan";
 const INIT_KEY: &[u8] = b"\xFFinit";
 /// Key prefix, followed by a big-endian store id; the value is empty. Present if that store has accepted the plan of
 /// the initialisation that this node coordinates.
-const HAS_PART_KEY: &[u8] = b"\xFFinit-has-part";
+const ACCEPTED_PLAN_KEY: &[u8] = b"\xFFinit-has-part";
 /// Empty value. Present once this node has created the ranges that the plan assigns to it.
-const RANGES_MADE_KEY: &[u8] = b"\xFFranges-made";
+const RANGES_CREATED_KEY: &[u8] = b"\xFFranges-made";
 /// The other stores and their addresses.
 const STORES_KEY: &[u8] = b"\xFFstores";
 /// The big-endian id of this store's former cluster. Present while a loss-of-quorum recovery has written to this store
@@ -37,8 +37,8 @@ const STORES_VERSION: u8 = 1;
 /// Encoded size of a store whose strings are all empty: its id and four lengths.
 const STORE_BYTES_MIN: usize = 24;
 
-fn has_part_key(store: StoreId) -> Vec<u8> {
-    [HAS_PART_KEY, &store.get().to_be_bytes()].concat()
+fn accepted_plan_key(store: StoreId) -> Vec<u8> {
+    [ACCEPTED_PLAN_KEY, &store.get().to_be_bytes()].concat()
 }
 
 /// Progress of an initialisation that this node coordinates.
@@ -88,7 +88,7 @@ impl NodeRecords {
     ///
     /// # Errors
     /// [`ServerError::RecoveryUnfinished`] if a loss-of-quorum recovery has not finished on all stores.
-    pub(crate) fn count_boot(&self, identity: &mut StoreIdentity) -> Result<(), ServerError> {
+    pub(crate) fn increment_boot_count(&self, identity: &mut StoreIdentity) -> Result<(), ServerError> {
         // If this store accepted writes now, it would diverge from the stores that the recovery has not reached.
         if self.engine.get(Cf::State, RECOVERY_KEY)?.is_some() {
             return Err(ServerError::RecoveryUnfinished);
@@ -123,14 +123,14 @@ impl NodeRecords {
 
     /// Records that `store` has accepted the plan. If that node later turns up without it, it has lost its data and
     /// must not be given the same store id again.
-    pub(crate) fn note_has_part(&self, store: StoreId) -> Result<(), ServerError> {
+    pub(crate) fn record_accepted_plan(&self, store: StoreId) -> Result<(), ServerError> {
         let mut batch = WriteBatch::new();
-        batch.put(Cf::State, has_part_key(store), Bytes::new());
+        batch.put(Cf::State, accepted_plan_key(store), Bytes::new());
         self.write(&batch)
     }
 
-    pub(crate) fn has_part(&self, store: StoreId) -> Result<bool, ServerError> {
-        Ok(self.engine.get(Cf::State, &has_part_key(store))?.is_some())
+    pub(crate) fn has_accepted_plan(&self, store: StoreId) -> Result<bool, ServerError> {
+        Ok(self.engine.get(Cf::State, &accepted_plan_key(store))?.is_some())
     }
 
     pub(crate) fn init_progress(&self) -> Result<InitProgress, ServerError> {
@@ -145,13 +145,13 @@ impl NodeRecords {
         }
     }
 
-    pub(crate) fn ranges_made(&self) -> Result<bool, ServerError> {
-        Ok(self.engine.get(Cf::State, RANGES_MADE_KEY)?.is_some())
+    pub(crate) fn ranges_created(&self) -> Result<bool, ServerError> {
+        Ok(self.engine.get(Cf::State, RANGES_CREATED_KEY)?.is_some())
     }
 
-    pub(crate) fn set_ranges_made(&self) -> Result<(), ServerError> {
+    pub(crate) fn set_ranges_created(&self) -> Result<(), ServerError> {
         let mut batch = WriteBatch::new();
-        batch.put(Cf::State, RANGES_MADE_KEY, Bytes::new());
+        batch.put(Cf::State, RANGES_CREATED_KEY, Bytes::new());
         self.write(&batch)
     }
 
@@ -175,7 +175,7 @@ impl NodeRecords {
 }
 
 /// The persisted metadata of a stopped node.
-pub(crate) struct Remembered {
+pub(crate) struct PersistedNode {
     pub(crate) identity: StoreIdentity,
     /// The stores of the plan, updated with their last known addresses.
     pub(crate) stores: Vec<StoreInfo>,
@@ -184,7 +184,7 @@ pub(crate) struct Remembered {
     plan: BootstrapPlan,
 }
 
-impl Remembered {
+impl PersistedNode {
     pub(crate) fn read(snapshot: &dyn EngineSnapshot) -> Result<Self, ServerError> {
         let get = |key: &[u8]| snapshot.get(Cf::State, key);
         let identity = get(IDENTITY_KEY)?.map(StoreIdentity::decode).transpose()?;
@@ -194,8 +194,8 @@ impl Remembered {
         };
         // The store list is only persisted once it differs from the plan.
         let stores = AddressBook::from_plan(&plan);
-        let heard = get(STORES_KEY)?.map(decode_stores).transpose()?.unwrap_or_default();
-        heard.into_iter().for_each(|store| _ = stores.set(store));
+        let persisted = get(STORES_KEY)?.map(decode_stores).transpose()?.unwrap_or_default();
+        persisted.into_iter().for_each(|store| _ = stores.set(store));
         let former = get(RECOVERY_KEY)?.map(decode_former).transpose()?;
         Ok(Self { identity, stores: stores.all(), former, plan })
     }
@@ -211,7 +211,7 @@ impl Remembered {
         batch.put(Cf::State, RECOVERY_KEY, former.get().to_be_bytes().to_vec());
         // Whatever the plan says, an unfinished initialisation of the former cluster must not be resumed.
         batch.put(Cf::State, INIT_KEY, vec![INIT_FINISHED]);
-        batch.put(Cf::State, RANGES_MADE_KEY, Bytes::new());
+        batch.put(Cf::State, RANGES_CREATED_KEY, Bytes::new());
     }
 }
 
@@ -292,16 +292,16 @@ mod tests {
         assert_eq!(crashed.identity().unwrap(), None, "a plan alone is not membership");
 
         records.join(&identity, &plan()).unwrap();
-        records.count_boot(&mut identity).unwrap();
-        records.set_ranges_made().unwrap();
+        records.increment_boot_count(&mut identity).unwrap();
+        records.set_ranges_created().unwrap();
         records.finish_init().unwrap();
         let crashed = NodeRecords::new(engine.crash());
         assert_eq!(crashed.identity().unwrap().map(|identity| identity.boot_count), Some(2));
         assert_eq!(crashed.init_progress().unwrap(), InitProgress::Finished);
-        assert!(crashed.ranges_made().unwrap());
-        assert!(!crashed.has_part(StoreId(2)).unwrap());
-        crashed.note_has_part(StoreId(2)).unwrap();
-        assert!(crashed.has_part(StoreId(2)).unwrap() && !crashed.has_part(StoreId(3)).unwrap());
+        assert!(crashed.ranges_created().unwrap());
+        assert!(!crashed.has_accepted_plan(StoreId(2)).unwrap());
+        crashed.record_accepted_plan(StoreId(2)).unwrap();
+        assert!(crashed.has_accepted_plan(StoreId(2)).unwrap() && !crashed.has_accepted_plan(StoreId(3)).unwrap());
     }
 
     #[test]
@@ -317,26 +317,26 @@ mod tests {
     fn a_store_that_moves_to_another_cluster_does_not_start_until_all_have_moved() {
         let engine = MemoryEngine::new();
         let records = NodeRecords::new(engine.clone());
-        assert!(Remembered::read(&*engine.snapshot()).is_err(), "it belongs to no cluster yet");
+        assert!(PersistedNode::read(&*engine.snapshot()).is_err(), "it belongs to no cluster yet");
         let identity = StoreIdentity { cluster: ClusterId(7), store: StoreId(1), boot_count: 4 };
         records.join(&identity, &plan()).unwrap();
         for cluster in [8, 9] {
-            let node = Remembered::read(&*engine.snapshot()).unwrap();
+            let node = PersistedNode::read(&*engine.snapshot()).unwrap();
             let mut batch = WriteBatch::new();
             node.move_to(ClusterId(cluster), StoreId(1), &mut batch);
             engine.write(&batch).unwrap();
-            let moved = Remembered::read(&*engine.snapshot()).unwrap();
+            let moved = PersistedNode::read(&*engine.snapshot()).unwrap();
             assert_eq!(moved.former, Some(ClusterId(7)), "also if it is interrupted twice");
             assert_eq!(moved.identity, StoreIdentity { cluster: ClusterId(cluster), ..identity });
         }
-        assert!(records.ranges_made().unwrap());
+        assert!(records.ranges_created().unwrap());
         assert_eq!(records.init_progress().unwrap(), InitProgress::Finished);
         let mut moved = records.identity().unwrap().unwrap();
-        let refused = records.count_boot(&mut moved).unwrap_err();
+        let refused = records.increment_boot_count(&mut moved).unwrap_err();
         assert!(matches!(refused, ServerError::RecoveryUnfinished), "{refused}");
         end_recovery(&*engine).unwrap();
-        records.count_boot(&mut moved).unwrap();
-        assert_eq!(Remembered::read(&*engine.snapshot()).unwrap().former, None);
+        records.increment_boot_count(&mut moved).unwrap();
+        assert_eq!(PersistedNode::read(&*engine.snapshot()).unwrap().former, None);
     }
 
     #[test]

@@ -19,7 +19,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
 use crate::Network;
-use crate::intake::Visitor;
+use crate::intake::ConnectionInfo;
 use crate::network::{Accepted, Io, Listener};
 use cribwork_rpc::ServerError;
 use cribwork_rpc::guests::{Guest, GuestLimits, Guests};
@@ -33,7 +33,7 @@ pub(crate) struct Incoming {
     listener: Box<dyn Listener>,
     stop: CancellationToken,
     runtime: Arc<dyn Runtime>,
-    guests: Arc<Guests>,
+    limiter: Arc<Guests>,
     /// Maximum number of bytes read from one connection.
     bytes_max: u64,
 }
@@ -52,8 +52,8 @@ impl Incoming {
             why: error.to_string(),
         };
         let listener = network.listen(address).await.map_err(failed)?;
-        let guests = Guests::new(limits, runtime.clone());
-        Ok(Self { listener, stop, runtime, guests, bytes_max: u64::MAX })
+        let limiter = Guests::new(limits, runtime.clone());
+        Ok(Self { listener, stop, runtime, limiter, bytes_max: u64::MAX })
     }
 
     /// Limits the number of bytes read from each connection.
@@ -70,10 +70,10 @@ impl Incoming {
         loop {
             match self.listener.accept().await {
                 Ok(Accepted { io, peer }) => {
-                    let guest = self.guests.admit(&self.stop);
-                    let left = Box::pin(guest.leave().clone().cancelled_owned());
+                    let permit = self.limiter.admit(&self.stop);
+                    let closing = Box::pin(permit.leave().clone().cancelled_owned());
                     let bytes_left = self.bytes_max;
-                    return (Connection { io, peer, guest, left, bytes_left }, peer);
+                    return (Connection { io, peer, permit, closing, bytes_left }, peer);
                 }
                 Err(error) => {
                     let address = self.address();
@@ -111,9 +111,9 @@ impl axum::serve::Listener for Incoming {
 pub(crate) struct Connection {
     io: Box<dyn Io>,
     peer: SocketAddr,
-    guest: Arc<Guest>,
+    permit: Arc<Guest>,
     /// Completes when the node stops or the connection is evicted.
-    left: Pin<Box<WaitForCancellationFutureOwned>>,
+    closing: Pin<Box<WaitForCancellationFutureOwned>>,
     bytes_left: u64,
 }
 
@@ -127,16 +127,16 @@ impl AsyncRead for Connection {
         let read = Pin::new(&mut self.io).poll_read(context, buffer);
         let count = (buffer.filled().len() - before) as u64;
         if count > 0 {
-            self.guest.heard();
+            self.permit.heard();
         }
         // The stop signal is polled only when there is nothing to read, which costs nothing under load and lets
         // requests sent before the stop be served. Eviction and the byte limit apply even to a client that keeps
         // sending.
-        let leaves = match read.is_pending() {
-            true => self.left.as_mut().poll(context).is_ready(),
-            false => self.bytes_left < count || self.guest.is_shown_out(),
+        let must_close = match read.is_pending() {
+            true => self.closing.as_mut().poll(context).is_ready(),
+            false => self.bytes_left < count || self.permit.is_shown_out(),
         };
-        if leaves {
+        if must_close {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         self.bytes_left -= count;
@@ -152,8 +152,8 @@ impl Connection {
         write: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         match write.is_pending()
-            && self.left.as_mut().poll(context).is_ready()
-            && self.guest.is_shown_out()
+            && self.closing.as_mut().poll(context).is_ready()
+            && self.permit.is_shown_out()
         {
             true => Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
             false => write,
@@ -194,9 +194,9 @@ impl AsyncWrite for Connection {
 }
 
 impl Connected for Connection {
-    type ConnectInfo = Visitor;
+    type ConnectInfo = ConnectionInfo;
 
-    fn connect_info(&self) -> Visitor {
-        Visitor { address: PeerAddress(self.peer), guest: self.guest.clone() }
+    fn connect_info(&self) -> ConnectionInfo {
+        ConnectionInfo { address: PeerAddress(self.peer), permit: self.permit.clone() }
     }
 }

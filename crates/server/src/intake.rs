@@ -49,13 +49,13 @@ fn is_peer_call(path: &str) -> bool {
 
 /// Describes the connection that a request arrived on. tonic attaches it to every request.
 #[derive(Clone)]
-pub(crate) struct Visitor {
+pub(crate) struct ConnectionInfo {
     pub(crate) address: PeerAddress,
-    pub(crate) guest: Arc<Guest>,
+    pub(crate) permit: Arc<Guest>,
 }
 
 /// The quotas for incomplete messages of all connections.
-pub(crate) struct Intake {
+pub(crate) struct InboundQuota {
     ordinary: Arc<Pool>,
     large_batches: Arc<Pool>,
     peers: Arc<Pool>,
@@ -75,7 +75,7 @@ struct Unfinished {
     messages: BTreeMap<u64, (usize, CancellationToken)>,
 }
 
-impl Intake {
+impl InboundQuota {
     pub(crate) fn new(batch_bytes_max: usize) -> Self {
         Self {
             ordinary: Pool::new(UNFINISHED_BYTES_MAX),
@@ -85,33 +85,33 @@ impl Intake {
     }
 
     /// Wraps the request's body, so that its incomplete messages count against the quota.
-    pub(crate) fn watch(self: &Arc<Self>, mut request: Request<Body>) -> Request<Body> {
-        let visitor = request.extensions_mut().remove::<Visitor>();
+    pub(crate) fn meter(self: &Arc<Self>, mut request: Request<Body>) -> Request<Body> {
+        let connection = request.extensions_mut().remove::<ConnectionInfo>();
         let is_peer = is_peer_call(request.uri().path());
-        if let Some(visitor) = &visitor {
+        if let Some(connection) = &connection {
             if is_peer {
-                visitor.guest.mark_as_peer();
+                connection.permit.mark_as_peer();
             }
-            request.extensions_mut().insert(visitor.address);
-            request.extensions_mut().insert(visitor.guest.clone());
+            request.extensions_mut().insert(connection.address);
+            request.extensions_mut().insert(connection.permit.clone());
         }
         if request.body().is_end_stream() {
             return request;
         }
-        let (refused, open) = match visitor {
+        let (refused, open) = match connection {
             None => (None, None),
-            Some(visitor) => match visitor.guest.open_request() {
+            Some(connection) => match connection.permit.open_request() {
                 None => (Some("too many open requests on this connection"), None),
                 open => (None, open),
             },
         };
         let is_batch = request.uri().path() == BATCH_PATH;
         request.map(|body| {
-            Body::new(Arriving {
+            Body::new(MeteredBody {
                 body,
                 framing: Framing::default(),
-                counted: None,
-                intake: self.clone(),
+                reservation: None,
+                quota: self.clone(),
                 is_batch,
                 is_peer,
                 refused,
@@ -126,26 +126,26 @@ impl Pool {
         Arc::new(Self { bytes_max, unfinished: Mutex::default() })
     }
 
-    fn begin(self: &Arc<Self>) -> Counted {
-        let give_up = CancellationToken::new();
+    fn begin(self: &Arc<Self>) -> Reservation {
+        let evict = CancellationToken::new();
         let mut unfinished = self.unfinished.lock();
         unfinished.next += 1;
         let number = unfinished.next;
-        unfinished.messages.insert(number, (0, give_up.clone()));
-        let given_up = Box::pin(give_up.cancelled_owned());
-        Counted { pool: self.clone(), number, given_up }
+        unfinished.messages.insert(number, (0, evict.clone()));
+        let evicted = Box::pin(evict.cancelled_owned());
+        Reservation { pool: self.clone(), number, evicted }
     }
 
     /// Records that message `number` has grown to `bytes`, and evicts the oldest messages while over the quota.
     fn set(&self, number: u64, bytes: usize) {
         let mut unfinished = self.unfinished.lock();
-        let Some((counted, _)) = unfinished.messages.get_mut(&number) else { return };
-        let before = std::mem::replace(counted, bytes);
+        let Some((reservation, _)) = unfinished.messages.get_mut(&number) else { return };
+        let before = std::mem::replace(reservation, bytes);
         unfinished.bytes = unfinished.bytes - before + bytes;
         while unfinished.bytes > self.bytes_max {
-            let Some((_, (bytes, give_up))) = unfinished.messages.pop_first() else { return };
+            let Some((_, (bytes, evict))) = unfinished.messages.pop_first() else { return };
             unfinished.bytes -= bytes;
-            give_up.cancel();
+            evict.cancel();
         }
     }
 
@@ -158,13 +158,13 @@ impl Pool {
 }
 
 /// One incomplete message's share of a quota. Dropping it releases the share.
-struct Counted {
+struct Reservation {
     pool: Arc<Pool>,
     number: u64,
-    given_up: Pin<Box<WaitForCancellationFutureOwned>>,
+    evicted: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
-impl Drop for Counted {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.pool.end(self.number);
     }
@@ -194,7 +194,7 @@ impl Framing {
                 if let [_, a, b, c, d] = self.prefix[..] {
                     self.left = Some(u32::from_be_bytes([a, b, c, d]) as usize);
                     self.prefix.clear();
-                    self.finish_if_whole();
+                    self.finish_if_complete();
                 }
                 continue;
             };
@@ -202,12 +202,12 @@ impl Framing {
             bytes.advance(count);
             self.held += count;
             self.left = Some(left - count);
-            self.finish_if_whole();
+            self.finish_if_complete();
         }
         self.held
     }
 
-    fn finish_if_whole(&mut self) {
+    fn finish_if_complete(&mut self) {
         if self.left == Some(0) {
             self.left = None;
             self.held = 0;
@@ -217,11 +217,11 @@ impl Framing {
 }
 
 /// A request body that counts its incomplete message against a quota.
-struct Arriving {
+struct MeteredBody {
     body: Body,
     framing: Framing,
-    counted: Option<Counted>,
-    intake: Arc<Intake>,
+    reservation: Option<Reservation>,
+    quota: Arc<InboundQuota>,
     is_batch: bool,
     is_peer: bool,
     /// If set, the body fails with this reason at the next poll, so the service buffers nothing for it.
@@ -229,31 +229,31 @@ struct Arriving {
     _open: Option<OpenRequest>,
 }
 
-impl Arriving {
+impl MeteredBody {
     fn take(&mut self, bytes: &[u8]) {
         let finished = self.framing.finished;
         let held = self.framing.take(bytes);
         if self.framing.finished != finished {
-            self.counted = None;
+            self.reservation = None;
         }
         let announced = self.framing.left.map_or(0, |left| held + left - PREFIX_BYTES);
-        let large_batches = &self.intake.large_batches;
+        let large_batches = &self.quota.large_batches;
         // A message over the size limit is rejected immediately, and must not evict others first.
         let is_large =
             self.is_batch && (LARGE_BYTES..=large_batches.bytes_max).contains(&announced);
         let (pool, bytes) = match is_large {
             true => (large_batches, announced),
-            false if self.is_peer => (&self.intake.peers, held),
-            false => (&self.intake.ordinary, held),
+            false if self.is_peer => (&self.quota.peers, held),
+            false => (&self.quota.ordinary, held),
         };
         if bytes > SMALL_BYTES {
-            let counted = self.counted.get_or_insert_with(|| pool.begin());
-            pool.set(counted.number, bytes);
+            let reservation = self.reservation.get_or_insert_with(|| pool.begin());
+            pool.set(reservation.number, bytes);
         }
     }
 }
 
-impl http_body::Body for Arriving {
+impl http_body::Body for MeteredBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -270,12 +270,12 @@ impl http_body::Body for Arriving {
         {
             self.take(bytes);
         }
-        let given_up = self.counted.as_mut().map(|counted| counted.given_up.as_mut());
-        if given_up.is_some_and(|given_up| given_up.poll(context).is_ready()) {
+        let evicted = self.reservation.as_mut().map(|reservation| reservation.evicted.as_mut());
+        if evicted.is_some_and(|evicted| evicted.poll(context).is_ready()) {
             self.refused = Some("too many unfinished messages: this one was the oldest");
         }
         if let Some(why) = self.refused.take() {
-            self.counted = None;
+            self.reservation = None;
             self.body = Body::empty();
             return Poll::Ready(Some(Err(Status::resource_exhausted(why))));
         }
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_followed_however_they_are_cut() {
+    fn framing_is_tracked_across_any_chunk_boundaries() {
         let stream = [message(3), message(0), message(300), message(1)].concat();
         for piece in [1, 2, 3, 7, 100, stream.len()] {
             let mut framing = Framing::default();
@@ -349,8 +349,8 @@ mod tests {
     }
 
     #[test]
-    fn unfinished_messages_of_clients_do_not_push_out_a_peer() {
-        let intake = Arc::new(Intake::new(UNFINISHED_BYTES_MAX));
+    fn incomplete_client_messages_do_not_evict_a_peer() {
+        let quota = Arc::new(InboundQuota::new(UNFINISHED_BYTES_MAX));
         let piece = Bytes::from(message(2 << 20)).slice(..1 << 20);
         let is_refused = |body: &mut Body| {
             let context = &mut Context::from_waker(std::task::Waker::noop());
@@ -358,7 +358,7 @@ mod tests {
         };
         let begin = |path: &str| {
             let request = Request::post(path).body(Body::new(Stalled(Some(piece.clone()))));
-            let mut body = intake.watch(request.unwrap()).into_body();
+            let mut body = quota.meter(request.unwrap()).into_body();
             assert!(!is_refused(&mut body));
             body
         };
@@ -368,24 +368,24 @@ mod tests {
     }
 
     #[test]
-    fn the_message_that_began_first_is_given_up() {
-        let intake = Pool::new(UNFINISHED_BYTES_MAX);
+    fn the_oldest_message_is_evicted() {
+        let quota = Pool::new(UNFINISHED_BYTES_MAX);
         let half = UNFINISHED_BYTES_MAX / 2;
-        let given_up = |message: &Counted| {
+        let evicted = |message: &Reservation| {
             let unfinished = message.pool.unfinished.lock();
             !unfinished.messages.contains_key(&message.number)
         };
-        let [first, second, third] = [(); 3].map(|()| intake.begin());
-        intake.set(second.number, half);
-        intake.set(first.number, half);
-        assert!(!given_up(&first) && !given_up(&second));
-        intake.set(third.number, 1);
-        assert!(given_up(&first) && !given_up(&second) && !given_up(&third));
+        let [first, second, third] = [(); 3].map(|()| quota.begin());
+        quota.set(second.number, half);
+        quota.set(first.number, half);
+        assert!(!evicted(&first) && !evicted(&second));
+        quota.set(third.number, 1);
+        assert!(evicted(&first) && !evicted(&second) && !evicted(&third));
         // An evicted message no longer counts, even if it keeps growing.
-        intake.set(first.number, 2 * half);
+        quota.set(first.number, 2 * half);
         drop(first);
-        assert_eq!(intake.unfinished.lock().bytes, half + 1);
+        assert_eq!(quota.unfinished.lock().bytes, half + 1);
         drop((second, third));
-        assert_eq!(intake.unfinished.lock().bytes, 0);
+        assert_eq!(quota.unfinished.lock().bytes, 0);
     }
 }

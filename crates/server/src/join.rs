@@ -49,8 +49,8 @@ fn is_refusal(error: &ServerError) -> bool {
 }
 
 async fn try_join(node: &Arc<NodeState>, address: &str) -> Result<(), ServerError> {
-    let answer = node.identify(address, 0).await?;
-    if answer.cluster_id == 0 || answer.instance == node.instance {
+    let response = node.identify(address, 0).await?;
+    if response.cluster_id == 0 || response.instance == node.instance {
         return Err(ServerError::Uninitialised);
     }
     // Held across the call: a concurrent `init` that reaches this node waits, and then finds it already a member.
@@ -83,11 +83,11 @@ async fn try_join(node: &Arc<NodeState>, address: &str) -> Result<(), ServerErro
         return Err(ServerError::Invalid("the placement driver assigned no store id".to_owned()));
     }
     tracing::info!(cluster = %identity.cluster, store = %identity.store, "registered");
-    node.become_member(identity, plan_of_newcomer(response)).await
+    node.become_member(identity, plan_for_new_store(response)).await
 }
 
 /// The bootstrap plan of a store that joins later: the existing stores, and no initial ranges.
-fn plan_of_newcomer(response: RegisterResponse) -> BootstrapPlan {
+fn plan_for_new_store(response: RegisterResponse) -> BootstrapPlan {
     let stores = response.stores.into_iter().map(|store| PlannedStore {
         id: StoreId(store.id),
         address: store.address,
@@ -110,16 +110,16 @@ pub(crate) async fn resume(
 ) -> Result<(), ServerError> {
     let missing = || ServerError::NotFound("the plan of this store's cluster".to_owned());
     let plan = node.records.plan()?.ok_or_else(missing)?;
-    node.records.count_boot(&mut identity)?;
+    node.records.increment_boot_count(&mut identity)?;
     member::start(node, identity, plan).await
 }
 
 /// Asks the nodes of the join list for their addresses until the placement leader responds. After a restart, any store
 /// may have a new address, including the placement leader. Logs once if a node belongs to another cluster.
 pub(crate) async fn find_peers(node: Arc<NodeState>) {
-    let mut complained = false;
+    let mut logged_other_cluster = false;
     while let Ok(member) = node.member() {
-        if node.stop.is_cancelled() || member.reporter.placement_leader().is_some() {
+        if node.stop.is_cancelled() || member.heartbeat.placement_leader().is_some() {
             return;
         }
         for address in node.config.join.iter().filter(|address| **address != node.address) {
@@ -129,8 +129,8 @@ pub(crate) async fn find_peers(node: Arc<NodeState>) {
                         learn(&node, peer);
                     }
                 }
-                Err(error) if !complained && crate::bootstrap::is_other_cluster(&error) => {
-                    complained = true;
+                Err(error) if !logged_other_cluster && crate::bootstrap::is_other_cluster(&error) => {
+                    logged_other_cluster = true;
                     tracing::error!(address, %error, "a node of the join list is not of our cluster");
                 }
                 Ok(_) | Err(_) => {}

@@ -23,7 +23,7 @@ use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
 use crate::autosplit::{divides, first_bound};
-use crate::loads::{Looked, RangeLoads};
+use crate::loads::{LoadSamples, RangeLoads};
 use crate::ranges::LocalRanges;
 use cribwork_kv::RangeOps;
 use cribwork_pd::place::SPLIT_LOAD;
@@ -33,11 +33,11 @@ const BUSY_LOAD: u64 = 6;
 /// Interval between checks.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Number of consecutive checks for which a range must be over the limit before it is split.
-const PATIENCE: u32 = 10;
+const BUSY_CHECKS: u32 = 10;
 /// The same under [`Quirk::BusyRanges`].
-const BUSY_PATIENCE: u32 = 4;
+const BUGGIFY_BUSY_CHECKS: u32 = 4;
 /// Target number of samples per check.
-const SAMPLES_A_LOOK: u64 = 32;
+const SAMPLES_PER_CHECK: u64 = 32;
 /// Samples kept per range. The oldest are dropped.
 const SAMPLES_MAX: usize = 512;
 
@@ -46,7 +46,7 @@ const SAMPLES_MAX: usize = 512;
 pub(crate) struct LoadSplitMetrics {
     done: Counter,
     failed: Counter,
-    kept_whole: Counter,
+    unsplittable: Counter,
 }
 
 impl LoadSplitMetrics {
@@ -55,7 +55,7 @@ impl LoadSplitMetrics {
         let counters = [
             ("splits", "Ranges split because of their load", &m.done),
             ("failures", "Failed splits by load", &m.failed),
-            ("kept_whole", "Times a busy range was found to be unsplittable", &m.kept_whole),
+            ("kept_whole", "Times a busy range was found to be unsplittable", &m.unsplittable),
         ];
         for (name, help, counter) in counters {
             registry.register(format!("cribwork_loadsplit_{name}"), help, counter.clone());
@@ -68,7 +68,7 @@ impl LoadSplitMetrics {
 #[derive(Default)]
 struct Busy {
     /// Checks since it exceeded the limit, or since the last attempt to split it.
-    looks: u32,
+    checks: u32,
     samples: VecDeque<LoadSample>,
     /// Why it was not split.
     why: Option<String>,
@@ -86,7 +86,7 @@ pub(crate) struct LoadSplitter {
     limit: AtomicU64,
     busy: Mutex<BTreeMap<RangeId, Busy>>,
     /// Ranges that the next heartbeat must report.
-    news: Mutex<BTreeSet<RangeId>>,
+    changed: Mutex<BTreeSet<RangeId>>,
 }
 
 impl LoadSplitter {
@@ -106,7 +106,7 @@ impl LoadSplitter {
             loads: RangeLoads::default(),
             limit: AtomicU64::new(SPLIT_LOAD),
             busy: Mutex::default(),
-            news: Mutex::default(),
+            changed: Mutex::default(),
         })
     }
 
@@ -129,37 +129,37 @@ impl LoadSplitter {
     }
 
     /// Why the busy `range` is not split, if it is unsplittable.
-    pub(crate) fn kept_whole(&self, range: RangeId) -> Option<String> {
+    pub(crate) fn unsplittable_reason(&self, range: RangeId) -> Option<String> {
         self.busy.lock().get(&range).and_then(|busy| busy.why.clone())
     }
 
     /// Returns the ranges whose load or unsplittable reason has changed since the last call.
-    pub(crate) fn take_news(&self) -> BTreeSet<RangeId> {
-        std::mem::take(&mut *self.news.lock())
+    pub(crate) fn take_changed(&self) -> BTreeSet<RangeId> {
+        std::mem::take(&mut *self.changed.lock())
     }
 
     /// Checks once per period. Runs until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
-        let look = async {
+        let check = async {
             loop {
                 self.runtime.sleep(PERIOD).await;
-                for replica in self.look() {
+                for replica in self.check() {
                     self.split(&replica).await;
                 }
             }
         };
         tokio::select! {
             () = stop.cancelled() => {}
-            () = look => {}
+            () = check => {}
         }
     }
 
     /// Samples the busy ranges, and returns those that have been busy long enough to split.
-    fn look(&self) -> Vec<Arc<Replica>> {
-        let Looked { served, news } = self.loads.look(&self.multi.replicas(), self.runtime.now());
-        self.news.lock().extend(news);
+    fn check(&self) -> Vec<Arc<Replica>> {
+        let LoadSamples { served, changed } = self.loads.sample(&self.multi.replicas(), self.runtime.now());
+        self.changed.lock().extend(changed);
         let limit = self.limit();
-        let patience = if at_work(Quirk::BusyRanges) { BUSY_PATIENCE } else { PATIENCE };
+        let checks_needed = if at_work(Quirk::BusyRanges) { BUGGIFY_BUSY_CHECKS } else { BUSY_CHECKS };
         let mut busy = self.busy.lock();
         let mut before = std::mem::take(&mut *busy);
         let mut due = Vec::new();
@@ -168,12 +168,12 @@ impl LoadSplitter {
                 continue;
             }
             let mut one = before.remove(&replica.range_id()).unwrap_or_default();
-            one.samples.extend(replica.load().take_samples((load / SAMPLES_A_LOOK).max(1)));
+            one.samples.extend(replica.load().take_samples((load / SAMPLES_PER_CHECK).max(1)));
             let surplus = one.samples.len().saturating_sub(SAMPLES_MAX);
             one.samples.drain(..surplus);
-            one.looks += 1;
-            if one.looks > patience && one.samples.len() >= LOAD_SAMPLES_MIN {
-                one.looks = 0;
+            one.checks += 1;
+            if one.checks > checks_needed && one.samples.len() >= LOAD_SAMPLES_MIN {
+                one.checks = 0;
                 due.push(replica.clone());
             }
             busy.insert(replica.range_id(), one);
@@ -184,7 +184,7 @@ impl LoadSplitter {
                 replica.load().take_samples(0);
             }
             if one.why.is_some() {
-                self.news.lock().insert(range);
+                self.changed.lock().insert(range);
             }
         }
         due
@@ -195,9 +195,9 @@ impl LoadSplitter {
         let range = replica.range_id();
         let taken = self.busy.lock().get_mut(&range).map(|busy| std::mem::take(&mut busy.samples));
         let samples: Vec<LoadSample> = taken.into_iter().flatten().collect();
-        let bound = match self.find_bound(&replica.descriptor().span, &samples) {
+        let bound = match self.find_split_key(&replica.descriptor().span, &samples) {
             Ok(bound) => bound,
-            Err(why) => return self.keep_whole(range, why),
+            Err(why) => return self.mark_unsplittable(range, why),
         };
         match self.ranges.split_here(range, bound).await {
             Ok((_, right)) => {
@@ -215,29 +215,29 @@ impl LoadSplitter {
         }
     }
 
-    fn keep_whole(&self, range: RangeId, why: String) {
+    fn mark_unsplittable(&self, range: RangeId, why: String) {
         tracing::info!(%range, why, "a busy range is unsplittable");
-        self.metrics.kept_whole.inc();
+        self.metrics.unsplittable.inc();
         if let Some(busy) = self.busy.lock().get_mut(&range) {
             busy.why = Some(why);
         }
-        self.news.lock().insert(range);
+        self.changed.lock().insert(range);
     }
 
     /// Returns the best split key with data on both sides, or the reason why there is none.
-    fn find_bound(&self, span: &KeyRange, samples: &[LoadSample]) -> Result<Bytes, String> {
+    fn find_split_key(&self, span: &KeyRange, samples: &[LoadSample]) -> Result<Bytes, String> {
         let bounds = load_bounds(samples, span).map_err(|whole| whole.why().to_owned())?;
         let snapshot = self.engine.snapshot();
-        let look = |bound: &Bytes| {
+        let check = |bound: &Bytes| {
             let unreadable = |error: EngineError| format!("its data cannot be read: {error}");
             divides(&*snapshot, span, bound).map_err(unreadable)
         };
         if let Some(bound) = first_bound(span).filter(|_| has(Bug::BusyCutsNothing)) {
-            assert!(!cfg!(debug_assertions) || look(&bound)?, "a split that leaves nothing");
+            assert!(!cfg!(debug_assertions) || check(&bound)?, "a split that leaves nothing");
             return Ok(bound);
         }
         for bound in bounds {
-            if look(&bound)? {
+            if check(&bound)? {
                 return Ok(bound);
             }
         }

@@ -12,18 +12,18 @@ use cribwork_transport::{
 };
 use cribwork_types::{ClusterId, RangeDescriptor, RangeId, ReplicaDescriptor, StoreId};
 
-use crate::autosplit::{AutosplitMetrics, Splitter};
+use crate::autosplit::{SplitCheckMetrics, SplitChecker};
 use crate::bootstrap::InitOnly;
-use crate::disk::DiskWatch;
+use crate::disk::DiskMonitor;
 use crate::gc::{Collector, CollectorParts, Compaction, GcMetrics};
 use crate::lineage::{Ledger, LedgerParts, LineageService};
 use crate::loadsplit::{LoadSplitMetrics, LoadSplitter};
 use crate::monitor::{self, Monitor};
 use crate::node_state::NodeState;
 use crate::ranges::LocalRanges;
-use crate::report::{ReportQueue, Reporter, ReporterParts};
+use crate::report::{ReportQueue, HeartbeatSender, HeartbeatParts};
 use crate::sizes::RangeSizes;
-use crate::verify::{Verifier, VerifierParts, VerifyMetrics};
+use crate::verify::{ConsistencyChecker, ConsistencyParts, ConsistencyMetrics};
 use cribwork_kv::gateway::Forwarder;
 use cribwork_kv::{KvMetrics, KvParts, KvService, LockWaits};
 use cribwork_pd::admin::AdminService;
@@ -33,21 +33,21 @@ use cribwork_pd::place::{Place, PlaceMetrics, PlaceParts};
 use cribwork_rpc::{ServerError, StoreInfo};
 
 /// The components of a store that is a member of a cluster.
-pub(crate) struct Member {
+pub(crate) struct RunningStore {
     pub(crate) identity: StoreIdentity,
     pub(crate) multi: MultiRaft,
     pub(crate) kv: KvService,
     pub(crate) place: Place,
     pub(crate) ranges: Arc<LocalRanges>,
-    pub(crate) reporter: Arc<Reporter>,
-    pub(crate) verifier: Arc<Verifier>,
+    pub(crate) heartbeat: Arc<HeartbeatSender>,
+    pub(crate) checker: Arc<ConsistencyChecker>,
     pub(crate) writer: LogWriter,
     pub(crate) ledger: Arc<Ledger>,
     transport: Transport,
     sender: Arc<DetachableSender>,
 }
 
-impl Member {
+impl RunningStore {
     pub(crate) fn cluster(&self) -> ClusterId {
         self.identity.cluster
     }
@@ -116,11 +116,11 @@ pub(crate) async fn start(
     let (reports, monitor) = (queue.clone(), node.monitor.clone());
     let observers = Observers { reports, lock_waits: lock_waits.clone(), monitor };
     let (multi, writer) = open_groups(node, store, observers)?;
-    if !node.records.ranges_made()? {
+    if !node.records.ranges_created()? {
         // This must precede any peer traffic: a message for a missing range would create an uninitialised replica,
         // which waits for a snapshot.
         multi.create_ranges(planned_for(store, &plan)).await?;
-        node.records.set_ranges_made()?;
+        node.records.set_ranges_created()?;
     }
     let ledger = open_ledger(node, identity, &writer).await?;
     let (transport, sender) = connect_groups(node, &identity, &multi, &ledger);
@@ -150,17 +150,17 @@ pub(crate) async fn start(
     });
     open_gates(node, &kv, &place);
     let parts = Started { multi, place, ranges, queue, kv: kv.clone(), writer };
-    let reporter = start_reporter(node, &identity, &parts);
-    let verifier = start_verifier(node, &identity, &parts);
+    let heartbeat = start_heartbeat(node, &identity, &parts);
+    let checker = start_consistency_checker(node, &identity, &parts);
     let Started { multi, place, ranges, writer, .. } = parts;
-    let member = Member {
+    let member = RunningStore {
         identity,
         multi,
         kv,
         place,
         ranges,
-        reporter,
-        verifier,
+        heartbeat,
+        checker,
         writer,
         ledger,
         transport,
@@ -223,19 +223,19 @@ fn start_collector(
 
 /// Starts the store heartbeat and the workers that it configures: garbage collection, splits by size and by load, and
 /// the disk monitor.
-fn start_reporter(node: &NodeState, identity: &StoreIdentity, parts: &Started) -> Arc<Reporter> {
+fn start_heartbeat(node: &NodeState, identity: &StoreIdentity, parts: &Started) -> Arc<HeartbeatSender> {
     let Started { multi, place, ranges, queue, .. } = parts;
     let sizes = RangeSizes::new(node.engine.clone());
     let collector = start_collector(node, identity, parts, &sizes);
-    let splitter = Splitter::new(
+    let split_checker = SplitChecker::new(
         multi.clone(),
         ranges.clone(),
         node.engine.clone(),
         sizes.clone(),
         node.runtime.clone(),
-        AutosplitMetrics::register(&mut node.registry.lock()),
+        SplitCheckMetrics::register(&mut node.registry.lock()),
     );
-    node.runtime.spawn(Box::pin(splitter.clone().run(node.stop.clone())));
+    node.runtime.spawn(Box::pin(split_checker.clone().run(node.stop.clone())));
     let load_splitter = LoadSplitter::new(
         multi.clone(),
         ranges.clone(),
@@ -244,7 +244,7 @@ fn start_reporter(node: &NodeState, identity: &StoreIdentity, parts: &Started) -
         LoadSplitMetrics::register(&mut node.registry.lock()),
     );
     node.runtime.spawn(Box::pin(load_splitter.clone().run(node.stop.clone())));
-    let disk = DiskWatch::new(
+    let disk = DiskMonitor::new(
         node.engine.clone(),
         multi.clone(),
         queue.clone(),
@@ -252,7 +252,7 @@ fn start_reporter(node: &NodeState, identity: &StoreIdentity, parts: &Started) -
         &mut node.registry.lock(),
     );
     node.runtime.spawn(Box::pin(disk.clone().run(node.stop.clone())));
-    let reporter = Reporter::new(ReporterParts {
+    let heartbeat = HeartbeatSender::new(HeartbeatParts {
         cluster: identity.cluster,
         store: node.own_info(identity.store),
         incarnation: identity.boot_count,
@@ -261,7 +261,7 @@ fn start_reporter(node: &NodeState, identity: &StoreIdentity, parts: &Started) -
         place: place.clone(),
         addresses: node.addresses.clone(),
         sizes,
-        splitter,
+        split_checker,
         load_splitter,
         collector,
         disk,
@@ -270,14 +270,14 @@ fn start_reporter(node: &NodeState, identity: &StoreIdentity, parts: &Started) -
         runtime: node.runtime.clone(),
         clock: node.clock.clone(),
     });
-    node.runtime.spawn(Box::pin(reporter.clone().watch_placement(node.stop.clone())));
-    node.runtime.spawn(Box::pin(reporter.clone().run(node.stop.clone())));
-    reporter
+    node.runtime.spawn(Box::pin(heartbeat.clone().watch_placement(node.stop.clone())));
+    node.runtime.spawn(Box::pin(heartbeat.clone().run(node.stop.clone())));
+    heartbeat
 }
 
 /// Starts the background consistency check.
-fn start_verifier(node: &NodeState, identity: &StoreIdentity, parts: &Started) -> Arc<Verifier> {
-    let verifier = Verifier::new(VerifierParts {
+fn start_consistency_checker(node: &NodeState, identity: &StoreIdentity, parts: &Started) -> Arc<ConsistencyChecker> {
+    let checker = ConsistencyChecker::new(ConsistencyParts {
         store: identity.store,
         cluster: identity.cluster,
         multi: parts.multi.clone(),
@@ -286,10 +286,10 @@ fn start_verifier(node: &NodeState, identity: &StoreIdentity, parts: &Started) -
         addresses: node.addresses.clone(),
         peers: node.peers.clone(),
         runtime: node.runtime.clone(),
-        metrics: VerifyMetrics::register(&mut node.registry.lock()),
+        metrics: ConsistencyMetrics::register(&mut node.registry.lock()),
     });
-    node.runtime.spawn(Box::pin(verifier.clone().run(node.stop.clone())));
-    verifier
+    node.runtime.spawn(Box::pin(checker.clone().run(node.stop.clone())));
+    checker
 }
 
 /// Fills the address book from the plan, then overrides it with the persisted addresses and this node's own.

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 pub(crate) use service::{MonitorService, announce_stop};
 
 use crate::health::count;
-use crate::member::Member;
+use crate::member::RunningStore;
 use crate::node_state::NodeState;
 use lag::LagWatch;
 use peers::{Change, PeerWatch};
@@ -51,7 +51,7 @@ impl Monitor {
         std::mem::replace(&mut *self.join_refusal.lock(), why.to_owned()) != why
     }
 
-    fn check_peers(&self, node: &NodeState, member: &Member) {
+    fn check_peers(&self, node: &NodeState, member: &RunningStore) {
         let changes = self.peers.lock().check(node.runtime.now(), &expected_peers(node, member));
         for (store, change) in changes {
             let address = node.addresses.get(store).map(|it| it.address).unwrap_or_default();
@@ -64,7 +64,7 @@ impl Monitor {
         }
     }
 
-    fn check_ranges(&self, member: &Member) {
+    fn check_ranges(&self, member: &RunningStore) {
         self.lag.lock().check(member.multi.replication());
         let ranges = self.taken_over.swap(0, Ordering::Relaxed);
         if ranges > 0 {
@@ -85,12 +85,12 @@ impl Observer for Monitor {
 }
 
 /// The peers that should send liveness heartbeats, each with its process id, or `None` if it is silent.
-fn expected_peers(node: &NodeState, member: &Member) -> Vec<(StoreId, Option<u64>)> {
+fn expected_peers(node: &NodeState, member: &RunningStore) -> Vec<(StoreId, Option<u64>)> {
     let stays =
         |store| node.addresses.get(store).is_some_and(|it| it.state != StoreState::Decommissioned);
     let mut peers = member.multi.peers();
     // The peers of a decommissioned store stop sending to it when they restart.
-    peers.retain(|(store, _)| stays(*store) && !member.reporter.is_decommissioned());
+    peers.retain(|(store, _)| stays(*store) && !member.heartbeat.is_decommissioned());
     peers
 }
 

@@ -19,7 +19,7 @@ use crate::config::Config;
 use crate::grpc::{self, Gates};
 use crate::identity::NodeRecords;
 use crate::incoming::Incoming;
-use crate::intake::Intake;
+use crate::intake::InboundQuota;
 use crate::network::TcpNetwork;
 use crate::node_service::NodeService;
 use crate::node_state::{FatalHook, NodeState};
@@ -31,7 +31,7 @@ use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
 use cribwork_runtime::TokioRuntime;
 
 /// How long a shutdown waits for leadership transfers.
-const HAND_OVER_MAX: Duration = Duration::from_secs(10);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which [`RunningNode::wait_ready`] checks readiness.
 const READY_POLL: Duration = Duration::from_millis(20);
 
@@ -78,7 +78,7 @@ impl Node {
             Some(engine) => store::checked(engine, &config, &peers, &*runtime).await?,
             None => store::open(&config, &peers, &*runtime).await?,
         };
-        let on_fatal = options.on_fatal.unwrap_or_else(|| store::end_process(&config, &runtime));
+        let on_fatal = options.on_fatal.unwrap_or_else(|| store::exit_on_failure(&config, &runtime));
         let engine: Arc<dyn Engine> = Watched::new(engine, on_fatal.clone());
         let stop = CancellationToken::new();
         let bind = |address, limits| {
@@ -118,7 +118,7 @@ impl Node {
         let serving = grpc::serve(
             grpc,
             state.gates.clone(),
-            Intake::new(state.config.limits.batch_bytes_max as usize),
+            InboundQuota::new(state.config.limits.batch_bytes_max as usize),
             NodeService::new(&state),
             health_service,
             runtime.clone(),
@@ -272,8 +272,8 @@ impl RunningNode {
         state.set_stopping().await;
         if let Some(member) = state.member.get() {
             monitor::announce_stop(state, member).await;
-            let handed_over = state.runtime.timeout(HAND_OVER_MAX, member.multi.shutdown()).await;
-            if handed_over.is_err() {
+            let transferred = state.runtime.timeout(LEADER_TRANSFER_TIMEOUT, member.multi.shutdown()).await;
+            if transferred.is_err() {
                 tracing::warn!("stopping although some leadership transfers have not finished");
             }
         }

@@ -66,13 +66,13 @@ impl Node for NodeService {
         &self,
         request: Request<IdentifyRequest>,
     ) -> Result<Response<IdentifyResponse>, Status> {
-        let answer = self.node()?.identity_answer()?;
-        let (ours, theirs) = (answer.cluster_id, request.into_inner().cluster_id);
+        let response = self.node()?.identify_response()?;
+        let (ours, theirs) = (response.cluster_id, request.into_inner().cluster_id);
         if ours != 0 && theirs != 0 && ours != theirs {
             let (ours, theirs) = (ClusterId(ours), ClusterId(theirs));
             return Err(ServerError::WrongCluster { ours, theirs }.into());
         }
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
     async fn bootstrap(
@@ -93,8 +93,8 @@ impl Node for NodeService {
         request: Request<RegisterRequest>,
     ) -> Result<Response<RegisterResponse>, Status> {
         let node = self.node()?;
-        let newcomer = request.get_ref().store_id == 0;
-        if request.get_ref().cluster_id != 0 || !newcomer {
+        let is_new_store = request.get_ref().store_id == 0;
+        if request.get_ref().cluster_id != 0 || !is_new_store {
             node.check_cluster(request.get_ref().cluster_id)?;
         }
         let forwarded = is_forwarded(&request);
@@ -203,7 +203,7 @@ impl Node for NodeService {
     ) -> Result<Response<VerifyRangeResponse>, Status> {
         let node = self.member_of(request.get_ref().cluster_id)?;
         let range = RangeId(request.into_inner().range);
-        Ok(Response::new(node.member()?.verifier.compare(range).await?))
+        Ok(Response::new(node.member()?.checker.compare(range).await?))
     }
 
     async fn read_fingerprint(
@@ -212,7 +212,7 @@ impl Node for NodeService {
     ) -> Result<Response<ReplicaSums>, Status> {
         let node = self.member_of(request.get_ref().cluster_id)?;
         let ReadFingerprintRequest { range, index, .. } = request.into_inner();
-        Ok(Response::new(node.member()?.verifier.read(RangeId(range), index).await?))
+        Ok(Response::new(node.member()?.checker.read(RangeId(range), index).await?))
     }
 
     async fn report_differing(

@@ -17,7 +17,7 @@ use tonic_health::server::HealthReporter;
 use crate::config::Config;
 use crate::grpc::Gates;
 use crate::identity::NodeRecords;
-use crate::member::Member;
+use crate::member::RunningStore;
 use crate::monitor::Monitor;
 use crate::report::DECOMMISSIONED;
 use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError, StoreInfo};
@@ -58,13 +58,13 @@ pub(crate) struct NodeState {
     pub(crate) joining: tokio::sync::Mutex<()>,
     /// Held while this node coordinates an initialisation.
     pub(crate) initialising: tokio::sync::Mutex<()>,
-    pub(crate) member: OnceLock<Member>,
+    pub(crate) member: OnceLock<RunningStore>,
     pub(crate) is_member: watch::Sender<bool>,
 }
 
 impl NodeState {
     /// The running store, or [`ServerError::Uninitialised`] if the node is not a member yet.
-    pub(crate) fn member(&self) -> Result<&Member, ServerError> {
+    pub(crate) fn member(&self) -> Result<&RunningStore, ServerError> {
         self.member.get().ok_or(ServerError::Uninitialised)
     }
 
@@ -79,7 +79,7 @@ impl NodeState {
         }
     }
 
-    pub(crate) async fn set_member(&self, member: Member) {
+    pub(crate) async fn set_member(&self, member: RunningStore) {
         if self.member.set(member).is_err() {
             tracing::error!("became a member twice");
         }
@@ -112,7 +112,7 @@ impl NodeState {
             return Err("stopping".to_owned());
         }
         let member = self.member().map_err(|error| error.to_string())?;
-        if member.reporter.is_decommissioned() {
+        if member.heartbeat.is_decommissioned() {
             return Err(format!("store {} {DECOMMISSIONED}", member.store()));
         }
         let replicas = member.multi.replicas();
@@ -131,7 +131,7 @@ impl NodeState {
                 });
             }
         }
-        match member.reporter.placement_leader() {
+        match member.heartbeat.placement_leader() {
             Some(_) => Ok(()),
             None => Err("the placement leader does not respond".to_owned()),
         }

@@ -19,7 +19,7 @@ use cribwork_types::{
 };
 use tonic::transport::Channel;
 
-use crate::finisher::Finisher;
+use crate::finisher::AsyncCommitRecovery;
 use cribwork_kv::RangeOps;
 use cribwork_pd::pd::leaders::Leaders;
 use cribwork_pd::place::Place;
@@ -205,7 +205,7 @@ impl RangeOps for LocalRanges {
     }
 
     async fn finish(&self, primary: LockInfo) -> Result<(), ServerError> {
-        Finisher::new(Leaders::new(self.place.clone())).finish(primary).await
+        AsyncCommitRecovery::new(Leaders::new(self.place.clone())).finish(primary).await
     }
 
     async fn store_client(&self, store: StoreId) -> Result<TikvClient<Channel>, ServerError> {
@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_waits_for_the_data_of_its_new_voters_or_of_those_that_stay() {
+    fn a_conf_change_waits_for_its_new_or_remaining_voters() {
         let member = |id, role| ReplicaDescriptor { id: ReplicaId(id), store: StoreId(id), role };
         let voters = [1, 2, 3].map(|id| member(id, ReplicaRole::Voter));
         let range: Vec<_> =

@@ -1,7 +1,7 @@
 //! Loss-of-quorum recovery: rebuilds a cluster from the surviving stores after most nodes are permanently lost.
 //!
 //! Recovery runs offline, and rewrites everything that refers to the lost nodes: the ranges ([`Recovery`]), the
-//! placement driver's tables ([`Tables`]) and the stores' identities ([`Remembered`]). The survivors become a new
+//! placement driver's tables ([`Tables`]) and the stores' identities ([`PersistedNode`]). The survivors become a new
 //! cluster with a new id. If lost nodes return, the survivors and their clients reject them, however many there are.
 //!
 //! Each store is written in one batch. If recovery is interrupted, running it again completes it: the replicas that it
@@ -15,7 +15,7 @@ use cribwork_engine::Engine;
 use cribwork_multiraft::{RecoveredRange, Recovery, RecoveryPlan, StoreView};
 use cribwork_types::{ClusterId, RangeId, Runtime, StoreId, WriteBatch};
 
-use crate::identity::{Remembered, end_recovery};
+use crate::identity::{PersistedNode, end_recovery};
 use cribwork_pd::place::recover::{Next, Tables};
 use cribwork_rpc::{ServerError, StoreInfo};
 
@@ -41,7 +41,7 @@ impl ClusterRecovery {
     /// [`ServerError::Uninitialised`] or [`ServerError::Invalid`] unless all stores belong to one cluster;
     /// [`ServerError::Raft`] as for [`Recovery::new`] and [`Recovery::plan`].
     pub fn plan(stores: &[StoreView<'_>], runtime: &dyn Runtime) -> Result<Self, ServerError> {
-        let nodes = stores.iter().map(|store| Remembered::read(store.snapshot));
+        let nodes = stores.iter().map(|store| PersistedNode::read(store.snapshot));
         let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
         let (former, cluster) = clusters(&nodes, runtime)?;
         let recovery = Recovery::new(stores)?;
@@ -59,9 +59,9 @@ impl ClusterRecovery {
             let batch = writes.entry(node.identity.store).or_default();
             node.move_to(cluster, placement, batch);
         }
-        let left: BTreeSet<StoreId> = stores.iter().map(|store| store.store).collect();
-        let lost = tables.lost(&left);
-        let next = Next { cluster, left: &left, ranges: &ranges, now_ms: runtime.wall_ms() };
+        let survivors: BTreeSet<StoreId> = stores.iter().map(|store| store.store).collect();
+        let lost = tables.lost(&survivors);
+        let next = Next { cluster, survivors: &survivors, ranges: &ranges, now_ms: runtime.wall_ms() };
         tables.write(&next, writes.entry(placement).or_default())?;
         Ok(Self { former, cluster, lost, ranges, placement, writes })
     }
@@ -88,7 +88,7 @@ impl ClusterRecovery {
 
 /// Returns the former and the next cluster id. The next one is random, unless an interrupted recovery has chosen it.
 fn clusters(
-    nodes: &[Remembered],
+    nodes: &[PersistedNode],
     runtime: &dyn Runtime,
 ) -> Result<(ClusterId, ClusterId), ServerError> {
     let none = || ServerError::Invalid("there is no surviving store".to_owned());
@@ -97,8 +97,8 @@ fn clusters(
     // Zero means "no cluster".
     let new = || (first, ClusterId(runtime.random_u64().max(1)));
     let (former, next) = moved.unwrap_or_else(new);
-    let is_stranger = |node: &&Remembered| ![former, next].contains(&node.identity.cluster);
-    match nodes.iter().find(is_stranger) {
+    let is_foreign = |node: &&PersistedNode| ![former, next].contains(&node.identity.cluster);
+    match nodes.iter().find(is_foreign) {
         None => Ok((former, next)),
         Some(node) => {
             let (store, cluster) = (node.identity.store, node.identity.cluster);
@@ -132,13 +132,13 @@ mod tests {
     const ROWS: [&str; 3] = ["a", "n", "z"];
 
     /// An engine that loses power after `most` writes and syncs, counted over all engines that share `steps`.
-    struct Dying {
+    struct PowerLoss {
         engine: Arc<MemoryEngine>,
         steps: Arc<AtomicUsize>,
         most: usize,
     }
 
-    impl Dying {
+    impl PowerLoss {
         fn step(&self) -> Result<(), EngineError> {
             if self.steps.fetch_add(1, Ordering::Relaxed) < self.most {
                 return Ok(());
@@ -147,7 +147,7 @@ mod tests {
         }
     }
 
-    impl Engine for Dying {
+    impl Engine for PowerLoss {
         fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
             self.step()?;
             self.engine.write(batch)
@@ -197,8 +197,8 @@ mod tests {
         engine
     }
 
-    fn remembered(engine: &MemoryEngine) -> Remembered {
-        Remembered::read(&*engine.snapshot()).unwrap()
+    fn persisted(engine: &MemoryEngine) -> PersistedNode {
+        PersistedNode::read(&*engine.snapshot()).unwrap()
     }
 
     /// A range with a replica on each of `stores`. The first is the leader.
@@ -262,22 +262,22 @@ mod tests {
         most: usize,
     ) -> Result<(), ServerError> {
         let steps = Arc::new(AtomicUsize::new(0));
-        let dying = |engine: &Arc<MemoryEngine>| -> Arc<dyn Engine> {
-            Arc::new(Dying { engine: engine.clone(), steps: steps.clone(), most })
+        let failing = |engine: &Arc<MemoryEngine>| -> Arc<dyn Engine> {
+            Arc::new(PowerLoss { engine: engine.clone(), steps: steps.clone(), most })
         };
-        let engines = [(StoreId(1), dying(&stores[0])), (StoreId(2), dying(&stores[1]))];
+        let engines = [(StoreId(1), failing(&stores[0])), (StoreId(2), failing(&stores[1]))];
         recovery.write(&BTreeMap::from(engines))
     }
 
     /// The stores of all replicas after the recovery.
-    fn homes(recovery: &ClusterRecovery) -> Vec<u64> {
+    fn replica_stores(recovery: &ClusterRecovery) -> Vec<u64> {
         let replicas = recovery.ranges.iter().flat_map(|it| &it.descriptor.replicas);
         replicas.map(|replica| replica.store.get()).collect()
     }
 
     /// Stores 3 to 5 are lost. Two replicas of range 1 survive, and one of each other range.
     #[tokio::test]
-    async fn a_recovery_that_dies_at_any_step_is_ended_by_the_next_one() {
+    async fn a_recovery_interrupted_at_any_step_is_completed_by_the_next() {
         let runtime: Arc<dyn Runtime> =
             Arc::new(TokioRuntime::new(tokio::runtime::Handle::current()));
         for placement in [1, 2] {
@@ -287,24 +287,24 @@ mod tests {
                 range(2, "m", "t", &[3, 1, 4]),
                 range(3, "t", "", &[3, 2, 4]),
             ];
-            let left = [filled(1, &ranges, &runtime).await, filled(2, &ranges, &runtime).await];
+            let survivors = [filled(1, &ranges, &runtime).await, filled(2, &ranges, &runtime).await];
             for steps in 0.. {
-                let stores = left.each_ref().map(|engine| engine.crash());
+                let stores = survivors.each_ref().map(|engine| engine.crash());
                 let first = planned(&stores, &*runtime);
-                assert_eq!(homes(&first), [placement, 1, 1, 2]);
+                assert_eq!(replica_stores(&first), [placement, 1, 1, 2]);
                 let is_done = write(&first, &stores, steps).is_ok();
                 let stores = stores.each_ref().map(|engine| engine.crash());
                 if !is_done {
-                    let has_begun = stores.iter().any(|it| remembered(it).former.is_some());
-                    let place = remembered(&stores[placement as usize - 1]);
+                    let has_begun = stores.iter().any(|it| persisted(it).former.is_some());
+                    let place = persisted(&stores[placement as usize - 1]);
                     let waits = place.former.is_some() || place.identity.cluster == ClusterId(7);
                     assert!(waits, "the placement store could start too early: {steps} steps");
                     let next = planned(&stores, &*runtime);
-                    assert_eq!((next.former, homes(&next)), (ClusterId(7), homes(&first)));
+                    assert_eq!((next.former, replica_stores(&next)), (ClusterId(7), replica_stores(&first)));
                     assert!(!has_begun || next.cluster == first.cluster, "after {steps} steps");
                     write(&next, &stores, usize::MAX).unwrap();
                 }
-                assert!(stores.iter().all(|it| remembered(it).former.is_none()));
+                assert!(stores.iter().all(|it| persisted(it).former.is_none()));
                 let rows = stores.each_ref().map(|it| held(it));
                 assert_eq!(rows, [[true, true, false], [false, false, true]], "{steps} steps");
                 if is_done {
@@ -315,15 +315,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_interrupted_recovery_goes_on_in_the_cluster_that_it_began() {
+    async fn a_resumed_recovery_keeps_its_cluster_id() {
         let runtime = TokioRuntime::new(tokio::runtime::Handle::current());
         let stores = [member(1), member(2)];
         let [one, two] = &stores;
-        let asked = || clusters(&[remembered(one), remembered(two)], &runtime);
+        let asked = || clusters(&[persisted(one), persisted(two)], &runtime);
         let (former, next) = asked().unwrap();
         assert!(former == ClusterId(7) && next != former);
         let mut batch = WriteBatch::new();
-        remembered(two).move_to(next, StoreId(2), &mut batch);
+        persisted(two).move_to(next, StoreId(2), &mut batch);
         two.write(&batch).unwrap();
         assert_eq!(asked().unwrap(), (former, next));
 
@@ -332,12 +332,12 @@ mod tests {
         assert_eq!(recovery.lost, [StoreId(3)], "although the placement tables are lost");
         write(&recovery, &stores, usize::MAX).unwrap();
         for engine in &stores {
-            let node = remembered(engine);
+            let node = persisted(engine);
             assert_eq!((node.identity.cluster, node.former), (next, None));
         }
         // A store that missed the finished recovery cannot be added to it.
         let late = member(3);
-        let refused = clusters(&[remembered(one), remembered(&late)], &runtime).unwrap_err();
+        let refused = clusters(&[persisted(one), persisted(&late)], &runtime).unwrap_err();
         assert!(refused.to_string().contains("store 3 belongs to cluster 7"), "{refused}");
     }
 

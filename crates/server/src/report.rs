@@ -26,9 +26,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::autosplit::Splitter;
-use crate::disk::DiskWatch;
-use crate::doubts::Doubts;
+use crate::autosplit::SplitChecker;
+use crate::disk::DiskMonitor;
+use crate::doubts::StaleReplicaCheck;
 use crate::gc::Collector;
 use crate::identity::NodeRecords;
 use crate::loadsplit::LoadSplitter;
@@ -43,7 +43,7 @@ const COALESCE: Duration = Duration::from_millis(10);
 /// Backoff after a failed heartbeat.
 const RETRY: Duration = Duration::from_millis(100);
 /// How long a response counts as evidence of which store is the placement leader.
-const FRESH: Duration = Duration::from_secs(5);
+const LEADER_HINT_TTL: Duration = Duration::from_secs(5);
 /// With up to this many replicas, every heartbeat scans all of them, however soon it follows the last.
 const FEW_REPLICAS: usize = 1000;
 /// Maximum number of concurrent operators. The placement leader resends those that were skipped.
@@ -57,8 +57,8 @@ pub(crate) const DECOMMISSIONED: &str = "was decommissioned and receives no more
 pub(crate) struct ReportQueue {
     /// At most one entry per local range.
     changed: Mutex<BTreeSet<RangeId>>,
-    news: Notify,
-    placement_news: Notify,
+    wake: Notify,
+    placement_changed: Notify,
 }
 
 impl ReportQueue {
@@ -69,15 +69,15 @@ impl ReportQueue {
 
     fn push(&self, range: RangeId) {
         if range == RangeId::PLACEMENT {
-            return self.placement_news.notify_one();
+            return self.placement_changed.notify_one();
         }
         self.changed.lock().insert(range);
-        self.news.notify_one();
+        self.wake.notify_one();
     }
 
     /// Sends the next heartbeat early, because the state of the store has changed.
-    pub(crate) fn hurry(&self) {
-        self.news.notify_one();
+    pub(crate) fn send_soon(&self) {
+        self.wake.notify_one();
     }
 
     fn take(&self) -> BTreeSet<RangeId> {
@@ -85,7 +85,7 @@ impl ReportQueue {
     }
 
     /// Requeues the ranges of a heartbeat that failed.
-    fn give_back(&self, mut ranges: BTreeSet<RangeId>) {
+    fn requeue(&self, mut ranges: BTreeSet<RangeId>) {
         self.changed.lock().append(&mut ranges);
     }
 }
@@ -102,14 +102,14 @@ impl Observer for ReportQueue {
 
 /// The result of the last scan of all replicas.
 #[derive(Clone, Copy, Default)]
-struct Survey {
+struct ReplicaScan {
     /// Time of the scan, by the runtime clock. `None` forces a scan in the next heartbeat.
     at: Option<Duration>,
     leaders: u64,
     replicas: u64,
 }
 
-impl Survey {
+impl ReplicaScan {
     /// Rate-limits scans. During elections, heartbeats are milliseconds apart, and a store with 10,000 replicas would
     /// do little but scan them. On an idle store, scans would also be most of the work.
     fn is_due(&self, now: Duration, replicas: usize) -> bool {
@@ -119,7 +119,7 @@ impl Survey {
 }
 
 /// Dependencies of a [`HeartbeatSender`].
-pub(crate) struct ReporterParts {
+pub(crate) struct HeartbeatParts {
     pub(crate) cluster: ClusterId,
     pub(crate) store: StoreInfo,
     pub(crate) incarnation: u64,
@@ -128,10 +128,10 @@ pub(crate) struct ReporterParts {
     pub(crate) place: Place,
     pub(crate) addresses: Arc<AddressBook>,
     pub(crate) sizes: Arc<RangeSizes>,
-    pub(crate) splitter: Arc<Splitter>,
+    pub(crate) split_checker: Arc<SplitChecker>,
     pub(crate) load_splitter: Arc<LoadSplitter>,
     pub(crate) collector: Arc<Collector>,
-    pub(crate) disk: Arc<DiskWatch>,
+    pub(crate) disk: Arc<DiskMonitor>,
     pub(crate) writer: LogWriter,
     pub(crate) records: Arc<NodeRecords>,
     pub(crate) runtime: Arc<dyn Runtime>,
@@ -139,46 +139,46 @@ pub(crate) struct ReporterParts {
 }
 
 /// Sends store heartbeats and applies the responses.
-pub(crate) struct Reporter {
-    parts: ReporterParts,
+pub(crate) struct HeartbeatSender {
+    parts: HeartbeatParts,
     /// Store id of the placement leader; 0 if unknown.
     placement_leader: AtomicU64,
     /// Time of the last response in milliseconds, by the runtime clock; 0 before the first.
-    answered_ms: AtomicU64,
+    responded_ms: AtomicU64,
     /// Ranges with a leadership transfer in flight.
-    moving: Mutex<BTreeSet<RangeId>>,
+    transferring: Mutex<BTreeSet<RangeId>>,
     /// Ranges last reported as led by this store.
     led: Mutex<BTreeSet<RangeId>>,
     /// Chooses the replicas whose membership the placement leader is asked to confirm.
-    doubts: Mutex<Doubts>,
+    stale_check: Mutex<StaleReplicaCheck>,
     /// The inconsistent replicas that the placement leader last reported.
-    differing: Mutex<Vec<ReportDifferingRequest>>,
+    inconsistent: Mutex<Vec<ReportDifferingRequest>>,
     /// This store's state according to the placement leader; `None` before the first response.
     state: Mutex<Option<StoreState>>,
-    survey: Mutex<Survey>,
+    scan: Mutex<ReplicaScan>,
 }
 
-impl Reporter {
-    pub(crate) fn new(parts: ReporterParts) -> Arc<Self> {
+impl HeartbeatSender {
+    pub(crate) fn new(parts: HeartbeatParts) -> Arc<Self> {
         Arc::new(Self {
             parts,
             placement_leader: AtomicU64::new(0),
-            answered_ms: AtomicU64::new(0),
-            moving: Mutex::default(),
+            responded_ms: AtomicU64::new(0),
+            transferring: Mutex::default(),
             led: Mutex::default(),
-            doubts: Mutex::default(),
-            differing: Mutex::default(),
+            stale_check: Mutex::default(),
+            inconsistent: Mutex::default(),
             state: Mutex::default(),
-            survey: Mutex::default(),
+            scan: Mutex::default(),
         })
     }
 
     /// The placement leader's store, if it has responded recently.
     pub(crate) fn placement_leader(&self) -> Option<StoreId> {
-        let age = self.now_ms().saturating_sub(self.answered_ms.load(Ordering::Acquire));
+        let age = self.now_ms().saturating_sub(self.responded_ms.load(Ordering::Acquire));
         match self.placement_leader.load(Ordering::Acquire) {
             0 => None,
-            _ if age > FRESH.as_millis() as u64 => None,
+            _ if age > LEADER_HINT_TTL.as_millis() as u64 => None,
             store => Some(StoreId(store)),
         }
     }
@@ -207,7 +207,7 @@ impl Reporter {
             self.parts.place.leader_changed();
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = self.parts.queue.placement_news.notified() => {}
+                () = self.parts.queue.placement_changed.notified() => {}
             }
         }
     }
@@ -218,7 +218,7 @@ impl Reporter {
             let mut full = true;
             let mut failures = 0u64;
             loop {
-                match self.beat(full).await {
+                match self.send_heartbeat(full).await {
                     Ok(want_full) => {
                         full = want_full;
                         failures = 0;
@@ -245,31 +245,31 @@ impl Reporter {
     async fn wait(&self, urgent: bool) {
         let runtime = &self.parts.runtime;
         if !urgent {
-            let _ = runtime.timeout(PERIOD, self.parts.queue.news.notified()).await;
+            let _ = runtime.timeout(PERIOD, self.parts.queue.wake.notified()).await;
         }
         runtime.sleep(COALESCE).await;
     }
 
     /// Sends one heartbeat. Returns true if the next one must report all ranges.
-    async fn beat(self: &Arc<Self>, full: bool) -> Result<bool, ServerError> {
-        self.look_at_sizes();
+    async fn send_heartbeat(self: &Arc<Self>, full: bool) -> Result<bool, ServerError> {
+        self.queue_changed_ranges();
         let changed = self.parts.queue.take();
-        let (request, told) = self.request(full, &changed);
+        let (request, reported) = self.request(full, &changed);
         match self.parts.place.heartbeat(request).await {
             Ok(response) => {
                 let mut led = self.led.lock();
-                for (range, is_leader) in told {
+                for (range, is_leader) in reported {
                     match is_leader {
                         true => led.insert(range),
                         false => led.remove(&range),
                     };
                 }
                 drop(led);
-                Ok(self.take_in(response, full))
+                Ok(self.apply_response(response, full))
             }
             Err(error) => {
-                self.parts.queue.give_back(changed);
-                self.survey.lock().at = None;
+                self.parts.queue.requeue(changed);
+                self.scan.lock().at = None;
                 Err(error)
             }
         }
@@ -282,8 +282,8 @@ impl Reporter {
         changed: &BTreeSet<RangeId>,
     ) -> (HeartbeatRequest, Vec<(RangeId, bool)>) {
         let parts = &self.parts;
-        let (survey, doubtful) = self.survey();
-        let (ranges, told) = self.reports(full, changed);
+        let (scan, doubtful) = self.scan();
+        let (ranges, reported) = self.reports(full, changed);
         let sync_time = parts.writer.sync_time(parts.runtime.now());
         let request = HeartbeatRequest {
             cluster_id: parts.cluster.get(),
@@ -300,12 +300,12 @@ impl Reporter {
             full,
             ranges,
             incarnation: parts.incarnation,
-            leaders: survey.leaders,
-            replicas: survey.replicas,
+            leaders: scan.leaders,
+            replicas: scan.replicas,
             doubtful,
-            differing: if full { self.differing.lock().clone() } else { Vec::new() },
+            differing: if full { self.inconsistent.lock().clone() } else { Vec::new() },
         };
-        (request, told)
+        (request, reported)
     }
 
     /// Reports all ranges if `full`; otherwise the `changed` ones that this store leads or last reported leading.
@@ -320,45 +320,45 @@ impl Reporter {
             false => changed.iter().filter_map(|range| multi.replica(*range)).collect(),
         };
         let led = self.led.lock();
-        let (mut ranges, mut told) = (Vec::new(), Vec::new());
+        let (mut ranges, mut reported) = (Vec::new(), Vec::new());
         for replica in replicas.iter().filter(|replica| is_reported(replica)) {
             let range = replica.range_id();
             let report = self.report(replica);
             // Followers do not report changes: their leader does.
             if full || report.is_leader || led.contains(&range) {
-                told.push((range, report.is_leader));
+                reported.push((range, report.is_leader));
                 ranges.push(report);
             }
         }
-        (ranges, told)
+        (ranges, reported)
     }
 
     /// Counts replicas and leaders, and picks the replicas to check for staleness. If the next scan is not due, returns
     /// the last counts and no replicas.
-    fn survey(&self) -> (Survey, Vec<DoubtfulReplica>) {
+    fn scan(&self) -> (ReplicaScan, Vec<DoubtfulReplica>) {
         let (all, now) = (self.parts.multi.replicas(), self.parts.runtime.now());
-        let mut last = self.survey.lock();
+        let mut last = self.scan.lock();
         if !last.is_due(now, all.len()) {
             return (*last, Vec::new());
         }
-        *last = Survey { at: Some(now), ..Survey::default() };
+        *last = ReplicaScan { at: Some(now), ..ReplicaScan::default() };
         for replica in all.iter().filter(|replica| is_reported(replica)) {
             last.replicas += 1;
             last.leaders += u64::from(replica.leads());
         }
-        (*last, self.doubtful(&all))
+        (*last, self.replicas_to_check(&all))
     }
 
-    fn doubtful(&self, all: &[Arc<Replica>]) -> Vec<DoubtfulReplica> {
-        let (mut lost, mut quiet) = (BTreeSet::new(), BTreeSet::new());
+    fn replicas_to_check(&self, all: &[Arc<Replica>]) -> Vec<DoubtfulReplica> {
+        let (mut suspect, mut routine) = (BTreeSet::new(), BTreeSet::new());
         for replica in all {
             match replica.is_initialised() && replica.has_live_leader() {
-                false => lost.insert(replica.range_id()),
+                false => suspect.insert(replica.range_id()),
                 // This includes leaders: one that was deposed and removed while quiesced learns it in no other way.
-                true => quiet.insert(replica.range_id()),
+                true => routine.insert(replica.range_id()),
             };
         }
-        let asked = self.doubts.lock().next(lost, &quiet);
+        let chosen = self.stale_check.lock().next(suspect, &routine);
         let report = |replica: &Arc<Replica>| DoubtfulReplica {
             range: replica.range_id().get(),
             replica: replica.replica_id().get(),
@@ -366,26 +366,26 @@ impl Reporter {
             version: replica.descriptor().epoch.version,
             start: is_reported(replica).then(|| replica.descriptor().span.start.clone()),
         };
-        all.iter().filter(|replica| asked.contains(&replica.range_id())).map(report).collect()
+        all.iter().filter(|replica| chosen.contains(&replica.range_id())).map(report).collect()
     }
 
     /// Applies a heartbeat response. Returns true if the next heartbeat must report all ranges.
-    fn take_in(self: &Arc<Self>, response: HeartbeatResponse, was_full: bool) -> bool {
+    fn apply_response(self: &Arc<Self>, response: HeartbeatResponse, was_full: bool) -> bool {
         // Record the state first, so that a decommissioned store never appears ready.
         if let Some(own) = response.stores.iter().find(|it| it.id == self.parts.store.id.get()) {
             self.note_state(StoreInfo::state_named(&own.state));
         }
         let leader = response.placement_leader_store;
         let before = self.placement_leader.swap(leader, Ordering::AcqRel);
-        self.answered_ms.store(self.now_ms().max(1), Ordering::Release);
+        self.responded_ms.store(self.now_ms().max(1), Ordering::Release);
         let members = response.placement_members.iter().copied().map(StoreId).collect();
         self.parts.place.heard(StoreId(leader), members);
         self.parts.clock.observe(Timestamp::new(response.tso_physical_ms, 0));
         self.parts.place.hear_time(StoreId(leader), response.time_ms);
         // This store's own entry is authoritative, so the response does not overwrite it.
         let others = response.stores.into_iter().filter(|it| it.id != self.parts.store.id.get());
-        let news = others.filter(|it| self.parts.addresses.set(it.clone().into())).count();
-        if news > 0
+        let updated = others.filter(|it| self.parts.addresses.set(it.clone().into())).count();
+        if updated > 0
             && let Err(error) = self.parts.records.save_stores(&self.parts.addresses.all())
         {
             tracing::warn!(%error, "cannot persist the addresses of other stores");
@@ -402,7 +402,7 @@ impl Reporter {
                 Err(error) => tracing::warn!(%error, "the placement leader sent a malformed descriptor"),
             }
         }
-        self.parts.splitter.set_limit(response.split_size_bytes);
+        self.parts.split_checker.set_limit(response.split_size_bytes);
         if let Some(load) = response.split_load {
             self.parts.load_splitter.set_limit(load);
         }
@@ -436,7 +436,7 @@ impl Reporter {
     fn quarantine(&self, differing: Vec<ReportDifferingRequest>) {
         let replica = |it: &ReportDifferingRequest| (RangeId(it.range), ReplicaId(it.replica));
         self.parts.multi.set_differing(differing.iter().map(replica).collect());
-        *self.differing.lock() = differing;
+        *self.inconsistent.lock() = differing;
     }
 
     /// Runs the placement leader's operators, each in its own task.
@@ -449,29 +449,29 @@ impl Reporter {
             let (range, to) = (RangeId(transfer.range), StoreId(transfer.to_store));
             let Some(replica) = self.parts.multi.replica(range) else { continue };
             // Every response repeats an operator until the placement leader sees that it has finished.
-            let mut moving = self.moving.lock();
-            if !replica.leads() || moving.len() >= OPERATORS_MAX || !moving.insert(range) {
+            let mut transferring = self.transferring.lock();
+            if !replica.leads() || transferring.len() >= OPERATORS_MAX || !transferring.insert(range) {
                 continue;
             }
-            let reporter = self.clone();
+            let heartbeat = self.clone();
             self.parts.runtime.spawn(Box::pin(async move {
                 match replica.transfer_leader(to).await {
                     Ok(()) => tracing::debug!(%range, %to, "transferred leadership for an operator"),
                     Err(error) => tracing::info!(%range, %to, %error, "leadership transfer failed"),
                 }
-                reporter.moving.lock().remove(&range);
+                heartbeat.transferring.lock().remove(&range);
             }));
         }
     }
 
-    fn look_at_sizes(&self) {
+    fn queue_changed_ranges(&self) {
         let parts = &self.parts;
-        let notable_bytes = parts.splitter.limit_bytes() / 8;
-        let moved = parts.sizes.look(&parts.multi.replicas(), parts.runtime.now(), notable_bytes);
+        let notable_bytes = parts.split_checker.limit_bytes() / 8;
+        let moved = parts.sizes.refresh(&parts.multi.replicas(), parts.runtime.now(), notable_bytes);
         let mut changed = parts.queue.changed.lock();
         changed.extend(moved);
-        changed.extend(parts.splitter.take_news());
-        changed.extend(parts.load_splitter.take_news());
+        changed.extend(parts.split_checker.take_changed());
+        changed.extend(parts.load_splitter.take_changed());
     }
 
     fn report(&self, replica: &Replica) -> RangeReport {
@@ -483,10 +483,10 @@ impl Reporter {
             term: view.term,
             is_leader: view.is_self,
             size_bytes: self.parts.sizes.of(range),
-            kept_whole: self.parts.splitter.kept_whole(range).unwrap_or_default(),
+            kept_whole: self.parts.split_checker.unsplittable_reason(range).unwrap_or_default(),
             load: self.parts.load_splitter.load(range).filter(|_| view.is_self),
-            busy_whole: self.parts.load_splitter.kept_whole(range).unwrap_or_default(),
-            unlocked_ts: self.parts.collector.unlocked_ts(range, descriptor.epoch.version).get(),
+            busy_whole: self.parts.load_splitter.unsplittable_reason(range).unwrap_or_default(),
+            unlocked_ts: self.parts.collector.lock_free_ts(range, descriptor.epoch.version).get(),
         }
     }
 
@@ -505,18 +505,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_replicas_are_looked_at_now_and_then() {
+    fn scans_of_many_replicas_are_rate_limited() {
         let at = Duration::from_secs;
-        let (never, lately) = (Survey::default(), Survey { at: Some(at(5)), ..Survey::default() });
+        let (never, recent) = (ReplicaScan::default(), ReplicaScan { at: Some(at(5)), ..ReplicaScan::default() });
         assert!(never.is_due(at(5), 10_000), "the first heartbeat always scans");
-        assert!(!lately.is_due(at(5) + COALESCE, 10_000));
-        assert!(lately.is_due(at(5) + PERIOD, 1_500) && !lately.is_due(at(14), 10_000));
-        assert!(lately.is_due(at(15), 10_000));
-        assert!(lately.is_due(at(5) + COALESCE, 10), "a small scan is cheap");
+        assert!(!recent.is_due(at(5) + COALESCE, 10_000));
+        assert!(recent.is_due(at(5) + PERIOD, 1_500) && !recent.is_due(at(14), 10_000));
+        assert!(recent.is_due(at(15), 10_000));
+        assert!(recent.is_due(at(5) + COALESCE, 10), "a small scan is cheap");
     }
 
     #[test]
-    fn what_did_not_arrive_goes_with_the_next_heartbeat() {
+    fn ranges_of_a_failed_heartbeat_are_requeued() {
         let queue = ReportQueue::default();
         queue.push(RangeId(4));
         queue.leader_changed(RangeId(2), None, 3, false);
@@ -524,7 +524,7 @@ mod tests {
         let taken = queue.take();
         assert_eq!(taken, BTreeSet::from([RangeId(2), RangeId(4)]));
         queue.push(RangeId(7));
-        queue.give_back(taken);
+        queue.requeue(taken);
         assert_eq!(queue.take().len(), 3);
         assert!(queue.take().is_empty());
     }

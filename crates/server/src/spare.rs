@@ -11,29 +11,29 @@ use crate::config::Config;
 use cribwork_rpc::{PeerClients, ServerError};
 
 /// How long to wait for the check to pass. It exceeds the time that the placement driver takes to mark a store down.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of the requests to one node.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between rounds of requests.
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Waits until a node of the join list reports that every range is available without this node's store.
 ///
 /// # Errors
 /// [`ServerError::StillNeeded`], with the last reason reported.
-pub(crate) async fn wait_for_others(
+pub(crate) async fn wait_until_safe(
     config: &Config,
     peers: &PeerClients,
     runtime: &dyn Runtime,
 ) -> Result<(), ServerError> {
     let own = config.advertise.as_ref().unwrap_or(&config.listen);
-    let deadline = runtime.now() + PATIENCE;
+    let deadline = runtime.now() + TOTAL_TIMEOUT;
     loop {
         let mut why = "the join list names no other node".to_owned();
         for address in config.join.iter().filter(|address| *address != own) {
-            let asked = runtime.timeout(ANSWER_LIMIT, ask(peers, address)).await;
-            let answer = asked.unwrap_or(Err(ServerError::Timeout { what: "the response" }));
-            match answer.map(|(nodes, status)| needed(own, &nodes, &status)) {
+            let asked = runtime.timeout(RESPONSE_TIMEOUT, fetch_status(peers, address)).await;
+            let response = asked.unwrap_or(Err(ServerError::Timeout { what: "the response" }));
+            match response.map(|(nodes, status)| needed(own, &nodes, &status)) {
                 Ok(None) => return Ok(()),
                 Ok(Some(needed)) => {
                     why = needed;
@@ -48,11 +48,11 @@ pub(crate) async fn wait_for_others(
         if runtime.now() >= deadline {
             return Err(ServerError::StillNeeded { why });
         }
-        runtime.sleep(PAUSE).await;
+        runtime.sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn ask(
+async fn fetch_status(
     peers: &PeerClients,
     address: &str,
 ) -> Result<(Vec<NodeInfo>, StatusResponse), ServerError> {
@@ -85,7 +85,7 @@ fn needed(own: &str, nodes: &[NodeInfo], status: &StatusResponse) -> Option<Stri
 mod tests {
     use super::*;
 
-    fn said(nodes: &[(&str, &str)], nodes_down: u32, leaderless: u64) -> Option<String> {
+    fn reason(nodes: &[(&str, &str)], nodes_down: u32, leaderless: u64) -> Option<String> {
         let node = |(address, state): &(&str, &str)| NodeInfo {
             address: (*address).to_owned(),
             state: (*state).to_owned(),
@@ -96,19 +96,19 @@ mod tests {
     }
 
     #[test]
-    fn a_store_is_spared_only_if_all_others_are_there() {
+    fn a_rebuild_is_safe_only_if_all_other_stores_are_up() {
         let others = [("b:1", "up"), ("c:1", "up")];
         let with = |state| [&[("a:1", state)], &others[..]].concat();
-        assert_eq!(said(&with("down"), 1, 0), None);
-        assert_eq!(said(&others, 0, 0), None, "it has already left");
-        assert_eq!(said(&with("decommissioned"), 0, 0), None);
-        assert!(said(&with("up"), 0, 0).unwrap().contains("a moment ago"));
-        assert!(said(&with("down"), 1, 3).unwrap().contains("3 ranges"));
-        assert!(said(&with("down"), 2, 0).unwrap().contains("1 other nodes are down"));
+        assert_eq!(reason(&with("down"), 1, 0), None);
+        assert_eq!(reason(&others, 0, 0), None, "it has already left");
+        assert_eq!(reason(&with("decommissioned"), 0, 0), None);
+        assert!(reason(&with("up"), 0, 0).unwrap().contains("a moment ago"));
+        assert!(reason(&with("down"), 1, 3).unwrap().contains("3 ranges"));
+        assert!(reason(&with("down"), 2, 0).unwrap().contains("1 other nodes are down"));
         // An earlier store at this address was moved aside, and is not re-replicated yet.
         let again = [("a:1", "decommissioning"), ("a:1", "down"), ("b:1", "up")];
-        assert!(said(&again, 2, 0).unwrap().contains("earlier store"));
+        assert!(reason(&again, 2, 0).unwrap().contains("earlier store"));
         let begun = [("a:1", "decommissioning"), ("b:1", "up")];
-        assert!(said(&begun, 1, 0).unwrap().contains("earlier store"));
+        assert!(reason(&begun, 1, 0).unwrap().contains("earlier store"));
     }
 }

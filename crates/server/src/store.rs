@@ -19,7 +19,7 @@ use cribwork_rpc::{PeerClients, ServerError};
 /// Exit code of a process whose disk failed (`EX_SOFTWARE` of sysexits).
 const EXIT_DISK_FAILED: i32 = 70;
 /// How long the exiting process waits for the damage marker to be written.
-const NOTE_LIMIT: Duration = Duration::from_secs(1);
+const MARKER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The engine's options. Table files may take half of the `files` that the process may open; connections need the rest.
 fn engine_options(config: &Config, files: Option<usize>) -> EngineOptions {
@@ -90,7 +90,7 @@ pub(crate) async fn open(
         why,
         "the store is damaged or stale: checking whether it is safe to rebuild"
     );
-    spare::wait_for_others(config, peers, runtime).await?;
+    spare::wait_until_safe(config, peers, runtime).await?;
     let aside = set_aside(dir)?;
     let aside = aside.display();
     tracing::warn!(%aside, "the damaged store was set aside: this node joins as a new, empty store");
@@ -99,7 +99,7 @@ pub(crate) async fn open(
 
 /// The default [`FatalHook`], which exits the process. A failed fsync may have dropped dirty pages, and a corrupt block
 /// may not be the only one, so further responses could be wrong.
-pub(crate) fn end_process(config: &Config, runtime: &Arc<dyn Runtime>) -> FatalHook {
+pub(crate) fn exit_on_failure(config: &Config, runtime: &Arc<dyn Runtime>) -> FatalHook {
     let (dir, runtime) = (config.data_dir.clone(), runtime.clone());
     Arc::new(move |error: EngineError| {
         if let EngineError::Io { what: STALE_CODE, detail } = &error {
@@ -123,7 +123,7 @@ pub(crate) fn end_process(config: &Config, runtime: &Arc<dyn Runtime>) -> FatalH
                 }),
             );
             // Exit whether or not the marker was written.
-            let _ = is_noted.recv_timeout(NOTE_LIMIT);
+            let _ = is_noted.recv_timeout(MARKER_TIMEOUT);
         }
         std::process::exit(EXIT_DISK_FAILED);
     })
@@ -138,7 +138,7 @@ mod tests {
 
     /// A missing database may just be unmounted, so no peer is asked and nothing is moved aside.
     #[tokio::test]
-    async fn a_damaged_store_that_is_not_there_is_not_replaced() {
+    async fn a_damaged_store_whose_database_is_missing_is_not_replaced() {
         let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let data_dir = dir.path().to_owned();
         let config = Config { data_dir, rebuild_damaged: true, ..Config::default() };

@@ -33,11 +33,11 @@ use cribwork_pd::place::Place;
 use cribwork_rpc::{AddressBook, PeerClients, ServerError};
 
 /// How long a replica may take to apply the entry and compute its checksums.
-const REPLICA_LIMIT: Duration = Duration::from_secs(5);
+const CHECKSUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the leader waits for a replica's response.
-const ANSWER_LIMIT: Duration = Duration::from_secs(6);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
 /// Interval at which an unchanged range is checked again.
-const AGAIN: Duration = Duration::from_secs(24 * 60 * 60);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 /// Maximum interval between two ranges of the background check.
 const PERIOD_MAX: Duration = Duration::from_secs(60);
 /// Minimum interval. Checking a 96 MiB range costs each of its stores a third of a second of CPU, and reads the whole
@@ -48,13 +48,13 @@ const EAGER_PERIOD: Duration = Duration::from_secs(2);
 
 /// Counters of consistency checks.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct VerifyMetrics {
+pub(crate) struct ConsistencyMetrics {
     compared: Counter,
     differing: Counter,
     missing: Counter,
 }
 
-impl VerifyMetrics {
+impl ConsistencyMetrics {
     pub(crate) fn register(registry: &mut Registry) -> Self {
         let m = Self::default();
         let counters = [
@@ -70,7 +70,7 @@ impl VerifyMetrics {
 }
 
 /// Dependencies of a [`ConsistencyChecker`].
-pub(crate) struct VerifierParts {
+pub(crate) struct ConsistencyParts {
     pub(crate) store: StoreId,
     pub(crate) cluster: ClusterId,
     pub(crate) multi: MultiRaft,
@@ -79,34 +79,34 @@ pub(crate) struct VerifierParts {
     pub(crate) addresses: Arc<AddressBook>,
     pub(crate) peers: Arc<PeerClients>,
     pub(crate) runtime: Arc<dyn Runtime>,
-    pub(crate) metrics: VerifyMetrics,
+    pub(crate) metrics: ConsistencyMetrics,
 }
 
 /// The last background check of a range.
 #[derive(Clone, Copy, Debug)]
-struct Look {
+struct LastCheck {
     /// Its time, by the runtime clock.
     at: Duration,
     /// The log index that was checked; 0 if a replica was missing or inconsistent.
     index: u64,
 }
 
-impl Look {
+impl LastCheck {
     /// True if the range, which has now applied up to `applied`, is due for another check.
-    fn is_over(&self, applied: u64, now: Duration) -> bool {
-        applied > self.index || now.saturating_sub(self.at) >= AGAIN
+    fn is_due(&self, applied: u64, now: Duration) -> bool {
+        applied > self.index || now.saturating_sub(self.at) >= RECHECK_INTERVAL
     }
 }
 
 /// Checks the consistency of the ranges that this store leads.
-pub(crate) struct Verifier {
-    parts: VerifierParts,
-    looks: Mutex<BTreeMap<RangeId, Look>>,
+pub(crate) struct ConsistencyChecker {
+    parts: ConsistencyParts,
+    last_checks: Mutex<BTreeMap<RangeId, LastCheck>>,
 }
 
-impl Verifier {
-    pub(crate) fn new(parts: VerifierParts) -> Arc<Self> {
-        Arc::new(Self { parts, looks: Mutex::default() })
+impl ConsistencyChecker {
+    pub(crate) fn new(parts: ConsistencyParts) -> Arc<Self> {
+        Arc::new(Self { parts, last_checks: Mutex::default() })
     }
 
     /// Compares the checksums of all replicas of `range` at one log index.
@@ -117,7 +117,7 @@ impl Verifier {
         self: &Arc<Self>,
         range: RangeId,
     ) -> Result<VerifyRangeResponse, ServerError> {
-        let (found, odd) = self.compare_once(range).await?;
+        let (found, outlier) = self.compare_once(range).await?;
         let (metrics, differing_stores) = (&self.parts.metrics, &found.differing_stores);
         metrics.compared.inc();
         let missing = found.replicas.iter().filter(|it| !it.missing.is_empty()).count();
@@ -126,11 +126,11 @@ impl Verifier {
             metrics.differing.inc_by(differing_stores.len() as u64);
             tracing::error!(%range, index = found.index, stores = ?differing_stores, "REPLICAS DIFFER");
         }
-        let verifier = self.clone();
-        if let Some(odd) = odd {
-            self.parts.runtime.spawn(Box::pin(async move { verifier.confirm(&odd).await }));
-        } else if is_settled(&found) && found.replicas.iter().any(|it| it.quarantined) {
-            self.parts.runtime.spawn(Box::pin(async move { verifier.acquit(range).await }));
+        let checker = self.clone();
+        if let Some(outlier) = outlier {
+            self.parts.runtime.spawn(Box::pin(async move { checker.confirm(&outlier).await }));
+        } else if is_consistent(&found) && found.replicas.iter().any(|it| it.quarantined) {
+            self.parts.runtime.spawn(Box::pin(async move { checker.lift_quarantine(range).await }));
         }
         Ok(found)
     }
@@ -142,17 +142,17 @@ impl Verifier {
         let replica = self.parts.ranges.group(range)?;
         let index = replica.ask_for_fingerprints().await?;
         let descriptor = replica.descriptor();
-        let asked = descriptor.replicas.iter().map(|member| self.ask(*member, range, index));
+        let asked = descriptor.replicas.iter().map(|member| self.fetch_checksums(*member, range, index));
         let replicas: Vec<ReplicaSums> = join_all(asked).await;
-        let differing_stores = differing(&replicas, self.parts.store);
-        let odd = odd_one(&descriptor, &replicas, index).filter(|_| range != RangeId::PLACEMENT);
-        Ok((VerifyRangeResponse { range: range.get(), index, replicas, differing_stores }, odd))
+        let differing_stores = inconsistent_stores(&replicas, self.parts.store);
+        let outlier = inconsistent_voter(&descriptor, &replicas, index).filter(|_| range != RangeId::PLACEMENT);
+        Ok((VerifyRangeResponse { range: range.get(), index, replicas, differing_stores }, outlier))
     }
 
     /// Checks again, and reports the replica if it still differs. The first mismatch may have been a memory error.
     async fn confirm(&self, first: &Differing) {
         let range = first.range;
-        let told = match self.compare_once(range).await {
+        let reported = match self.compare_once(range).await {
             Ok((_, Some(again))) if again.replica == first.replica => {
                 self.parts.place.report_differing(&again).await
             }
@@ -162,13 +162,13 @@ impl Verifier {
             }
             Err(error) => Err(error),
         };
-        if let Err(error) = told {
+        if let Err(error) = reported {
             tracing::warn!(%range, %error, "cannot report an inconsistent replica yet");
         }
     }
 
     /// Reports to the placement leader that all replicas of `range` are consistent again.
-    async fn acquit(&self, range: RangeId) {
+    async fn lift_quarantine(&self, range: RangeId) {
         match self.parts.place.report_equal(range).await {
             Ok(()) => tracing::info!(%range, "all replicas are consistent again"),
             Err(error) => tracing::warn!(%range, %error, "cannot lift a replica's quarantine yet"),
@@ -181,20 +181,20 @@ impl Verifier {
         range: RangeId,
         index: u64,
     ) -> Result<ReplicaSums, ServerError> {
-        let sums = self.parts.multi.fingerprint_at(range, index, REPLICA_LIMIT).await?;
+        let sums = self.parts.multi.fingerprint_at(range, index, CHECKSUM_TIMEOUT).await?;
         let replica = self.parts.multi.replica(range);
         let quarantined = replica.is_some_and(|replica| replica.differs());
-        Ok(ReplicaSums { quarantined, ..told(self.parts.store, sums) })
+        Ok(ReplicaSums { quarantined, ..to_proto(self.parts.store, sums) })
     }
 
-    async fn ask(&self, member: ReplicaDescriptor, range: RangeId, index: u64) -> ReplicaSums {
+    async fn fetch_checksums(&self, member: ReplicaDescriptor, range: RangeId, index: u64) -> ReplicaSums {
         let asked = async {
             match member.store == self.parts.store {
                 true => self.read(range, index).await,
-                false => self.ask_store(member.store, range, index).await,
+                false => self.fetch_remote_checksums(member.store, range, index).await,
             }
         };
-        let missing = match self.parts.runtime.timeout(ANSWER_LIMIT, asked).await {
+        let missing = match self.parts.runtime.timeout(RESPONSE_TIMEOUT, asked).await {
             Ok(Ok(sums)) => return sums,
             Ok(Err(error)) => error.to_string(),
             Err(_) => "its store does not respond".to_owned(),
@@ -203,7 +203,7 @@ impl Verifier {
         ReplicaSums { store, replica, missing, ..ReplicaSums::default() }
     }
 
-    async fn ask_store(
+    async fn fetch_remote_checksums(
         &self,
         store: StoreId,
         range: RangeId,
@@ -221,27 +221,27 @@ impl Verifier {
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}
-            () = self.look_around() => {}
+            () = self.check_forever() => {}
         }
     }
 
-    async fn look_around(self: &Arc<Self>) {
+    async fn check_forever(self: &Arc<Self>) {
         let (runtime, mut taken) = (&self.parts.runtime, Duration::ZERO);
         loop {
             runtime.sleep(period(self.led().len()).saturating_sub(taken)).await;
             let began = runtime.now();
             if let Some(replica) = self.next(began) {
-                self.look(&replica, began).await;
+                self.check(&replica, began).await;
             }
             taken = runtime.now().saturating_sub(began);
         }
     }
 
-    async fn look(self: &Arc<Self>, replica: &Replica, now: Duration) {
+    async fn check(self: &Arc<Self>, replica: &Replica, now: Duration) {
         let range = replica.range_id();
         let index = match self.compare(range).await {
             // This index is that of the check's own log entry.
-            Ok(done) if is_settled(&done) => done.index,
+            Ok(done) if is_consistent(&done) => done.index,
             Ok(_) => 0,
             Err(error) => {
                 tracing::debug!(%range, %error, "the consistency check did not run");
@@ -249,7 +249,7 @@ impl Verifier {
             }
         };
         // A failed check stays due, but goes to the back of the queue.
-        self.looks.lock().insert(range, Look { at: now, index });
+        self.last_checks.lock().insert(range, LastCheck { at: now, index });
     }
 
     fn led(&self) -> Vec<Arc<Replica>> {
@@ -259,19 +259,19 @@ impl Verifier {
 
     /// Among the due ranges that this store leads, the one that was checked least recently.
     fn next(&self, now: Duration) -> Option<Arc<Replica>> {
-        let mut looks = self.looks.lock();
-        looks.retain(|range, _| self.parts.multi.replica(*range).is_some());
-        let last = |replica: &Replica| looks.get(&replica.range_id()).copied();
+        let mut last_checks = self.last_checks.lock();
+        last_checks.retain(|range, _| self.parts.multi.replica(*range).is_some());
+        let last = |replica: &Replica| last_checks.get(&replica.range_id()).copied();
         let is_due = |replica: &Arc<Replica>| {
-            last(replica).is_none_or(|look| look.is_over(replica.applied_index(), now))
+            last(replica).is_none_or(|check| check.is_due(replica.applied_index(), now))
         };
         let due = self.led().into_iter().filter(is_due);
-        due.min_by_key(|replica| last(replica).map(|look| look.at))
+        due.min_by_key(|replica| last(replica).map(|check| check.at))
     }
 }
 
 /// True if all replicas returned checksums and all are equal.
-fn is_settled(found: &VerifyRangeResponse) -> bool {
+fn is_consistent(found: &VerifyRangeResponse) -> bool {
     found.differing_stores.is_empty() && found.replicas.iter().all(|it| it.missing.is_empty())
 }
 
@@ -281,10 +281,10 @@ fn period(led: usize) -> Duration {
         return EAGER_PERIOD;
     }
     let led = u32::try_from(led).unwrap_or(u32::MAX).max(1);
-    (AGAIN / led).clamp(PERIOD_MIN, PERIOD_MAX)
+    (RECHECK_INTERVAL / led).clamp(PERIOD_MIN, PERIOD_MAX)
 }
 
-fn told(store: StoreId, sums: FamilySums) -> ReplicaSums {
+fn to_proto(store: StoreId, sums: FamilySums) -> ReplicaSums {
     let family = |(cf, sum): &(cribwork_types::Cf, u64)| FamilySum {
         family: cf.name().to_owned(),
         sum: *sum,
@@ -298,33 +298,33 @@ fn told(store: StoreId, sums: FamilySums) -> ReplicaSums {
 }
 
 /// The stores whose checksums differ from the most common ones. The leader's checksums break a tie.
-fn differing(replicas: &[ReplicaSums], leader: StoreId) -> Vec<u64> {
-    let there: Vec<&ReplicaSums> = replicas.iter().filter(|it| it.missing.is_empty()).collect();
-    let alike = |one: &ReplicaSums| there.iter().filter(|it| it.families == one.families).count();
+fn inconsistent_stores(replicas: &[ReplicaSums], leader: StoreId) -> Vec<u64> {
+    let present: Vec<&ReplicaSums> = replicas.iter().filter(|it| it.missing.is_empty()).collect();
+    let alike = |one: &ReplicaSums| present.iter().filter(|it| it.families == one.families).count();
     let rank = |one: &ReplicaSums| (alike(one), one.store == leader.get());
-    let Some(model) = there.iter().max_by_key(|one| rank(one)) else {
+    let Some(model) = present.iter().max_by_key(|one| rank(one)) else {
         return Vec::new();
     };
-    there.iter().filter(|it| it.families != model.families).map(|it| it.store).collect()
+    present.iter().filter(|it| it.families != model.families).map(|it| it.store).collect()
 }
 
 /// The inconsistent voter, if there is exactly one and a quorum of voters agrees against it.
-fn odd_one(range: &RangeDescriptor, replicas: &[ReplicaSums], index: u64) -> Option<Differing> {
+fn inconsistent_voter(range: &RangeDescriptor, replicas: &[ReplicaSums], index: u64) -> Option<Differing> {
     if range.is_joint() {
         return None;
     }
     let sums = |voter: &ReplicaDescriptor| {
         replicas.iter().find(|it| it.replica == voter.id.get() && it.missing.is_empty())
     };
-    let there = range.voters().filter_map(|voter| Some((voter, sums(&voter)?)));
-    let there: Vec<(ReplicaDescriptor, &ReplicaSums)> = there.collect();
-    let most = range.voters().count() / 2 + 1;
+    let present = range.voters().filter_map(|voter| Some((voter, sums(&voter)?)));
+    let present: Vec<(ReplicaDescriptor, &ReplicaSums)> = present.collect();
+    let quorum = range.voters().count() / 2 + 1;
     let like = |one: &ReplicaSums| {
-        let same = there.iter().filter(|(_, it)| it.families == one.families);
+        let same = present.iter().filter(|(_, it)| it.families == one.families);
         same.map(|(voter, _)| voter.id).collect::<Vec<_>>()
     };
-    let agreeing = there.iter().map(|(_, one)| like(one)).find(|same| same.len() >= most)?;
-    let mut others = there.iter().filter(|(voter, _)| !agreeing.contains(&voter.id));
+    let agreeing = present.iter().map(|(_, one)| like(one)).find(|same| same.len() >= quorum)?;
+    let mut others = present.iter().filter(|(voter, _)| !agreeing.contains(&voter.id));
     match (others.next(), others.next()) {
         (Some((replica, _)), None) => {
             Some(Differing { range: range.id, replica: *replica, agreeing, index })
@@ -349,49 +349,49 @@ mod tests {
     }
 
     #[test]
-    fn ten_thousand_ranges_are_seen_in_a_day() {
+    fn ten_thousand_ranges_are_checked_in_a_day() {
         assert_eq!([period(0), period(16), period(1440)], [PERIOD_MAX; 3]);
-        assert!(period(10_000) * 10_000 <= AGAIN && period(10_000) > PERIOD_MIN);
+        assert!(period(10_000) * 10_000 <= RECHECK_INTERVAL && period(10_000) > PERIOD_MIN);
         assert_eq!(period(1_000_000), PERIOD_MIN);
     }
 
     #[test]
-    fn what_nobody_writes_to_has_its_turn_again() {
-        let look = Look { at: Duration::from_secs(7), index: 5 };
-        assert!(!look.is_over(5, look.at + AGAIN / 2));
-        assert!(look.is_over(6, look.at), "it has changed");
-        assert!(look.is_over(5, look.at + AGAIN), "its disk may be corrupt");
+    fn an_unchanged_range_is_checked_again() {
+        let check = LastCheck { at: Duration::from_secs(7), index: 5 };
+        assert!(!check.is_due(5, check.at + RECHECK_INTERVAL / 2));
+        assert!(check.is_due(6, check.at), "it has changed");
+        assert!(check.is_due(5, check.at + RECHECK_INTERVAL), "its disk may be corrupt");
     }
 
     #[test]
-    fn the_minority_differs() {
-        let odd = |replicas: &[ReplicaSums]| differing(replicas, StoreId(1));
-        assert_eq!(odd(&[sums(1, 7), sums(2, 7), sums(3, 7)]), [0; 0]);
-        assert_eq!(odd(&[sums(1, 7), sums(2, 8), sums(3, 7)]), [2]);
+    fn the_minority_is_inconsistent() {
+        let outlier = |replicas: &[ReplicaSums]| inconsistent_stores(replicas, StoreId(1));
+        assert_eq!(outlier(&[sums(1, 7), sums(2, 7), sums(3, 7)]), [0; 0]);
+        assert_eq!(outlier(&[sums(1, 7), sums(2, 8), sums(3, 7)]), [2]);
         // The leader itself may be the inconsistent replica.
-        assert_eq!(odd(&[sums(1, 8), sums(2, 7), sums(3, 7)]), [1]);
-        assert_eq!(odd(&[sums(1, 8), sums(2, 7)]), [2]);
-        assert_eq!(odd(&[sums(1, 8), silent(2), sums(3, 8)]), [0; 0]);
-        assert_eq!(odd(&[silent(1), silent(2)]), [0; 0]);
+        assert_eq!(outlier(&[sums(1, 8), sums(2, 7), sums(3, 7)]), [1]);
+        assert_eq!(outlier(&[sums(1, 8), sums(2, 7)]), [2]);
+        assert_eq!(outlier(&[sums(1, 8), silent(2), sums(3, 8)]), [0; 0]);
+        assert_eq!(outlier(&[silent(1), silent(2)]), [0; 0]);
     }
 
     #[test]
-    fn only_one_that_differs_from_a_majority_of_all_is_reported() {
-        let odd = |found: &[(u64, u64)], voters: u64| {
+    fn only_a_single_voter_that_differs_from_a_quorum_is_reported() {
+        let outlier = |found: &[(u64, u64)], voters: u64| {
             let role = ReplicaRole::Voter;
             let voter = |id| ReplicaDescriptor { id: ReplicaId(id), store: StoreId(id), role };
             let replicas = (1..=voters).map(voter).collect();
             let range = RangeDescriptor { replicas, ..RangeDescriptor::default() };
             let of = |(id, sum): &(u64, u64)| ReplicaSums { replica: *id, ..sums(*id, *sum) };
             let replicas: Vec<ReplicaSums> = found.iter().map(of).collect();
-            odd_one(&range, &replicas, 9).map(|it| (it.replica.id.get(), it.agreeing.len()))
+            inconsistent_voter(&range, &replicas, 9).map(|it| (it.replica.id.get(), it.agreeing.len()))
         };
-        assert_eq!(odd(&[(1, 7), (2, 7), (3, 7)], 3), None);
-        assert_eq!(odd(&[(1, 7), (2, 8), (3, 7)], 3), Some((2, 2)));
-        assert_eq!(odd(&[(1, 7), (2, 8), (3, 9)], 3), None);
-        assert_eq!(odd(&[(1, 7), (2, 8)], 3), None, "the third may match either");
-        assert_eq!(odd(&[(1, 7), (2, 8)], 2), None);
-        assert_eq!(odd(&[(1, 7), (2, 8), (3, 7), (4, 7)], 5), Some((2, 3)));
-        assert_eq!(odd(&[(1, 7), (2, 8), (3, 7), (4, 7), (5, 9)], 5), None);
+        assert_eq!(outlier(&[(1, 7), (2, 7), (3, 7)], 3), None);
+        assert_eq!(outlier(&[(1, 7), (2, 8), (3, 7)], 3), Some((2, 2)));
+        assert_eq!(outlier(&[(1, 7), (2, 8), (3, 9)], 3), None);
+        assert_eq!(outlier(&[(1, 7), (2, 8)], 3), None, "the third may match either");
+        assert_eq!(outlier(&[(1, 7), (2, 8)], 2), None);
+        assert_eq!(outlier(&[(1, 7), (2, 8), (3, 7), (4, 7)], 5), Some((2, 3)));
+        assert_eq!(outlier(&[(1, 7), (2, 8), (3, 7), (4, 7), (5, 9)], 5), None);
     }
 }

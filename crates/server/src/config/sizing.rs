@@ -12,7 +12,7 @@ const FULL_SIZE_FROM: u64 = 3584 * MIB;
 const GROWTH_FROM: u64 = 4096 * MIB;
 /// The block cache gets the memory over [`GROWTH_FROM`] divided by this. The rest is left to the page cache, which
 /// holds the same blocks compressed, and to other nodes on the machine.
-const BLOCK_CACHE_PART: u64 = 8;
+const BLOCK_CACHE_DIVISOR: u64 = 8;
 
 impl Config {
     /// The bytes that all configurable caches and budgets take if they are full at the same time.
@@ -50,7 +50,7 @@ pub(super) fn fit(config: &mut Config, memory: u64, file: &toml::Table) -> Resul
         }
     }
     if !given("engine", "block-cache") {
-        engine.block_cache += memory.saturating_sub(GROWTH_FROM) / BLOCK_CACHE_PART / MIB * MIB;
+        engine.block_cache += memory.saturating_sub(GROWTH_FROM) / BLOCK_CACHE_DIVISOR / MIB * MIB;
     }
     // The budget must hold two responses. If the file sets only one of the two limits, the other is adjusted.
     if !given("limits", "answer-memory-max") {

@@ -13,7 +13,7 @@ use tokio::task::yield_now;
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::GcMetrics;
-use super::sweep::{Pass, Swept};
+use super::sweep::{SweepStart, SweepResult};
 use crate::report::ReportQueue;
 use crate::sizes::RangeSizes;
 use cribwork_kv::KvService;
@@ -25,7 +25,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// The same under [`Quirk::BriefVersions`].
 const BRIEF_PERIOD: Duration = Duration::from_millis(50);
 /// Maximum number of periods that a pass is delayed while the store runs many elections.
-const ELECTIONS_PATIENCE: usize = 20;
+const ELECTION_WAITS_MAX: usize = 20;
 
 /// Dependencies of a [`Collector`].
 pub(crate) struct CollectorParts {
@@ -42,45 +42,45 @@ pub(crate) struct CollectorParts {
 
 /// GC progress of a range that this store leads. Dropped when the store loses leadership.
 #[derive(Clone, Copy, Default)]
-struct Known {
+struct Progress {
     /// The range's epoch version, and the timestamp up to which it had no locks at that version.
-    unlocked: Option<(u64, Timestamp)>,
-    versions: Option<Swept>,
-    expired: Option<Swept>,
+    lock_free: Option<(u64, Timestamp)>,
+    versions: Option<SweepResult>,
+    expired: Option<SweepResult>,
 }
 
 /// Collects the garbage of the ranges that this store leads.
 pub(crate) struct Collector {
     pub(super) parts: CollectorParts,
     /// The timestamp up to which the placement leader wants locks resolved.
-    wanted: AtomicU64,
+    target: AtomicU64,
     /// The GC safe point: no range has a lock at or below it.
     safe_point: AtomicU64,
     /// A hash map is one allocation. Tree nodes allocated while thousands of replicas were active would pin otherwise
     /// free memory pages.
-    ranges: Mutex<HashMap<RangeId, Known>>,
+    ranges: Mutex<HashMap<RangeId, Progress>>,
 }
 
 impl Collector {
     pub(crate) fn new(parts: CollectorParts) -> Arc<Self> {
         Arc::new(Self {
             parts,
-            wanted: AtomicU64::new(0),
+            target: AtomicU64::new(0),
             safe_point: AtomicU64::new(0),
             ranges: Mutex::default(),
         })
     }
 
     /// Advances the resolve-locks target and the GC safe point, from a heartbeat response.
-    pub(crate) fn set(&self, wanted: u64, safe_point: u64) {
-        self.wanted.fetch_max(wanted, Ordering::Relaxed);
+    pub(crate) fn set(&self, target: u64, safe_point: u64) {
+        self.target.fetch_max(target, Ordering::Relaxed);
         self.safe_point.fetch_max(safe_point, Ordering::Relaxed);
     }
 
     /// The timestamp up to which the range has no locks, if it was checked at epoch `version`; otherwise zero.
-    pub(crate) fn unlocked_ts(&self, range: RangeId, version: u64) -> Timestamp {
-        let known = self.ranges.lock().get(&range).and_then(|known| known.unlocked);
-        known.filter(|known| known.0 == version).map_or(Timestamp::ZERO, |known| known.1)
+    pub(crate) fn lock_free_ts(&self, range: RangeId, version: u64) -> Timestamp {
+        let progress = self.ranges.lock().get(&range).and_then(|progress| progress.lock_free);
+        progress.filter(|progress| progress.0 == version).map_or(Timestamp::ZERO, |progress| progress.1)
     }
 
     /// Runs until `stop`.
@@ -88,16 +88,16 @@ impl Collector {
         // Two loops, because the whole cluster waits for lock resolution, and a sweep may take minutes.
         let locks = async {
             loop {
-                self.rest().await;
+                self.pause().await;
                 self.parts.kv.core.forget_departed_ranges();
-                self.look_at_locks().await;
+                self.resolve_locks().await;
             }
         };
         let sweeps = async {
             loop {
                 // A value is counted before it is applied, so the sweep only covers those counted before the pause.
                 let settled = self.parts.kv.core.mortal_values();
-                self.rest().await;
+                self.pause().await;
                 self.sweep(settled).await;
             }
         };
@@ -108,13 +108,13 @@ impl Collector {
         }
     }
 
-    async fn rest(&self) {
+    async fn pause(&self) {
         let period = if at_work(Quirk::BriefVersions) { BRIEF_PERIOD } else { PERIOD };
         let replicas = self.parts.multi.replicas().len();
         self.parts.runtime.sleep(unhurried(period, replicas)).await;
         // After a restart, checking each newly elected leader would delay the elections of the other ranges. The wait
         // is bounded, because ranges without a quorum campaign forever.
-        for _ in 0..ELECTIONS_PATIENCE {
+        for _ in 0..ELECTION_WAITS_MAX {
             if !self.parts.multi.elects_many() {
                 return;
             }
@@ -127,16 +127,16 @@ impl Collector {
         self.parts.multi.replicas().iter().filter(|it| is_led(it)).cloned().collect()
     }
 
-    async fn look_at_locks(&self) {
+    async fn resolve_locks(&self) {
         let led = self.led();
         self.ranges.lock().retain(|range, _| {
             led.binary_search_by_key(range, |replica| replica.range_id()).is_ok()
         });
         let mut held_back = 0;
         for replica in &led {
-            let done = self.look_for_locks(replica).await;
+            let done = self.resolve_range_locks(replica).await;
             held_back += i64::from(matches!(done, Ok(false)));
-            self.note(replica, "locks", done.map(drop));
+            self.record_outcome(replica, "locks", done.map(drop));
             // Most ranges finish without awaiting, and there may be thousands.
             yield_now().await;
         }
@@ -147,19 +147,19 @@ impl Collector {
         let mut now_ms = None;
         for replica in self.led().iter().filter(|replica| is_led(replica)) {
             let done = self.sweep_versions(replica).await;
-            self.note(replica, "versions", done);
+            self.record_outcome(replica, "versions", done);
             let done = self.sweep_expired(replica, settled, &mut now_ms).await;
-            self.note(replica, "expired values", done);
+            self.record_outcome(replica, "expired values", done);
         }
     }
 
-    fn note(&self, replica: &Replica, what: &str, done: Result<(), Failure>) {
+    fn record_outcome(&self, replica: &Replica, what: &str, done: Result<(), Failure>) {
         if let Err(failure) = done {
             // Leadership or the range's bounds may have changed. The next pass retries.
             self.parts.metrics.failures.inc();
-            let is_lasting = matches!(failure, Failure::Key(_) | Failure::Internal(_));
+            let is_persistent = matches!(failure, Failure::Key(_) | Failure::Internal(_));
             let (range, why) = (replica.range_id(), failure.into_text());
-            match is_lasting {
+            match is_persistent {
                 true => tracing::warn!(%range, why, "garbage collection of {what} is blocked"),
                 false => tracing::debug!(%range, why, "cannot collect {what} now"),
             }
@@ -167,13 +167,13 @@ impl Collector {
     }
 
     /// Resolves the range's old locks. Returns true if none is left.
-    async fn look_for_locks(&self, replica: &Arc<Replica>) -> Result<bool, Failure> {
-        let (range, wanted) = (replica.range_id(), Timestamp(self.wanted.load(Ordering::Relaxed)));
-        if self.unlocked_ts(range, replica.descriptor().epoch.version) >= wanted {
+    async fn resolve_range_locks(&self, replica: &Arc<Replica>) -> Result<bool, Failure> {
+        let (range, target) = (replica.range_id(), Timestamp(self.target.load(Ordering::Relaxed)));
+        if self.lock_free_ts(range, replica.descriptor().epoch.version) >= target {
             return Ok(true);
         }
-        let Some(version) = self.unlocked(replica, wanted).await? else { return Ok(false) };
-        self.change(range, |known| known.unlocked = Some((version, wanted)));
+        let Some(version) = self.resolve_old_locks(replica, target).await? else { return Ok(false) };
+        self.update(range, |progress| progress.lock_free = Some((version, target)));
         self.parts.queue.add(range);
         Ok(true)
     }
@@ -181,12 +181,12 @@ impl Collector {
     async fn sweep_versions(&self, replica: &Arc<Replica>) -> Result<(), Failure> {
         let range = replica.range_id();
         let to = Timestamp(self.safe_point.load(Ordering::Relaxed));
-        let before = self.known(range).versions;
-        let now = self.pass(replica);
+        let before = self.progress(range).versions;
+        let now = self.sweep_start(replica);
         let further = before.is_none_or(|before| before.up_to < to.get());
         if to > Timestamp::ZERO && further && now.is_due(before.as_ref(), to) {
-            let swept = self.collect_versions(replica, now, to).await?;
-            self.change(range, |known| known.versions = Some(swept));
+            let result = self.collect_versions(replica, now, to).await?;
+            self.update(range, |progress| progress.versions = Some(result));
         }
         Ok(())
     }
@@ -199,29 +199,29 @@ impl Collector {
         settled: u64,
         now_ms: &mut Option<u64>,
     ) -> Result<(), Failure> {
-        let (range, before) = (replica.range_id(), self.known(replica.range_id()).expired);
+        let (range, before) = (replica.range_id(), self.progress(replica.range_id()).expired);
         // A value with a TTL was either written through this store, or existed before it led the range.
-        let mortal = self.parts.kv.core.mortal_values();
+        let ttl_writes = self.parts.kv.core.mortal_values();
         let hidden = |end_ms| end_ms <= self.parts.kv.core.clock.now_ms();
         let more = before
-            .is_none_or(|before| before.up_to < mortal || before.next_end_ms.is_some_and(hidden));
-        let now = self.pass(replica);
+            .is_none_or(|before| before.up_to < ttl_writes || before.next_end_ms.is_some_and(hidden));
+        let now = self.sweep_start(replica);
         if more && now.is_due(before.as_ref(), Timestamp::ZERO) {
             let now_ms = match *now_ms {
                 Some(now_ms) => now_ms,
                 None => *now_ms.insert(self.parts.leaders.now().await?.physical_ms()),
             };
-            let mut swept = self.collect_expired(replica, now, now_ms).await?;
-            swept.up_to = settled;
-            swept.expiry_walks = now.expiry_walks(before.as_ref());
-            self.change(range, |known| known.expired = Some(swept));
+            let mut result = self.collect_expired(replica, now, now_ms).await?;
+            result.up_to = settled;
+            result.expiry_sweeps = now.expiry_sweeps(before.as_ref());
+            self.update(range, |progress| progress.expired = Some(result));
         }
         Ok(())
     }
 
     /// The state of the range for a sweep that starts now.
-    fn pass(&self, replica: &Replica) -> Pass {
-        Pass {
+    fn sweep_start(&self, replica: &Replica) -> SweepStart {
+        SweepStart {
             at: self.parts.runtime.now(),
             clock_ms: self.parts.kv.core.clock.now_ms(),
             version: replica.descriptor().epoch.version,
@@ -230,12 +230,12 @@ impl Collector {
         }
     }
 
-    fn known(&self, range: RangeId) -> Known {
+    fn progress(&self, range: RangeId) -> Progress {
         self.ranges.lock().get(&range).copied().unwrap_or_default()
     }
 
-    fn change(&self, range: RangeId, change: impl FnOnce(&mut Known)) {
-        change(self.ranges.lock().entry(range).or_default());
+    fn update(&self, range: RangeId, update: impl FnOnce(&mut Progress)) {
+        update(self.ranges.lock().entry(range).or_default());
     }
 }
 

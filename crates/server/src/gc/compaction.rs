@@ -26,7 +26,7 @@ const QUIET: Duration = Duration::from_secs(30);
 /// With this many deleted rows, a range is compacted without waiting for the deletions to finish.
 const ROWS_MANY: u64 = 64 * ROWS_MIN;
 /// Minimum interval between compactions of a range.
-const AGAIN_MIN: Duration = Duration::from_secs(300);
+const INTERVAL_MIN: Duration = Duration::from_secs(300);
 /// A pause lasts this many times as long as the compaction before it.
 const PAUSE_FACTOR: u32 = 2;
 /// The same after a check that found too little garbage: such checks take about a twentieth of a core.
@@ -36,11 +36,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// A round starts no further check after this time, so that the next round can note new deletions.
 const ROUND_MAX: Duration = Duration::from_secs(10);
 /// Minimum interval between compactions of the logs.
-const LOGS_AGAIN_MIN: Duration = Duration::from_secs(60);
+const LOGS_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 /// The deletions in one local range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Known {
+struct Deletions {
     /// [`Replica::deleted_rows`] at the last check, and when it last changed, by the runtime clock.
     seen: u64,
     since: Duration,
@@ -49,16 +49,16 @@ struct Known {
     at: Option<Duration>,
 }
 
-impl Known {
+impl Deletions {
     /// Records the number of rows `deleted` by `now`. Returns true if a compaction is due.
-    fn look(&mut self, deleted: u64, now: Duration) -> bool {
+    fn observe(&mut self, deleted: u64, now: Duration) -> bool {
         if deleted != self.seen {
             (self.seen, self.since) = (deleted, now);
         }
         let waiting = deleted.saturating_sub(self.compacted);
         waiting >= ROWS_MIN
             && (now >= self.since + QUIET || waiting >= ROWS_MANY)
-            && self.at.is_none_or(|at| now >= at + AGAIN_MIN)
+            && self.at.is_none_or(|at| now >= at + INTERVAL_MIN)
     }
 }
 
@@ -81,13 +81,13 @@ impl Compaction {
     }
 
     async fn work(&self) {
-        let (mut known, mut unchecked) = (BTreeMap::new(), Unchecked::default());
+        let (mut deletions, mut unchecked) = (BTreeMap::new(), Unchecked::default());
         // Whether user data was compacted since the logs last were, and the earliest time for the next compaction of
         // the logs.
         let (mut logs_due, mut logs_at) = (false, Duration::ZERO);
         loop {
             self.runtime.sleep(PERIOD).await;
-            for replica in self.due(&mut known) {
+            for replica in self.due(&mut deletions) {
                 let span = replica.descriptor().span.clone();
                 self.paced(|| self.compact(&Cf::DATA, &span)).await;
             }
@@ -104,7 +104,7 @@ impl Compaction {
                 logs_due |= self.paced(reclaim).await;
             }
             if logs_due && self.runtime.now() >= logs_at {
-                (logs_due, logs_at) = (false, self.runtime.now() + LOGS_AGAIN_MIN);
+                (logs_due, logs_at) = (false, self.runtime.now() + LOGS_INTERVAL_MIN);
                 self.paced(|| self.shrink_logs()).await;
             }
         }
@@ -161,18 +161,18 @@ impl Compaction {
         Ok(true)
     }
 
-    fn due(&self, known: &mut BTreeMap<RangeId, Known>) -> Vec<Arc<Replica>> {
+    fn due(&self, deletions: &mut BTreeMap<RangeId, Deletions>) -> Vec<Arc<Replica>> {
         let (replicas, now) = (self.multi.replicas(), self.runtime.now());
-        known.retain(|range, _| self.multi.replica(*range).is_some());
+        deletions.retain(|range, _| self.multi.replica(*range).is_some());
         let mut due = Vec::new();
         for replica in replicas.iter().filter(|it| it.range_id() != RangeId::PLACEMENT) {
             let deleted = replica.deleted_rows();
             if deleted == 0 {
                 continue;
             }
-            let known = known.entry(replica.range_id()).or_default();
-            if known.look(deleted, now) {
-                (known.compacted, known.at) = (deleted, Some(now));
+            let deletions = deletions.entry(replica.range_id()).or_default();
+            if deletions.observe(deleted, now) {
+                (deletions.compacted, deletions.at) = (deleted, Some(now));
                 due.push(replica.clone());
             }
         }
@@ -191,21 +191,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_compaction_waits_for_the_end_of_deletions_and_for_its_turn() {
+    fn a_compaction_waits_for_deletions_to_end_and_for_its_interval() {
         let at = Duration::from_secs;
-        let mut known = Known::default();
-        assert!(!known.look(ROWS_MIN - 1, at(0)) && !known.look(ROWS_MIN - 1, at(100)), "too few");
-        assert!(!known.look(ROWS_MIN, at(110)), "there may be more to come");
+        let mut deletions = Deletions::default();
+        assert!(!deletions.observe(ROWS_MIN - 1, at(0)) && !deletions.observe(ROWS_MIN - 1, at(100)), "too few");
+        assert!(!deletions.observe(ROWS_MIN, at(110)), "there may be more to come");
         assert!(
-            !known.look(ROWS_MIN + 1, at(130)) && !known.look(ROWS_MIN + 1, at(150)),
+            !deletions.observe(ROWS_MIN + 1, at(130)) && !deletions.observe(ROWS_MIN + 1, at(150)),
             "more were deleted"
         );
-        assert!(known.look(ROWS_MIN + 1, at(160)));
-        (known.compacted, known.at) = (ROWS_MIN + 1, Some(at(160)));
-        assert!(!known.look(ROWS_MIN + 1, at(200)));
+        assert!(deletions.observe(ROWS_MIN + 1, at(160)));
+        (deletions.compacted, deletions.at) = (ROWS_MIN + 1, Some(at(160)));
+        assert!(!deletions.observe(ROWS_MIN + 1, at(200)));
         let more = 3 * ROWS_MIN;
-        assert!(!known.look(more, at(210)) && !known.look(more, at(300)), "compacted recently");
-        assert!(known.look(more, at(160) + AGAIN_MIN));
-        assert!(Known::default().look(ROWS_MANY, at(0)), "many rows do not wait");
+        assert!(!deletions.observe(more, at(210)) && !deletions.observe(more, at(300)), "compacted recently");
+        assert!(deletions.observe(more, at(160) + INTERVAL_MIN));
+        assert!(Deletions::default().observe(ROWS_MANY, at(0)), "many rows do not wait");
     }
 }

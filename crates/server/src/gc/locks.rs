@@ -26,7 +26,7 @@ impl Collector {
     ///
     /// The scan sees every lock that such a transaction takes before it commits: the leader's snapshot is current, and
     /// any commit timestamp computed on this store from now on is above `ts`.
-    pub(super) async fn unlocked(
+    pub(super) async fn resolve_old_locks(
         &self,
         replica: &Arc<Replica>,
         ts: Timestamp,

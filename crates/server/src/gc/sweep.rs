@@ -26,27 +26,27 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Maximum pause. A step that took very long was stalled, not working.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Pause after a step that deleted all of its rows, while no client writes.
-const LEISURE: Duration = Duration::from_millis(300);
+const IDLE_PAUSE: Duration = Duration::from_millis(300);
 /// Under write load, the sweep may instead delete this many versions per row written.
 const DELETED_PER_WRITTEN: u64 = 4;
 /// Interval at which a pause checks the number of rows written.
-const LEISURE_LOOK: Duration = Duration::from_millis(10);
+const IDLE_POLL: Duration = Duration::from_millis(10);
 /// Raw rows scanned per step. Fewer than for versions, because their values are read too.
 const STEP_RAW_ROWS: usize = 256;
 /// Column families of the raw API.
 const RAW: [Cf; 3] = [Cf::Raw, Cf::RawLock, Cf::RawWrite];
 
 /// Minimum interval between sweeps of a range.
-const AGAIN_MIN: Duration = Duration::from_secs(3);
+const INTERVAL_MIN: Duration = Duration::from_secs(3);
 /// Unless a range is small, it is swept only once per `INTERVAL_MAX` while the bytes written to it are less than its
 /// size divided by this.
-const WRITTEN_PART: u64 = 16;
-const AGAIN_SELDOM: Duration = Duration::from_secs(600);
+const WRITTEN_DIVISOR: u64 = 16;
+const INTERVAL_MAX: Duration = Duration::from_secs(600);
 const SMALL_BYTES: u64 = 4 << 20;
 
 /// The state of a range at the start of a sweep.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Pass {
+pub(super) struct SweepStart {
     /// Time by the runtime clock.
     pub(super) at: Duration,
     /// Unix milliseconds, by this store's estimate of the cluster's clock.
@@ -60,8 +60,8 @@ pub(super) struct Pass {
 
 /// The result of a completed sweep.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Swept {
-    pub(super) pass: Pass,
+pub(super) struct SweepResult {
+    pub(super) start: SweepStart,
     /// For versions, the safe point used. For expired values, the number of TTL writes covered.
     pub(super) up_to: u64,
     /// True if a later safe point will yield more garbage even without new writes.
@@ -69,66 +69,66 @@ pub(super) struct Swept {
     /// The earliest expiry among the remaining values, in Unix milliseconds.
     pub(super) next_end_ms: Option<u64>,
     /// Consecutive sweeps, including this one, that ran only because values had expired.
-    pub(super) expiry_walks: u32,
+    pub(super) expiry_sweeps: u32,
 }
 
-impl Pass {
+impl SweepStart {
     /// Whether another sweep is worthwhile after the sweep `before`, given that versions may be deleted up to
     /// `safe_point`.
-    pub(super) fn is_due(&self, before: Option<&Swept>, safe_point: Timestamp) -> bool {
-        let Some(before) = before.filter(|before| before.pass.version == self.version) else {
+    pub(super) fn is_due(&self, before: Option<&SweepResult>, safe_point: Timestamp) -> bool {
+        let Some(before) = before.filter(|before| before.start.version == self.version) else {
             return true;
         };
-        let written = self.written_bytes.saturating_sub(before.pass.written_bytes);
-        let since = self.at.saturating_sub(before.pass.at);
+        let written = self.written_bytes.saturating_sub(before.start.written_bytes);
+        let since = self.at.saturating_sub(before.start.at);
         if at_work(Quirk::BriefVersions) {
             return true;
         }
         // True once the safe point covers at least half of the time span that the previous sweep had to keep.
         let up_to_ms = Timestamp(before.up_to).physical_ms();
-        let left_ms = before.pass.clock_ms.saturating_sub(up_to_ms);
+        let left_ms = before.start.clock_ms.saturating_sub(up_to_ms);
         let open_ms = safe_point.physical_ms().saturating_sub(up_to_ms);
         let ripe = before.more_later && open_ms > 0 && open_ms >= left_ms / 2;
         let pause = if ripe || self.is_cheap_after(before) {
-            AGAIN_MIN
+            INTERVAL_MIN
         } else if self.has_expired_since(before) {
             // Values written together are deleted soon after they expire. A steady trickle backs off.
-            AGAIN_MIN.saturating_mul(2_u32.saturating_pow(before.expiry_walks)).min(AGAIN_SELDOM)
+            INTERVAL_MIN.saturating_mul(2_u32.saturating_pow(before.expiry_sweeps)).min(INTERVAL_MAX)
         } else {
-            AGAIN_SELDOM
+            INTERVAL_MAX
         };
         let anything = written > 0 || before.more_later || before.next_end_ms.is_some();
         anything && since >= pause
     }
 
     /// The [`SweepResult::expiry_sweeps`] of a sweep that starts now.
-    pub(super) fn expiry_walks(&self, before: Option<&Swept>) -> u32 {
+    pub(super) fn expiry_sweeps(&self, before: Option<&SweepResult>) -> u32 {
         let before = before.filter(|it| self.has_expired_since(it) && !self.is_cheap_after(it));
-        before.map_or(0, |before| before.expiry_walks.saturating_add(1))
+        before.map_or(0, |before| before.expiry_sweeps.saturating_add(1))
     }
 
     /// True if the range is small, or a sweep is cheap relative to the writes since the sweep `before`.
-    fn is_cheap_after(&self, before: &Swept) -> bool {
-        let written = self.written_bytes.saturating_sub(before.pass.written_bytes);
-        self.size_bytes <= SMALL_BYTES || written >= self.size_bytes / WRITTEN_PART
+    fn is_cheap_after(&self, before: &SweepResult) -> bool {
+        let written = self.written_bytes.saturating_sub(before.start.written_bytes);
+        self.size_bytes <= SMALL_BYTES || written >= self.size_bytes / WRITTEN_DIVISOR
     }
 
-    fn has_expired_since(&self, before: &Swept) -> bool {
+    fn has_expired_since(&self, before: &SweepResult) -> bool {
         before.next_end_ms.is_some_and(|end_ms| end_ms <= self.clock_ms)
     }
 }
 
 /// Whether the next step is due, `after` a step that `deleted` versions, given the rows `written` since.
-fn has_rested(deleted: usize, after: Duration, written: u64) -> bool {
-    after >= LEISURE * deleted as u32 / STEP_ROWS as u32
+fn is_next_step_due(deleted: usize, after: Duration, written: u64) -> bool {
+    after >= IDLE_PAUSE * deleted as u32 / STEP_ROWS as u32
         || written * DELETED_PER_WRITTEN >= deleted as u64
 }
 
 impl Collector {
     /// Takes a snapshot of the range. Fails if its epoch version has changed since the sweep started.
-    async fn view(&self, replica: &Arc<Replica>, pass: &Pass) -> Result<ReadHandle, Failure> {
+    async fn view(&self, replica: &Arc<Replica>, start: &SweepStart) -> Result<ReadHandle, Failure> {
         let handle = replica.read().await?;
-        match handle.descriptor.epoch.version == pass.version {
+        match handle.descriptor.epoch.version == start.version {
             true => Ok(handle),
             false => Err(failure::busy("the range has changed", 0)),
         }
@@ -148,8 +148,8 @@ impl Collector {
         let written = || self.parts.kv.core.written_rows.load(Ordering::Relaxed);
         let before = written();
         self.pause(begun).await;
-        while !has_rested(versions, runtime.now().saturating_sub(begun), written() - before) {
-            runtime.sleep(LEISURE_LOOK).await;
+        while !is_next_step_due(versions, runtime.now().saturating_sub(begun), written() - before) {
+            runtime.sleep(IDLE_POLL).await;
         }
     }
 
@@ -157,20 +157,20 @@ impl Collector {
     pub(super) async fn collect_versions(
         &self,
         replica: &Arc<Replica>,
-        pass: Pass,
+        start: SweepStart,
         to: Timestamp,
-    ) -> Result<Swept, Failure> {
-        let mut swept = Swept { pass, up_to: to.get(), ..Swept::default() };
+    ) -> Result<SweepResult, Failure> {
+        let mut result = SweepResult { start, up_to: to.get(), ..SweepResult::default() };
         let mut resume = None;
         loop {
             let begun = self.parts.runtime.now();
-            let handle = self.view(replica, &pass).await?;
+            let handle = self.view(replica, &start).await?;
             let span = txn_span(&handle.descriptor, &KeyRange::all());
             let (records_max, batch_bytes) = (STEP_ROWS, STEP_BYTES);
             let params =
                 CollectParams { span: &span, safe_point: to, resume, records_max, batch_bytes };
             let found = collect(&View(&*handle.snapshot), &params)?;
-            swept.more_later |= found.more_later;
+            result.more_later |= found.more_later;
             if found.records > 0 {
                 if handle.safe_point < to {
                     // Make the range reject reads of the versions that are about to be deleted.
@@ -195,7 +195,7 @@ impl Collector {
             }
         }
         self.parts.metrics.sweeps.inc();
-        Ok(swept)
+        Ok(result)
     }
 
     /// Deletes raw values that have expired at `now_ms`, the cluster's time. A single node's clock only hides expired
@@ -203,19 +203,19 @@ impl Collector {
     pub(super) async fn collect_expired(
         &self,
         replica: &Arc<Replica>,
-        pass: Pass,
+        start: SweepStart,
         now_ms: u64,
-    ) -> Result<Swept, Failure> {
-        let mut swept = Swept { pass, ..Swept::default() };
+    ) -> Result<SweepResult, Failure> {
+        let mut result = SweepResult { start, ..SweepResult::default() };
         for cf in RAW {
             let mut rest = Some(replica.descriptor().span.clone());
             while let Some(span) = rest {
                 let begun = self.parts.runtime.now();
-                let handle = self.view(replica, &pass).await?;
+                let handle = self.view(replica, &start).await?;
                 let found =
                     expired_rows(&View(&*handle.snapshot), cf, &span, now_ms, STEP_RAW_ROWS)?;
-                let ends = [swept.next_end_ms, found.next_end_ms];
-                swept.next_end_ms = ends.into_iter().flatten().min();
+                let ends = [result.next_end_ms, found.next_end_ms];
+                result.next_end_ms = ends.into_iter().flatten().min();
                 let stale = found.rows.into_iter();
                 let stale: Vec<_> =
                     stale.map(|row| StaleRow { cf, key: row.key, head: row.head }).collect();
@@ -225,12 +225,12 @@ impl Collector {
                     replica.delete_stale(&token, stale).await?;
                     self.parts.metrics.expired.inc_by(count);
                 }
-                rest = found.resume.map(|start| KeyRange { start, end: span.end });
+                rest = found.resume.map(|from| KeyRange { start: from, end: span.end });
                 self.pause(begun).await;
             }
         }
         self.parts.metrics.sweeps.inc();
-        Ok(swept)
+        Ok(result)
     }
 }
 
@@ -239,41 +239,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deleting_is_slow_unless_garbage_is_being_made() {
+    fn deletion_is_slow_unless_clients_write() {
         let ms = Duration::from_millis;
-        assert!(!has_rested(1024, ms(290), 255));
-        assert!(has_rested(1024, ms(300), 0) && has_rested(1024, ms(1), 256));
-        assert!(has_rested(10, ms(3), 0) && has_rested(0, ms(0), 0), "there was little to apply");
+        assert!(!is_next_step_due(1024, ms(290), 255));
+        assert!(is_next_step_due(1024, ms(300), 0) && is_next_step_due(1024, ms(1), 256));
+        assert!(is_next_step_due(10, ms(3), 0) && is_next_step_due(0, ms(0), 0), "there was little to apply");
     }
 
     #[test]
-    fn expired_values_of_an_idle_range_go_soon_and_a_trickle_backs_off() {
-        let at = |second: u64| Pass {
+    fn expired_values_are_swept_soon_and_a_trickle_backs_off() {
+        let at = |second: u64| SweepStart {
             at: Duration::from_secs(second),
             clock_ms: second * 1000,
             size_bytes: 1 << 30,
-            ..Pass::default()
+            ..SweepStart::default()
         };
-        let mut before = Swept { pass: at(0), next_end_ms: Some(10_000), ..Swept::default() };
-        let mut walks = Vec::new();
+        let mut before = SweepResult { start: at(0), next_end_ms: Some(10_000), ..SweepResult::default() };
+        let mut sweeps = Vec::new();
         for second in 0..2000 {
-            let pass = at(second);
-            if pass.is_due(Some(&before), Timestamp::ZERO) {
-                let expiry_walks = pass.expiry_walks(Some(&before));
+            let start = at(second);
+            if start.is_due(Some(&before), Timestamp::ZERO) {
+                let expiry_sweeps = start.expiry_sweeps(Some(&before));
                 before =
-                    Swept { pass, expiry_walks, next_end_ms: Some(pass.clock_ms + 1), ..before };
-                walks.push(second);
+                    SweepResult { start, expiry_sweeps, next_end_ms: Some(start.clock_ms + 1), ..before };
+                sweeps.push(second);
             }
         }
-        assert_eq!(walks, [10, 16, 28, 52, 100, 196, 388, 772, 1372, 1972]);
-        let refilled = Pass { written_bytes: 1 << 29, ..at(2000) };
-        assert_eq!(refilled.expiry_walks(Some(&before)), 0);
+        assert_eq!(sweeps, [10, 16, 28, 52, 100, 196, 388, 772, 1372, 1972]);
+        let refilled = SweepStart { written_bytes: 1 << 29, ..at(2000) };
+        assert_eq!(refilled.expiry_sweeps(Some(&before)), 0);
     }
 
     #[test]
-    fn what_had_to_wait_is_collected_as_soon_as_it_may() {
+    fn kept_versions_are_swept_once_the_safe_point_covers_them() {
         let seconds = Duration::from_secs;
-        let pass = Pass {
+        let start = SweepStart {
             at: seconds(100),
             clock_ms: 100_000,
             version: 1,
@@ -281,9 +281,9 @@ mod tests {
             size_bytes: 1 << 30,
         };
         let up_to = Timestamp::new(40_000, 0).get();
-        let before = Swept { pass, up_to, more_later: true, ..Swept::default() };
+        let before = SweepResult { start, up_to, more_later: true, ..SweepResult::default() };
         let is_due = |after, safe_point_ms| {
-            let now = Pass { at: pass.at + seconds(after), ..pass };
+            let now = SweepStart { at: start.at + seconds(after), ..start };
             now.is_due(Some(&before), Timestamp::new(safe_point_ms, 0))
         };
         assert!(!is_due(10, 69_000), "it would find little");

@@ -20,11 +20,11 @@ use futures::stream::FuturesUnordered;
 use super::history::{self, Gap};
 use super::{records, refusal};
 use crate::config::Config;
-use crate::identity::Remembered;
+use crate::identity::PersistedNode;
 use cribwork_rpc::{PeerClients, ServerError};
 
 /// How long a start waits for peers that neither respond nor refuse the connection.
-const ANSWER_LIMIT: Duration = Duration::from_millis(500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The refusal of the store in `engine`, if it must not run.
 ///
@@ -40,7 +40,7 @@ pub(crate) async fn check_before_start(
     if let Some(reason) = records::refusal(engine, identity.cluster)? {
         return Ok(Some(refusal(identity.store, &reason)));
     }
-    let stores = Remembered::read(&*engine.snapshot())?.stores.into_iter();
+    let stores = PersistedNode::read(&*engine.snapshot())?.stores.into_iter();
     let stores = stores.filter(|store| store.state != StoreState::Decommissioned);
     let addresses: BTreeSet<String> =
         stores.map(|store| store.address).chain(config.join.iter().cloned()).collect();
@@ -54,7 +54,7 @@ pub(crate) async fn check_before_start(
         }
         None
     };
-    let objection = runtime.timeout(ANSWER_LIMIT, first_objection).await.ok().flatten();
+    let objection = runtime.timeout(RESPONSE_TIMEOUT, first_objection).await.ok().flatten();
     // Some of these connections lead to nodes that are stopping or not yet up.
     addresses.iter().for_each(|address| peers.forget(address));
     let reason = match objection {

@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_term_starts_afresh_and_a_cold_range_is_forgotten() {
+    fn a_new_term_resets_the_history_and_a_quiesced_range_is_dropped() {
         assert_eq!(lags([(1, 9, 0), (1, 9, 0), (1, 9, 0), (2, 10, 0)]), [false; 4]);
         let mut watch = LagWatch::default();
         watch.check(vec![Replication { range: RangeId(5), term: 1, applied: 1, voters: vec![] }]);

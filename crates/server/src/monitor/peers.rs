@@ -8,7 +8,7 @@ use cribwork_types::StoreId;
 /// A peer that is silent for this long, beyond the liveness timeout, is logged as down.
 const DOWN_AFTER: Duration = Duration::from_secs(2);
 /// The same for a peer that has never contacted this process. It is longer, because nodes start one after another.
-const NEVER_HEARD_AFTER: Duration = Duration::from_secs(30);
+const NEVER_SEEN_AFTER: Duration = Duration::from_secs(30);
 /// A peer that announced a stop has this long to go silent: it first transfers its leaderships.
 const STOP_WITHIN: Duration = Duration::from_secs(30);
 /// A peer is unstable if it went silent twice within this time.
@@ -38,7 +38,7 @@ struct Peer {
 }
 
 impl Peer {
-    fn heard(&mut self, process: u64) -> Option<Change> {
+    fn alive(&mut self, process: u64) -> Option<Change> {
         let is_new = self.process.is_some_and(|before| before != process);
         let change = match (self.logged_down, is_new) {
             (true, _) => Some(Change::Back),
@@ -57,7 +57,7 @@ impl Peer {
             self.losses = [self.losses[1], Some(now)];
         }
         let since = *self.silent_since.get_or_insert(now);
-        let limit = if self.process.is_some() { DOWN_AFTER } else { NEVER_HEARD_AFTER };
+        let limit = if self.process.is_some() { DOWN_AFTER } else { NEVER_SEEN_AFTER };
         let change = match self.stop_announced.is_some_and(|at| now < at + STOP_WITHIN) {
             _ if self.logged_down => None,
             true => Some(Change::Stopped),
@@ -85,7 +85,7 @@ impl PeerWatch {
         let check = |(store, process): &(StoreId, Option<u64>)| {
             let peer = self.peers.entry(*store).or_default();
             let change = match process {
-                Some(process) => peer.heard(*process),
+                Some(process) => peer.alive(*process),
                 None => peer.silent(now),
             };
             Some((*store, change?))

@@ -15,7 +15,7 @@ use cribwork_types::{RangeId, StoreId};
 
 use super::service::report;
 use crate::health::{Contact, Health, Prober, Survey, judge};
-use crate::member::Member;
+use crate::member::RunningStore;
 use crate::node_state::NodeState;
 use cribwork_pd::admin::placement_view;
 use cribwork_pd::place::view::Findings;
@@ -24,7 +24,7 @@ use cribwork_rpc::{ServerError, StoreInfo};
 /// Interval between polls. It is longer while a cluster with thousands of ranges is healthy.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Timeout of the request to one store.
-const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Polls in a row that a store must miss, while its heartbeats arrive, to be unreachable. A store that dies counts
 /// as down before that.
 const MISSES_MAX: u32 = 4;
@@ -60,7 +60,7 @@ pub(super) async fn run(node: &Weak<NodeState>) {
 /// Polls all stores once. Fails if this node is not the placement leader.
 async fn poll(
     node: &NodeState,
-    member: &Member,
+    member: &RunningStore,
     misses: &mut BTreeMap<StoreId, u32>,
 ) -> Result<ClusterFigures, ServerError> {
     let place = &member.place;
@@ -70,7 +70,7 @@ async fn poll(
     let addresses: BTreeSet<String> = others.iter().map(|it| it.address.clone()).collect();
     let addresses = addresses.into_iter().filter(|address| *address != node.address).collect();
     let prober = Prober::over(node.peers.clone(), node.runtime.clone());
-    let mut contacts = prober.ask_all(addresses, false, ANSWER_LIMIT).await;
+    let mut contacts = prober.ask_all(addresses, false, RESPONSE_TIMEOUT).await;
     // Not over the network: behind a port mapping, a node may be unable to reach its own address.
     let own =
         Contact { address: node.address.clone(), is_endpoint: false, answer: Ok(report(node)) };
@@ -94,11 +94,11 @@ async fn poll(
 /// many.
 fn count_misses(
     survey: &Survey,
-    heard: &[StoreInfo],
+    heartbeating: &[StoreInfo],
     misses: &mut BTreeMap<StoreId, u32>,
 ) -> BTreeSet<StoreId> {
     let before = std::mem::take(misses);
-    for StoreInfo { id, address, .. } in heard {
+    for StoreInfo { id, address, .. } in heartbeating {
         let missed = before.get(id).copied().unwrap_or(0);
         let answered = survey.store_at(address) == Some(id.get());
         if answered && missed >= MISSES_MAX {

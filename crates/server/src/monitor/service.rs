@@ -17,14 +17,14 @@ use futures::future::join_all;
 use tonic::{Request, Response, Status};
 
 use super::expected_peers;
-use crate::member::Member;
+use crate::member::RunningStore;
 use crate::node_state::{NodeState, is_leaderless};
 use cribwork_rpc::ServerError;
 
 /// Maximum number of lagging replicas in one report.
 const LAGGING_MAX: usize = 16 * 1024;
 /// How long a stopping node waits for its peers to acknowledge the announcement.
-const ANNOUNCE_LIMIT: Duration = Duration::from_millis(500);
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Implements the `Monitor` service. It has no gate, so it responds before the node is a member.
 pub(crate) struct MonitorService(pub(crate) Weak<NodeState>);
@@ -63,7 +63,7 @@ impl Monitor for MonitorService {
 }
 
 /// Notifies the live peers that this node is about to stop.
-pub(crate) async fn announce_stop(node: &NodeState, member: &Member) {
+pub(crate) async fn announce_stop(node: &NodeState, member: &RunningStore) {
     let request =
         AnnounceStopRequest { cluster_id: member.cluster().get(), store: member.store().get() };
     let announce = |store| async move {
@@ -73,7 +73,7 @@ pub(crate) async fn announce_stop(node: &NodeState, member: &Member) {
     let live = member.multi.peers().into_iter().filter(|(_, process)| process.is_some());
     let all = join_all(live.map(|(store, _)| announce(store)));
     // A peer that misses it, or runs an older build, only logs a warning.
-    let _ = node.runtime.timeout(ANNOUNCE_LIMIT, all).await;
+    let _ = node.runtime.timeout(ANNOUNCE_TIMEOUT, all).await;
 }
 
 /// The configuration, with the address that `advertise` defaults to.
@@ -113,7 +113,7 @@ pub(super) fn report(node: &NodeState) -> NodeReport {
 }
 
 /// Adds this node's view of the other stores and of the placement group.
-fn add_cluster(report: &mut NodeReport, node: &NodeState, member: &Member) {
+fn add_cluster(report: &mut NodeReport, node: &NodeState, member: &RunningStore) {
     let (place, monitor) = (&member.place, &node.monitor);
     report.cluster_id = member.cluster().get();
     report.stores = node.addresses.all().iter().map(Into::into).collect();
@@ -133,10 +133,10 @@ fn add_cluster(report: &mut NodeReport, node: &NodeState, member: &Member) {
 }
 
 /// Adds the state of this store's replicas, disk and clock.
-fn add_store(report: &mut NodeReport, mut row: NodeInfo, node: &NodeState, member: &Member) {
+fn add_store(report: &mut NodeReport, mut row: NodeInfo, node: &NodeState, member: &RunningStore) {
     row.store = member.store().get();
-    member.reporter.state().unwrap_or(StoreState::Up).name().clone_into(&mut row.state);
-    member.reporter.describe_disk(&mut row);
+    member.heartbeat.state().unwrap_or(StoreState::Up).name().clone_into(&mut row.state);
+    member.heartbeat.describe_disk(&mut row);
     let replicas = member.multi.replicas();
     let ranges = replicas.iter().filter(|it| it.range_id() != RangeId::PLACEMENT);
     for replica in ranges.filter(|replica| replica.is_initialised()) {

@@ -13,7 +13,7 @@ fn timestamp_ms(node: &TestNode) -> u64 {
 
 /// The first node is the placement leader from `init` on.
 #[test]
-fn a_placement_leader_that_starts_a_day_ahead_goes_by_its_peers() {
+fn a_placement_leader_that_starts_a_day_ahead_uses_the_time_of_its_peers() {
     let (dir, join) = (tempfile::tempdir().unwrap(), free_addresses(3));
     let start = |at: usize| {
         let data = dir.path().join(at.to_string());

@@ -62,10 +62,10 @@ impl Cluster {
     fn compare(&self, range: RangeId) -> Option<(usize, Vec<u64>)> {
         let leader = (0..3).find(|at| self.leads(*at, range))?;
         let node = &self.nodes[leader];
-        let verifier = node.node().state().member().unwrap().verifier.clone();
-        let found = node.wait(verifier.compare(range)).ok()?;
-        let there = found.replicas.iter().filter(|it| it.missing.is_empty()).count();
-        (there == 3).then_some((leader, found.differing_stores))
+        let checker = node.node().state().member().unwrap().checker.clone();
+        let found = node.wait(checker.compare(range)).ok()?;
+        let present = found.replicas.iter().filter(|it| it.missing.is_empty()).count();
+        (present == 3).then_some((leader, found.differing_stores))
     }
 
     fn has_counted_a_difference(&self, at: usize) -> bool {
@@ -82,7 +82,7 @@ impl Cluster {
     }
 
     /// Undoes [`Cluster::damage`].
-    fn mend(&self, at: usize) {
+    fn repair(&self, at: usize) {
         let mut batch = WriteBatch::new();
         batch.delete(Cf::Default, "b");
         self.nodes[at].node().state().engine.write(&batch).unwrap();
@@ -113,7 +113,7 @@ fn three_nodes_share_the_ranges_and_follow_placement() {
     let leader = (0..3).find(|at| cluster.leads(*at, RangeId(1))).unwrap();
     let target = (leader + 1) % 3;
     let state = cluster.nodes[leader].node().state();
-    state.member().unwrap().reporter.execute(vec![Operator {
+    state.member().unwrap().heartbeat.execute(vec![Operator {
         step: Some(operator::Step::TransferLeader(TransferLeaderOperator {
             range: 1,
             to_store: cluster.store(target).get(),
@@ -149,7 +149,7 @@ fn a_split_takes_ids_from_placement_and_happens_everywhere() {
 }
 
 #[test]
-fn leaders_move_before_a_node_stops_and_a_full_restart_finds_everybody() {
+fn leaders_move_before_a_node_stops_and_the_cluster_survives_a_full_restart() {
     let mut cluster = Cluster::ready(3, 4);
     let last = cluster.nodes.pop().unwrap();
     last.shutdown();
@@ -166,7 +166,7 @@ fn leaders_move_before_a_node_stops_and_a_full_restart_finds_everybody() {
 }
 
 #[test]
-fn a_placement_leader_whose_clock_jumps_hands_over_and_no_timestamp_follows_it() {
+fn a_placement_leader_whose_clock_jumps_transfers_leadership_and_timestamps_stay_correct() {
     let cluster = Cluster::ready(3, 1);
     let leader = (0..3).find(|at| cluster.leads(*at, RangeId::PLACEMENT)).unwrap();
     let node = &cluster.nodes[leader];
@@ -261,7 +261,7 @@ fn an_unfinished_initialisation_is_resumed_with_the_same_plan() {
     let (first, second) = (TestNode::start(&configs[0]), TestNode::start(&configs[1]));
     let state = first.node().state();
     let plan = first.wait(state.begin_init(3)).unwrap();
-    let answer = first.wait(async { state.identity_answer() }).unwrap();
+    let answer = first.wait(async { state.identify_response() }).unwrap();
     assert_eq!((answer.cluster_id, answer.store_id), (plan.cluster.get(), 0));
     first.shutdown();
     let first = TestNode::start(&configs[0]);
@@ -277,7 +277,7 @@ fn an_unfinished_initialisation_is_resumed_with_the_same_plan() {
 
 /// Otherwise it could vote a second time under its old store id.
 #[test]
-fn a_store_that_lost_its_part_of_an_initialisation_is_not_given_it_again() {
+fn a_store_that_lost_its_data_during_initialisation_does_not_get_its_id_again() {
     let dir = tempfile::tempdir().unwrap();
     let configs = configs(dir.path().to_owned(), 3);
     let [first, second, third]: [TestNode; 3] =
@@ -299,7 +299,7 @@ fn a_store_that_lost_its_part_of_an_initialisation_is_not_given_it_again() {
 }
 
 #[test]
-fn of_two_initialisations_at_once_one_wins_everywhere() {
+fn one_of_several_concurrent_initialisations_wins_everywhere() {
     let cluster = Cluster::fresh(3);
     let results: Vec<Result<u32, ServerError>> = std::thread::scope(|scope| {
         let threads: Vec<_> =
@@ -318,26 +318,26 @@ fn of_two_initialisations_at_once_one_wins_everywhere() {
 }
 
 #[test]
-fn a_newcomer_registers_and_survives_a_restart() {
+fn a_new_node_registers_and_survives_a_restart() {
     let cluster = Cluster::ready(3, 1);
     let dir = tempfile::tempdir().unwrap();
     let mut config = config(dir.path());
     config.join = vec![cluster.configs[2].listen.clone()];
-    let newcomer = TestNode::start(&config);
-    newcomer.wait(newcomer.node().wait_member());
-    newcomer.wait_ready();
-    let identity = newcomer.node().identity().unwrap();
+    let new_node = TestNode::start(&config);
+    new_node.wait(new_node.node().wait_member());
+    new_node.wait_ready();
+    let identity = new_node.node().identity().unwrap();
     assert_eq!(identity.1, StoreId(4));
-    newcomer.shutdown();
-    let newcomer = TestNode::start(&config);
-    newcomer.wait_ready();
-    assert_eq!(newcomer.node().identity(), Some(identity));
-    newcomer.shutdown();
+    new_node.shutdown();
+    let new_node = TestNode::start(&config);
+    new_node.wait_ready();
+    assert_eq!(new_node.node().identity(), Some(identity));
+    new_node.shutdown();
     cluster.shutdown();
 }
 
 #[test]
-fn a_store_that_has_left_is_not_ready_and_its_node_comes_back_as_another() {
+fn a_decommissioned_store_is_not_ready_and_its_node_rejoins_as_a_new_store() {
     let cluster = Cluster::ready(3, 1);
     let dir = tempfile::tempdir().unwrap();
     let mut config = config(&dir.path().join("old"));
@@ -368,7 +368,7 @@ fn a_store_that_has_left_is_not_ready_and_its_node_comes_back_as_another() {
 }
 
 #[test]
-fn replicas_are_compared_those_of_placement_too_and_a_difference_is_counted() {
+fn the_consistency_check_covers_all_groups_and_quarantines_an_inconsistent_replica() {
     let cluster = Cluster::ready(3, 1);
     for range in [RangeId::PLACEMENT, RangeId(1)] {
         eventually("all replicas take part", || {
@@ -392,7 +392,7 @@ fn replicas_are_compared_those_of_placement_too_and_a_difference_is_counted() {
         replica.is_some_and(|replica| replica.differs())
     };
     eventually("the replica is quarantined", serves_no_reads);
-    cluster.mend(1);
+    cluster.repair(1);
     eventually("the quarantine is lifted", || {
         let equal = cluster.compare(RangeId(1)).is_some_and(|(_, stores)| stores.is_empty());
         equal && !serves_no_reads()
@@ -401,7 +401,7 @@ fn replicas_are_compared_those_of_placement_too_and_a_difference_is_counted() {
 }
 
 #[test]
-fn a_difference_is_found_although_nobody_asks() {
+fn the_background_check_finds_an_inconsistent_replica() {
     let cluster = Cluster::ready(3, 1);
     eventually("all replicas are there, and equal", || {
         cluster.compare(RangeId(1)).is_some_and(|(_, stores)| stores.is_empty())
@@ -415,7 +415,7 @@ fn a_difference_is_found_although_nobody_asks() {
 }
 
 #[test]
-fn a_replica_that_differs_is_made_anew_if_somebody_allows_it() {
+fn an_inconsistent_replica_is_replaced_if_the_setting_allows_it() {
     let cluster = Cluster::ready(3, 1);
     eventually("the setting is changed", || {
         cluster.nodes.iter().any(|node| {

@@ -107,7 +107,7 @@ impl<'n> Client<'n> {
 }
 
 #[test]
-fn old_versions_go_once_no_lock_needs_them() {
+fn old_versions_are_deleted_once_no_lock_needs_them() {
     let dir = tempfile::tempdir().unwrap();
     let node = TestNode::alone(dir.path(), 4);
     let mut client = Client::of(&node);
@@ -143,7 +143,7 @@ fn old_versions_go_once_no_lock_needs_them() {
 }
 
 #[test]
-fn each_lock_ends_as_its_own_primary_says() {
+fn each_lock_is_resolved_by_its_own_primary() {
     let dir = tempfile::tempdir().unwrap();
     let node = TestNode::alone(dir.path(), 1);
     let mut client = Client::of(&node);
@@ -175,7 +175,7 @@ fn each_lock_ends_as_its_own_primary_says() {
 }
 
 #[test]
-fn a_living_transaction_holds_back_the_collection() {
+fn a_live_transaction_holds_back_gc() {
     let dir = tempfile::tempdir().unwrap();
     let node = TestNode::alone(dir.path(), 1);
     let mut client = Client::of(&node);
@@ -253,7 +253,7 @@ fn a_destroyed_interval_is_gone_in_all_ranges() {
 }
 
 #[test]
-fn a_busy_range_holds_up_no_other_one_and_the_client_need_not_wait() {
+fn destroying_continues_past_a_busy_range_and_after_a_client_timeout() {
     let dir = tempfile::tempdir().unwrap();
     let node = TestNode::alone(dir.path(), 8);
     let mut client = Client::of(&node);

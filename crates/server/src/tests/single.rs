@@ -140,7 +140,7 @@ fn a_fresh_node_serves_health_identity_and_init_only() {
 }
 
 #[test]
-fn placement_has_ranges_split_at_many_keys() {
+fn the_placement_driver_splits_ranges_at_many_keys() {
     let dir = tempfile::tempdir().unwrap();
     let node = TestNode::alone(dir.path(), 2);
     let encoded = |plain: &[u8]| Bytes::from(key::encode(plain));

@@ -110,7 +110,7 @@ fn a_dead_store_is_one_problem_before_placement_misses_it() {
 }
 
 #[test]
-fn without_a_majority_there_is_no_quorum_whether_or_not_the_leader_knows() {
+fn a_lost_quorum_is_reported_whether_or_not_the_leader_knows() {
     let mut survey = healthy(3);
     kill(&mut survey, 2);
     kill(&mut survey, 3);

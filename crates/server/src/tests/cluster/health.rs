@@ -62,7 +62,7 @@ fn a_replica_that_takes_no_entries_is_not_healthy_although_its_store_is_up() {
 }
 
 #[test]
-fn checks_and_scrapes_wake_no_cold_replica() {
+fn checks_and_scrapes_wake_no_quiesced_replica() {
     let cluster = Cluster::ready(3, 30);
     let live = || -> usize {
         let replicas = cluster.nodes.iter().map(|node| node.node().multi().unwrap().replicas());
