@@ -88,7 +88,10 @@ impl NodeRecords {
     ///
     /// # Errors
     /// [`ServerError::RecoveryUnfinished`] if a loss-of-quorum recovery has not finished on all stores.
-    pub(crate) fn increment_boot_count(&self, identity: &mut StoreIdentity) -> Result<(), ServerError> {
+    pub(crate) fn increment_boot_count(
+        &self,
+        identity: &mut StoreIdentity,
+    ) -> Result<(), ServerError> {
         // If this store accepted writes now, it would diverge from the stores that the recovery has not reached.
         if self.engine.get(Cf::State, RECOVERY_KEY)?.is_some() {
             return Err(ServerError::RecoveryUnfinished);
@@ -301,7 +304,10 @@ mod tests {
         assert!(crashed.ranges_created().unwrap());
         assert!(!crashed.has_accepted_plan(StoreId(2)).unwrap());
         crashed.record_accepted_plan(StoreId(2)).unwrap();
-        assert!(crashed.has_accepted_plan(StoreId(2)).unwrap() && !crashed.has_accepted_plan(StoreId(3)).unwrap());
+        assert!(
+            crashed.has_accepted_plan(StoreId(2)).unwrap()
+                && !crashed.has_accepted_plan(StoreId(3)).unwrap()
+        );
     }
 
     #[test]

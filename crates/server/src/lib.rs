@@ -1,50 +1,43 @@
-//! One Cribwork store process: the services of the node, and the life of the node around them.
+//! A Cribwork node: one store, its services and its background jobs.
 //!
-//! The node opens its data directory, listens, and, once it knows which cluster it belongs to, runs the
-//! parts below it: `cribwork-multiraft` for replication, `cribwork-mvcc` for transactions,
-//! `cribwork-placement` for placement. Every clock, timer, thread and random number of the process comes
-//! from [`TokioRuntime`], the one module that may name them.
+//! A node opens its data directory and its two ports. Once it is a member of a cluster, it runs `cribwork-multiraft`
+//! for replication, `cribwork-kv` for the key-value service and `cribwork-pd` for the placement driver. Start one with
+//! [`Node::start`]. All clocks, timers, threads and random numbers come from the runtime in [`NodeOptions`].
+//!
+//! The modules, lowest first. Each imports only from those above it in this table.
+//!
+//! | module | role |
+//! | --- | --- |
+//! | `config`, `identity`, `process_metrics`, `mutants` | settings, persisted node metadata, process usage, mutant logic |
+//! | `net` | sockets and their limits |
+//! | [`health`] | cluster health checks, shared with the command line |
+//! | `lineage` | detection of stale and duplicate data directories |
+//! | `workers` | store heartbeat, splits, garbage collection, consistency check, disk monitor |
+//! | `state` | the state that services and tasks share |
+//! | `monitor` | the node's report about itself and its peers |
+//! | `api` | the gRPC and HTTP ports |
+//! | `node` | start, cluster initialisation, joining, shutdown and offline recovery |
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests unwrap and run on real time"))]
 
-mod autosplit;
-mod bootstrap;
+mod api;
 mod compat;
 mod config;
-mod destroy;
-mod disk;
-mod doubts;
-mod finisher;
 #[cfg(test)]
 mod fuzz;
-mod gc;
-mod grpc;
 pub mod health;
-mod http;
 mod identity;
-mod incoming;
-mod intake;
-mod join;
 mod lineage;
-mod loads;
-mod loadsplit;
-mod member;
 mod monitor;
-mod network;
+mod mutants;
+mod net;
 mod node;
-mod node_service;
-mod node_state;
 mod process_metrics;
-mod ranges;
-mod recover;
-mod report;
-mod sizes;
-mod spare;
-mod store;
+mod state;
 #[cfg(test)]
 mod tests;
-mod verify;
+mod workers;
 
 pub use compat::{admin, kv, pd, place};
 pub use config::{Config, EngineConfig, LimitsConfig, LogConfig, LogFormat, RaftConfig};
@@ -53,7 +46,6 @@ pub use cribwork_rpc::{
     parse_duration, parse_size,
 };
 pub use cribwork_runtime::{TokioRuntime, tokio_runtime};
-pub use network::{Accepted, Accepting, Io, Listener, Network, TcpNetwork};
-pub use node::{Node, NodeOptions, RunningNode};
-pub use node_state::FatalHook;
-pub use recover::ClusterRecovery;
+pub use net::{Accepted, Accepting, Io, Listener, Network, TcpNetwork};
+pub use node::{ClusterRecovery, Node, NodeOptions, RunningNode};
+pub use state::FatalHook;

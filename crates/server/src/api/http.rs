@@ -11,9 +11,9 @@ use axum::{Json, Router};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use crate::incoming::Incoming;
-use crate::node_state::NodeState;
+use crate::net::Incoming;
 use crate::process_metrics;
+use crate::state::NodeState;
 use cribwork_rpc::guests::GuestLimits;
 
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -57,8 +57,8 @@ async fn close_connection(mut response: Response) -> Response {
 
 async fn index(State(node): State<Weak<NodeState>>) -> Response {
     with_node(&node, |node| {
-        let member = node.member();
-        let identity = member.as_ref().ok().map(|member| (member.cluster(), member.store()));
+        let running = node.running();
+        let identity = running.as_ref().ok().map(|running| (running.cluster(), running.store()));
         Json(json!({
             "service": "cribwork",
             "version": env!("CARGO_PKG_VERSION"),

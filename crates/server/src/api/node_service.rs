@@ -14,13 +14,11 @@ use cribwork_proto::cribwork::admin::{
     SplitRangeRequest, SplitRangeResponse, TransferRangeLeaderRequest, TransferRangeLeaderResponse,
     VerifyRangeResponse,
 };
-use cribwork_types::{
-    BoxFuture, ClusterId, RangeDescriptor, RangeEpoch, RangeId, ReplicaId, Runtime, StoreId,
-};
-use tokio::sync::oneshot;
+use cribwork_types::{ClusterId, RangeDescriptor, RangeEpoch, RangeId, ReplicaId, StoreId};
 use tonic::{Request, Response, Status};
 
-use crate::node_state::NodeState;
+use super::{BootstrapHook, detached};
+use crate::state::NodeState;
 use cribwork_pd::place::forward::is_forwarded;
 use cribwork_rpc::ServerError;
 
@@ -28,11 +26,12 @@ use cribwork_rpc::ServerError;
 #[derive(Clone)]
 pub(crate) struct NodeService {
     node: Weak<NodeState>,
+    bootstrap: Arc<dyn BootstrapHook>,
 }
 
 impl NodeService {
-    pub(crate) fn new(node: &Arc<NodeState>) -> Self {
-        Self { node: Arc::downgrade(node) }
+    pub(crate) fn new(node: Weak<NodeState>, bootstrap: Arc<dyn BootstrapHook>) -> Self {
+        Self { node, bootstrap }
     }
 
     fn node(&self) -> Result<Arc<NodeState>, ServerError> {
@@ -44,20 +43,6 @@ impl NodeService {
         node.check_cluster(cluster_id)?;
         Ok(node)
     }
-}
-
-/// Runs `work` in its own task, so that it completes even if the caller is cancelled.
-pub(crate) async fn detached<T: Send + 'static>(
-    runtime: &dyn Runtime,
-    work: BoxFuture<Result<T, ServerError>>,
-) -> Result<T, ServerError> {
-    let (sender, receiver) = oneshot::channel();
-    runtime.spawn(Box::pin(async move {
-        let result = work.await;
-        // The send fails if the caller was cancelled.
-        drop(sender.send(result));
-    }));
-    receiver.await.unwrap_or(Err(ServerError::Shutdown))
 }
 
 #[tonic::async_trait]
@@ -79,12 +64,10 @@ impl Node for NodeService {
         &self,
         request: Request<BootstrapRequest>,
     ) -> Result<Response<BootstrapResponse>, Status> {
-        let (node, request) = (self.node()?, request.into_inner());
+        let request = request.into_inner();
         let plan = BootstrapPlan::decode(request.plan).map_err(ServerError::from)?;
         let (cluster, store) = (ClusterId(request.cluster_id), StoreId(request.store_id));
-        let runtime = node.runtime.clone();
-        let work = async move { node.accept_plan(cluster, store, plan).await };
-        detached(&*runtime, Box::pin(work)).await?;
+        self.bootstrap.accept_plan(cluster, store, plan).await?;
         Ok(Response::new(BootstrapResponse {}))
     }
 
@@ -98,7 +81,7 @@ impl Node for NodeService {
             node.check_cluster(request.get_ref().cluster_id)?;
         }
         let forwarded = is_forwarded(&request);
-        let place = &node.member()?.place;
+        let place = &node.running()?.place;
         Ok(Response::new(place.serve_register(request.into_inner(), forwarded).await?))
     }
 
@@ -108,7 +91,7 @@ impl Node for NodeService {
     ) -> Result<Response<HeartbeatResponse>, Status> {
         let node = self.member_of(request.get_ref().cluster_id)?;
         let forwarded = is_forwarded(&request);
-        let place = &node.member()?.place;
+        let place = &node.running()?.place;
         Ok(Response::new(place.serve_heartbeat(request.into_inner(), forwarded).await?))
     }
 
@@ -122,11 +105,13 @@ impl Node for NodeService {
             admin::IdKind::Range => IdKind::Range,
             admin::IdKind::Replica => IdKind::Replica,
             admin::IdKind::Unspecified => {
-                return Err(ServerError::Invalid("the kind of id is not specified".to_owned()).into());
+                return Err(
+                    ServerError::Invalid("the kind of id is not specified".to_owned()).into()
+                );
             }
         };
         let (forwarded, count) = (is_forwarded(&request), request.into_inner().count);
-        let first = node.member()?.place.serve_alloc_ids(kind, count, forwarded).await?;
+        let first = node.running()?.place.serve_alloc_ids(kind, count, forwarded).await?;
         Ok(Response::new(AllocIdsResponse { first }))
     }
 
@@ -136,10 +121,10 @@ impl Node for NodeService {
     ) -> Result<Response<SplitRangeResponse>, Status> {
         let node = self.member_of(request.get_ref().cluster_id)?;
         let request = request.into_inner();
-        let ranges = node.member()?.ranges.clone();
+        let ranges = node.running()?.ranges.clone();
         let epoch = RangeEpoch { conf_ver: request.conf_ver, version: request.version };
         let (range, bound) = (RangeId(request.range_id), request.bound);
-        let store = node.member()?.store();
+        let store = node.running()?.store();
         let work = async move { ranges.split_at_epoch(range, epoch, bound).await };
         let (left, right) = detached(&*node.runtime, Box::pin(work)).await?;
         let (left, right) = (range_info(&left, store), range_info(&right, store));
@@ -152,7 +137,7 @@ impl Node for NodeService {
     ) -> Result<Response<TransferRangeLeaderResponse>, Status> {
         let node = self.member_of(request.get_ref().cluster_id)?;
         let request = request.into_inner();
-        let ranges = node.member()?.ranges.clone();
+        let ranges = node.running()?.ranges.clone();
         let (range, to) = (RangeId(request.range_id), StoreId(request.to_store));
         let work = async move { ranges.transfer_leader(range, to).await };
         detached(&*node.runtime, Box::pin(work)).await?;
@@ -175,7 +160,7 @@ impl Node for NodeService {
                 remove: ids(request.remove),
             },
         };
-        let ranges = node.member()?.ranges.clone();
+        let ranges = node.running()?.ranges.clone();
         let range = RangeId(request.range_id);
         let work = async move { ranges.change_replicas(range, change).await };
         let (descriptor, progress) = detached(&*node.runtime, Box::pin(work)).await?;
@@ -191,7 +176,7 @@ impl Node for NodeService {
     ) -> Result<Response<MergeStepResponse>, Status> {
         let node = self.member_of(request.get_ref().cluster_id)?;
         let step = request.into_inner();
-        let ranges = node.member()?.ranges.clone();
+        let ranges = node.running()?.ranges.clone();
         let work = async move { ranges.merge_step(step).await };
         let descriptor = detached(&*node.runtime, Box::pin(work)).await?;
         Ok(Response::new(MergeStepResponse { descriptor: descriptor.encode() }))
@@ -203,7 +188,7 @@ impl Node for NodeService {
     ) -> Result<Response<VerifyRangeResponse>, Status> {
         let node = self.member_of(request.get_ref().cluster_id)?;
         let range = RangeId(request.into_inner().range);
-        Ok(Response::new(node.member()?.checker.compare(range).await?))
+        Ok(Response::new(node.running()?.checker.compare(range).await?))
     }
 
     async fn read_fingerprint(
@@ -212,7 +197,7 @@ impl Node for NodeService {
     ) -> Result<Response<ReplicaSums>, Status> {
         let node = self.member_of(request.get_ref().cluster_id)?;
         let ReadFingerprintRequest { range, index, .. } = request.into_inner();
-        Ok(Response::new(node.member()?.checker.read(RangeId(range), index).await?))
+        Ok(Response::new(node.running()?.checker.read(RangeId(range), index).await?))
     }
 
     async fn report_differing(
@@ -221,7 +206,7 @@ impl Node for NodeService {
     ) -> Result<Response<ReportDifferingResponse>, Status> {
         let node = self.member_of(request.get_ref().cluster_id)?;
         let forwarded = is_forwarded(&request);
-        let place = &node.member()?.place;
+        let place = &node.running()?.place;
         Ok(Response::new(place.serve_report_differing(request.into_inner(), forwarded).await?))
     }
 
@@ -231,7 +216,7 @@ impl Node for NodeService {
     ) -> Result<Response<BeginWaitResponse>, Status> {
         let node = self.member_of(request.get_ref().cluster_id)?;
         let forwarded = is_forwarded(&request);
-        let place = &node.member()?.place;
+        let place = &node.running()?.place;
         Ok(Response::new(place.serve_begin_wait(request.into_inner(), forwarded).await?))
     }
 }

@@ -16,7 +16,7 @@ use futures::future::{join, join_all};
 use tonic::Code;
 
 use super::survey::{Contact, NoAnswer, PlacementView, Survey, store_of};
-use crate::{Network, TcpNetwork};
+use crate::net::{Network, TcpNetwork};
 use cribwork_rpc::{PeerClients, ServerError};
 
 /// Addresses that one survey asks beyond its endpoints: more than any cluster has stores.

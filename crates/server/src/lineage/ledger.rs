@@ -92,7 +92,7 @@ impl Ledger {
     }
 
     /// The latest mark that this node has received from `store`.
-    pub(super) fn recall(&self, store: StoreId) -> Option<Mark> {
+    pub(crate) fn recall(&self, store: StoreId) -> Option<Mark> {
         self.state.lock().peers.get(&store).copied()
     }
 

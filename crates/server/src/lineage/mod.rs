@@ -18,15 +18,13 @@ mod records;
 mod service;
 mod startup;
 
-pub(crate) use cribwork_rpc::{STALE_CODE, STALE_HINT};
+use cribwork_rpc::{STALE_CODE, STALE_HINT, ServerError};
 use cribwork_types::StoreId;
 use tonic::Code;
 
 pub(crate) use ledger::{Ledger, LedgerParts};
-pub(crate) use service::LineageService;
+pub(crate) use service::{LineageService, Witness};
 pub(crate) use startup::check_before_start;
-
-use cribwork_rpc::ServerError;
 
 /// The error for a data directory that must not run as `store`. It is the peers' verdict, with a code of its own.
 fn refusal(store: StoreId, reason: &str) -> ServerError {

@@ -9,9 +9,8 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 
-use super::poll::ClusterFigures;
-use super::service::report;
-use crate::node_state::NodeState;
+use super::report::report;
+use crate::state::{ClusterFigures, NodeState};
 
 #[derive(Debug)]
 pub(super) struct HealthMetrics(pub(super) Weak<NodeState>);
@@ -72,7 +71,11 @@ fn encode_cluster(encoder: &mut DescriptorEncoder<'_>, cluster: &ClusterFigures)
         ("ranges_under_replicated", "Ranges with too few working voters", status.under_replicated),
         ("ranges_without_quorum", "Ranges without a live quorum", placement.without_quorum),
         ("ranges_below_factor", "Ranges with fewer voters than the factor", placement.below_factor),
-        ("replication_factor", "Configured replication factor", placement.replication_factor.into()),
+        (
+            "replication_factor",
+            "Configured replication factor",
+            placement.replication_factor.into(),
+        ),
         ("operators", "Operators in flight", status.operators),
         ("feature_level", "Feature level that all nodes support", status.feature_level.into()),
     ];

@@ -9,14 +9,11 @@ use std::time::Duration;
 
 use cribwork_multiraft::unhurried;
 use cribwork_placement::StoreState;
-use cribwork_proto::cribwork::admin::StatusResponse;
-use cribwork_proto::cribwork::monitor::PlacementFigures;
 use cribwork_types::{RangeId, StoreId};
 
-use super::service::report;
-use crate::health::{Contact, Health, Prober, Survey, judge};
-use crate::member::RunningStore;
-use crate::node_state::NodeState;
+use super::report::report;
+use crate::health::{Contact, Prober, Survey, judge};
+use crate::state::{ClusterFigures, NodeState, RunningStore};
 use cribwork_pd::admin::placement_view;
 use cribwork_pd::place::view::Findings;
 use cribwork_rpc::{ServerError, StoreInfo};
@@ -29,21 +26,13 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// as down before that.
 const MISSES_MAX: u32 = 4;
 
-/// The result of a poll.
-#[derive(Clone)]
-pub(super) struct ClusterFigures {
-    pub(super) health: Health,
-    pub(super) status: StatusResponse,
-    pub(super) placement: PlacementFigures,
-}
-
 /// Polls while this node is the placement leader.
 pub(super) async fn run(node: &Weak<NodeState>) {
     let mut misses = BTreeMap::new();
     while let Some(node) = node.upgrade() {
         let mut pause = PERIOD;
-        if let Ok(member) = node.member() {
-            let figures = poll(&node, member, &mut misses).await.ok();
+        if let Ok(running) = node.running() {
+            let figures = poll(&node, running, &mut misses).await.ok();
             match &figures {
                 None => misses.clear(),
                 Some(it) if it.health.problems.is_empty() => {
@@ -60,13 +49,13 @@ pub(super) async fn run(node: &Weak<NodeState>) {
 /// Polls all stores once. Fails if this node is not the placement leader.
 async fn poll(
     node: &NodeState,
-    member: &RunningStore,
+    running: &RunningStore,
     misses: &mut BTreeMap<StoreId, u32>,
 ) -> Result<ClusterFigures, ServerError> {
-    let place = &member.place;
+    let place = &running.place;
     place.await_heartbeats().await;
     let mut others = place.store_infos()?;
-    others.retain(|it| it.id != member.store() && it.state != StoreState::Decommissioned);
+    others.retain(|it| it.id != running.store() && it.state != StoreState::Decommissioned);
     let addresses: BTreeSet<String> = others.iter().map(|it| it.address.clone()).collect();
     let addresses = addresses.into_iter().filter(|address| *address != node.address).collect();
     let prober = Prober::over(node.peers.clone(), node.runtime.clone());

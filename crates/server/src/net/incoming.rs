@@ -18,9 +18,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
-use crate::Network;
-use crate::intake::ConnectionInfo;
-use crate::network::{Accepted, Io, Listener};
+use super::inbound_quota::ConnectionInfo;
+use super::network::{Accepted, Io, Listener, Network};
 use cribwork_rpc::ServerError;
 use cribwork_rpc::guests::{Guest, GuestLimits, Guests};
 

@@ -18,23 +18,16 @@ use std::time::Duration;
 
 use cribwork_engine::StoreIdentity;
 use cribwork_placement::{BootstrapPlan, PlannedStore, zones_in_turn};
-use cribwork_proto::cribwork::admin::admin_server::Admin;
 use cribwork_proto::cribwork::admin::{
-    BootstrapRequest, ConfigRequest, ConfigResponse, DecommissionRequest, DrainRequest,
-    ExplainRequest, ExplainResponse, GetRangeRequest, GetRangeResponse, IdentifyRequest,
-    IdentifyResponse, InitRequest, InitResponse, MergeRequest, MoveReplicaRequest, NodesRequest,
-    NodesResponse, Progress, RangesRequest, RangesResponse, ScatterRequest, SplitRequest,
-    SplitResponse, StatusRequest, StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VerifyRangeRequest, VerifyRangeResponse,
+    BootstrapRequest, IdentifyRequest, IdentifyResponse, InitResponse,
 };
 use cribwork_types::{ClusterId, CodedError, RuntimeExt, StoreId};
 use futures::future::join_all;
-use tonic::{Request, Response, Status};
 
+use super::start_store;
+use crate::api::{BootstrapHook, detached};
 use crate::identity::InitProgress;
-use crate::member;
-use crate::node_service::detached;
-use crate::node_state::NodeState;
+use crate::state::NodeState;
 use cribwork_pd::admin::InitHook;
 use cribwork_rpc::ServerError;
 
@@ -46,17 +39,8 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of one `Bootstrap` call, which may create thousands of ranges.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
-/// Metadata with which an uninitialised node reports that its join list names no other node; the value identifies its
-/// process. `cribwork init` uses it to detect nodes that were started without `--join`.
-const STANDALONE_METADATA: &str = "cribwork-standalone";
 
 impl NodeState {
-    /// True if the join list names no other node.
-    fn is_standalone(&self) -> bool {
-        let is_own = |address: &String| *address == self.address || *address == self.config.listen;
-        self.config.join.iter().all(is_own)
-    }
-
     /// Initialises a cluster from this node and its join list, or resumes an unfinished initialisation.
     pub(crate) async fn init(self: &Arc<Self>, ranges: u32) -> Result<InitResponse, ServerError> {
         let _one = self.initialising.lock().await;
@@ -176,23 +160,6 @@ impl NodeState {
         response
     }
 
-    /// This node's response to `Identify`. A node that has persisted its own plan reports that plan's cluster.
-    pub(crate) fn identify_response(&self) -> Result<IdentifyResponse, ServerError> {
-        let identity = self.records.identity()?;
-        let cluster = match identity {
-            Some(identity) => identity.cluster,
-            None => self.records.plan()?.map_or(ClusterId(0), |plan| plan.cluster),
-        };
-        Ok(IdentifyResponse {
-            cluster_id: cluster.get(),
-            store_id: identity.map_or(0, |identity| identity.store.get()),
-            address: self.address.clone(),
-            http: self.http.clone(),
-            zone: self.config.zone.clone(),
-            instance: self.instance,
-        })
-    }
-
     async fn distribute(self: &Arc<Self>, plan: &BootstrapPlan) -> Result<(), ServerError> {
         let deadline = self.runtime.now() + INIT_TIMEOUT;
         let lowest = plan.stores.iter().min_by_key(|store| &store.address);
@@ -280,7 +247,7 @@ impl NodeState {
             }
             identity.verify(cluster, store)?;
             // Succeed only if the store has started, which implies that its ranges exist.
-            return self.member().map(drop);
+            return self.running().map(drop);
         }
         if plan.cluster != cluster || plan.stores.iter().all(|planned| planned.id != store) {
             return Err(ServerError::Invalid("the plan does not include this store".to_owned()));
@@ -300,7 +267,7 @@ impl NodeState {
         plan: BootstrapPlan,
     ) -> Result<(), ServerError> {
         self.records.join(&identity, &plan)?;
-        member::start(self, identity, plan).await.inspect_err(|error| {
+        start_store::start(self, identity, plan).await.inspect_err(|error| {
             // After a restart, the node resumes from the persisted identity.
             tracing::error!(%error, "cannot start as a member; restart this node");
         })
@@ -323,113 +290,29 @@ fn init_unfinished(store: &PlannedStore, error: &ServerError) -> ServerError {
     ServerError::InitUnfinished { address: store.address.clone(), why: error.to_string() }
 }
 
-/// The admin service of a node that is not a member yet: it serves `Init` and rejects all other calls. Holds the node
-/// weakly, because connections may outlive it.
-pub(crate) struct InitOnly {
-    node: Weak<NodeState>,
-}
-
-impl InitOnly {
-    pub(crate) fn new(node: Weak<NodeState>) -> Self {
-        Self { node }
-    }
-}
+/// Runs `Init` and `Bootstrap` requests for the services. Holds the node weakly, because the node holds its services.
+pub(crate) struct Bootstrapper(pub(crate) Weak<NodeState>);
 
 #[tonic::async_trait]
-impl InitHook for InitOnly {
+impl InitHook for Bootstrapper {
     async fn init(&self, ranges: u32) -> Result<InitResponse, ServerError> {
-        let node = self.node.upgrade().ok_or(ServerError::Shutdown)?;
+        let node = self.0.upgrade().ok_or(ServerError::Shutdown)?;
         let runtime = node.runtime.clone();
         detached(&*runtime, Box::pin(async move { node.init(ranges).await })).await
     }
 }
 
-fn uninitialised<T>() -> Result<Response<T>, Status> {
-    Err(ServerError::Uninitialised.into())
-}
-
 #[tonic::async_trait]
-impl Admin for InitOnly {
-    async fn init(&self, request: Request<InitRequest>) -> Result<Response<InitResponse>, Status> {
-        let ranges = request.into_inner().ranges;
-        Ok(Response::new(InitHook::init(self, ranges).await?))
-    }
-
-    async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        uninitialised()
-    }
-
-    async fn nodes(&self, _: Request<NodesRequest>) -> Result<Response<NodesResponse>, Status> {
-        let mut status = ServerError::Uninitialised.status();
-        if let Some(node) = self.node.upgrade().filter(|node| node.is_standalone()) {
-            status.metadata_mut().insert(STANDALONE_METADATA, node.instance.into());
-        }
-        Err(status)
-    }
-
-    async fn ranges(&self, _: Request<RangesRequest>) -> Result<Response<RangesResponse>, Status> {
-        uninitialised()
-    }
-
-    async fn get_range(
+impl BootstrapHook for Bootstrapper {
+    async fn accept_plan(
         &self,
-        _: Request<GetRangeRequest>,
-    ) -> Result<Response<GetRangeResponse>, Status> {
-        uninitialised()
-    }
-
-    async fn split(&self, _: Request<SplitRequest>) -> Result<Response<SplitResponse>, Status> {
-        uninitialised()
-    }
-
-    async fn transfer_leader(
-        &self,
-        _: Request<TransferLeaderRequest>,
-    ) -> Result<Response<TransferLeaderResponse>, Status> {
-        uninitialised()
-    }
-
-    async fn move_replica(
-        &self,
-        _: Request<MoveReplicaRequest>,
-    ) -> Result<Response<Progress>, Status> {
-        uninitialised()
-    }
-
-    async fn merge(&self, _: Request<MergeRequest>) -> Result<Response<Progress>, Status> {
-        uninitialised()
-    }
-
-    async fn scatter(&self, _: Request<ScatterRequest>) -> Result<Response<Progress>, Status> {
-        uninitialised()
-    }
-
-    async fn drain(&self, _: Request<DrainRequest>) -> Result<Response<Progress>, Status> {
-        uninitialised()
-    }
-
-    async fn decommission(
-        &self,
-        _: Request<DecommissionRequest>,
-    ) -> Result<Response<Progress>, Status> {
-        uninitialised()
-    }
-
-    async fn explain(
-        &self,
-        _: Request<ExplainRequest>,
-    ) -> Result<Response<ExplainResponse>, Status> {
-        uninitialised()
-    }
-
-    async fn config(&self, _: Request<ConfigRequest>) -> Result<Response<ConfigResponse>, Status> {
-        uninitialised()
-    }
-
-    async fn verify_range(
-        &self,
-        _: Request<VerifyRangeRequest>,
-    ) -> Result<Response<VerifyRangeResponse>, Status> {
-        uninitialised()
+        cluster: ClusterId,
+        store: StoreId,
+        plan: BootstrapPlan,
+    ) -> Result<(), ServerError> {
+        let node = self.0.upgrade().ok_or(ServerError::Shutdown)?;
+        let runtime = node.runtime.clone();
+        let work = async move { node.accept_plan(cluster, store, plan).await };
+        detached(&*runtime, Box::pin(work)).await
     }
 }

@@ -9,8 +9,8 @@ use cribwork_placement::{BootstrapPlan, IdAllocator, PlannedStore};
 use cribwork_proto::cribwork::admin::{RegisterRequest, RegisterResponse};
 use cribwork_types::{ClusterId, CodedError, FeatureLevel, RangeDescriptor, RuntimeExt, StoreId};
 
-use crate::member;
-use crate::node_state::NodeState;
+use super::start_store;
+use crate::state::NodeState;
 use cribwork_pd::place::AWAITS_INIT;
 use cribwork_rpc::{ServerError, StoreInfo};
 
@@ -25,7 +25,7 @@ const ROUNDS_PER_LINE: u64 = 60;
 /// once this node is a member, whether by registering or through `init`.
 pub(crate) async fn find_cluster(node: Arc<NodeState>) {
     let mut rounds = 0u64;
-    while node.member.get().is_none() && !node.stop.is_cancelled() {
+    while node.running.get().is_none() && !node.stop.is_cancelled() {
         for address in node.config.join.iter().filter(|address| **address != node.address) {
             let Err(error) = try_join(&node, address).await else { continue };
             if is_refusal(&error) {
@@ -111,25 +111,27 @@ pub(crate) async fn resume(
     let missing = || ServerError::NotFound("the plan of this store's cluster".to_owned());
     let plan = node.records.plan()?.ok_or_else(missing)?;
     node.records.increment_boot_count(&mut identity)?;
-    member::start(node, identity, plan).await
+    start_store::start(node, identity, plan).await
 }
 
 /// Asks the nodes of the join list for their addresses until the placement leader responds. After a restart, any store
 /// may have a new address, including the placement leader. Logs once if a node belongs to another cluster.
 pub(crate) async fn find_peers(node: Arc<NodeState>) {
     let mut logged_other_cluster = false;
-    while let Ok(member) = node.member() {
-        if node.stop.is_cancelled() || member.heartbeat.placement_leader().is_some() {
+    while let Ok(running) = node.running() {
+        if node.stop.is_cancelled() || running.heartbeat.placement_leader().is_some() {
             return;
         }
         for address in node.config.join.iter().filter(|address| **address != node.address) {
-            match node.identify(address, member.cluster().get()).await {
-                Ok(peer) if peer.cluster_id == member.cluster().get() && peer.store_id != 0 => {
-                    if peer.store_id != member.store().get() {
+            match node.identify(address, running.cluster().get()).await {
+                Ok(peer) if peer.cluster_id == running.cluster().get() && peer.store_id != 0 => {
+                    if peer.store_id != running.store().get() {
                         learn(&node, peer);
                     }
                 }
-                Err(error) if !logged_other_cluster && crate::bootstrap::is_other_cluster(&error) => {
+                Err(error)
+                    if !logged_other_cluster && super::bootstrap::is_other_cluster(&error) =>
+                {
                     logged_other_cluster = true;
                     tracing::error!(address, %error, "a node of the join list is not of our cluster");
                 }

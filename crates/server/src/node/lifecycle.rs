@@ -13,19 +13,20 @@ use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
+use tonic_health::pb::health_server::{Health, HealthServer};
 
-use crate::bootstrap::InitOnly;
+use super::bootstrap::Bootstrapper;
+use super::{join, open_store};
+use crate::api::grpc::{self, NodeServices};
+use crate::api::http;
 use crate::config::Config;
-use crate::grpc::{self, Gates};
 use crate::identity::NodeRecords;
-use crate::incoming::Incoming;
-use crate::intake::InboundQuota;
-use crate::network::TcpNetwork;
-use crate::node_service::NodeService;
-use crate::node_state::{FatalHook, NodeState};
+use crate::monitor;
+use crate::net::{InboundQuota, Incoming, Network, TcpNetwork};
 use crate::process_metrics::ProcessMetrics;
-use crate::{Network, admin::InitHook, http, join, monitor, store};
+use crate::state::{FatalHook, Gates, NodeState};
 use cribwork_kv::KvService;
+use cribwork_pd::InitHook;
 use cribwork_pd::place::Place;
 use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
 use cribwork_runtime::TokioRuntime;
@@ -75,10 +76,11 @@ impl Node {
         let connector = network.connector();
         let peers = Arc::new(PeerClients::new(connector.clone(), runtime.clone()));
         let engine: Arc<dyn Engine> = match options.engine {
-            Some(engine) => store::checked(engine, &config, &peers, &*runtime).await?,
-            None => store::open(&config, &peers, &*runtime).await?,
+            Some(engine) => open_store::checked(engine, &config, &peers, &*runtime).await?,
+            None => open_store::open(&config, &peers, &*runtime).await?,
         };
-        let on_fatal = options.on_fatal.unwrap_or_else(|| store::exit_on_failure(&config, &runtime));
+        let on_fatal =
+            options.on_fatal.unwrap_or_else(|| open_store::exit_on_failure(&config, &runtime));
         let engine: Arc<dyn Engine> = Watched::new(engine, on_fatal.clone());
         let stop = CancellationToken::new();
         let bind = |address, limits| {
@@ -91,7 +93,7 @@ impl Node {
         let mut registry = Registry::default();
         registry.register_collector(Box::new(ProcessMetrics));
         let address = config.advertise.clone().unwrap_or_else(|| grpc_address.to_string());
-        let state = Arc::new_cyclic(|node| NodeState {
+        let state = Arc::new(NodeState {
             records: Arc::new(NodeRecords::new(engine.clone())),
             engine: engine.clone(),
             registry: Arc::new(Mutex::new(registry)),
@@ -99,7 +101,7 @@ impl Node {
             addresses: Arc::new(AddressBook::new()),
             peers,
             connector,
-            gates: Gates::new(node),
+            gates: Gates::default(),
             health,
             monitor: Arc::default(),
             on_fatal,
@@ -110,24 +112,12 @@ impl Node {
             stopping: AtomicBool::new(false),
             joining: tokio::sync::Mutex::default(),
             initialising: tokio::sync::Mutex::default(),
-            member: std::sync::OnceLock::new(),
+            running: std::sync::OnceLock::new(),
             is_member: watch::Sender::new(false),
             runtime: runtime.clone(),
             config,
         });
-        let serving = grpc::serve(
-            grpc,
-            state.gates.clone(),
-            InboundQuota::new(state.config.limits.batch_bytes_max as usize),
-            NodeService::new(&state),
-            health_service,
-            runtime.clone(),
-            stop.clone(),
-        );
-        let servers = [
-            spawn_server(&*runtime, serving),
-            spawn_server(&*runtime, http::serve(http, Arc::downgrade(&state), stop)),
-        ];
+        let servers = start_servers(&state, grpc, http, health_service);
         let node = RunningNode { state, grpc_address, http_address, servers };
         if let Err(error) = node.enter_cluster().await {
             node.stop_serving().await;
@@ -135,6 +125,25 @@ impl Node {
         }
         Ok(node)
     }
+}
+
+/// Starts serving both ports. Each returned channel closes when its server has exited.
+fn start_servers(
+    state: &Arc<NodeState>,
+    grpc: Incoming,
+    http: Incoming,
+    health: HealthServer<impl Health>,
+) -> [oneshot::Receiver<()>; 2] {
+    let (node, runtime, stop) = (Arc::downgrade(state), &state.runtime, &state.stop);
+    let services =
+        NodeServices { node: node.clone(), bootstrap: Arc::new(Bootstrapper(node.clone())) };
+    let quota = InboundQuota::new(state.config.limits.batch_bytes_max as usize);
+    let gates = state.gates.clone();
+    let serving = grpc::serve(grpc, gates, quota, services, health, runtime.clone(), stop.clone());
+    [
+        spawn_server(&**runtime, serving),
+        spawn_server(&**runtime, http::serve(http, node, stop.clone())),
+    ]
 }
 
 fn spawn_server(
@@ -209,22 +218,22 @@ impl RunningNode {
 
     /// The cluster id and store id, once the node is a member.
     pub fn identity(&self) -> Option<(ClusterId, StoreId)> {
-        self.state.member.get().map(|member| (member.cluster(), member.store()))
+        self.state.running.get().map(|running| (running.cluster(), running.store()))
     }
 
     /// The store's Raft groups, once the node is a member.
     pub fn multi(&self) -> Option<MultiRaft> {
-        self.state.member.get().map(|member| member.multi.clone())
+        self.state.running.get().map(|running| running.multi.clone())
     }
 
     /// The key-value service, for clients in this process, once the node is a member.
     pub fn kv(&self) -> Option<KvService> {
-        self.state.member.get().map(|member| member.kv.clone())
+        self.state.running.get().map(|running| running.kv.clone())
     }
 
     /// The placement driver, for clients in this process, once the node is a member.
     pub fn place(&self) -> Option<Place> {
-        self.state.member.get().map(|member| member.place.clone())
+        self.state.running.get().map(|running| running.place.clone())
     }
 
     /// The node's metrics registry.
@@ -238,7 +247,7 @@ impl RunningNode {
     /// [`ServerError::AlreadyInitialised`], [`ServerError::InitRefused`] (nothing was written),
     /// [`ServerError::InitUnfinished`] (call again to resume).
     pub async fn init(&self, ranges: u32) -> Result<InitResponse, ServerError> {
-        InitHook::init(&InitOnly::new(Arc::downgrade(&self.state)), ranges).await
+        Bootstrapper(Arc::downgrade(&self.state)).init(ranges).await
     }
 
     /// Completes when the node is a member of a cluster.
@@ -270,15 +279,16 @@ impl RunningNode {
     pub async fn shutdown(self) -> Result<(), ServerError> {
         let state = &self.state;
         state.set_stopping().await;
-        if let Some(member) = state.member.get() {
-            monitor::announce_stop(state, member).await;
-            let transferred = state.runtime.timeout(LEADER_TRANSFER_TIMEOUT, member.multi.shutdown()).await;
+        if let Some(running) = state.running.get() {
+            monitor::announce_stop(state, running).await;
+            let transferred =
+                state.runtime.timeout(LEADER_TRANSFER_TIMEOUT, running.multi.shutdown()).await;
             if transferred.is_err() {
                 tracing::warn!("stopping although some leadership transfers have not finished");
             }
         }
         let engine: Arc<dyn Engine> = state.engine.clone();
-        let writer = state.member.get().map(|member| member.writer.clone());
+        let writer = state.running.get().map(|running| running.writer.clone());
         self.stop_serving().await;
         if let Some(writer) = writer {
             writer.close().await;
@@ -288,8 +298,8 @@ impl RunningNode {
 
     async fn stop_serving(self) {
         self.state.stop.cancel();
-        if let Some(member) = self.state.member.get() {
-            member.disconnect();
+        if let Some(running) = self.state.running.get() {
+            running.disconnect();
         }
         for server in self.servers {
             grpc::wait_briefly(&*self.state.runtime, async {

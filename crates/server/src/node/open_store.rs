@@ -9,12 +9,12 @@ use cribwork_engine::{
 };
 use cribwork_types::{CodedError, Runtime};
 
+use super::rebuild_check;
 use crate::config::Config;
-use crate::lineage::{STALE_CODE, STALE_HINT, check_before_start};
-use crate::node_state::FatalHook;
+use crate::lineage::check_before_start;
 use crate::process_metrics::open_files_max;
-use crate::spare;
-use cribwork_rpc::{PeerClients, ServerError};
+use crate::state::FatalHook;
+use cribwork_rpc::{PeerClients, STALE_CODE, STALE_HINT, ServerError};
 
 /// Exit code of a process whose disk failed (`EX_SOFTWARE` of sysexits).
 const EXIT_DISK_FAILED: i32 = 70;
@@ -86,11 +86,8 @@ pub(crate) async fn open(
             }
         },
     };
-    tracing::error!(
-        why,
-        "the store is damaged or stale: checking whether it is safe to rebuild"
-    );
-    spare::wait_until_safe(config, peers, runtime).await?;
+    tracing::error!(why, "the store is damaged or stale: checking whether it is safe to rebuild");
+    rebuild_check::wait_until_safe(config, peers, runtime).await?;
     let aside = set_aside(dir)?;
     let aside = aside.display();
     tracing::warn!(%aside, "the damaged store was set aside: this node joins as a new, empty store");

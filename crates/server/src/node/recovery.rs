@@ -61,7 +61,8 @@ impl ClusterRecovery {
         }
         let survivors: BTreeSet<StoreId> = stores.iter().map(|store| store.store).collect();
         let lost = tables.lost(&survivors);
-        let next = Next { cluster, survivors: &survivors, ranges: &ranges, now_ms: runtime.wall_ms() };
+        let next =
+            Next { cluster, survivors: &survivors, ranges: &ranges, now_ms: runtime.wall_ms() };
         tables.write(&next, writes.entry(placement).or_default())?;
         Ok(Self { former, cluster, lost, ranges, placement, writes })
     }
@@ -287,7 +288,8 @@ mod tests {
                 range(2, "m", "t", &[3, 1, 4]),
                 range(3, "t", "", &[3, 2, 4]),
             ];
-            let survivors = [filled(1, &ranges, &runtime).await, filled(2, &ranges, &runtime).await];
+            let survivors =
+                [filled(1, &ranges, &runtime).await, filled(2, &ranges, &runtime).await];
             for steps in 0.. {
                 let stores = survivors.each_ref().map(|engine| engine.crash());
                 let first = planned(&stores, &*runtime);
@@ -300,7 +302,10 @@ mod tests {
                     let waits = place.former.is_some() || place.identity.cluster == ClusterId(7);
                     assert!(waits, "the placement store could start too early: {steps} steps");
                     let next = planned(&stores, &*runtime);
-                    assert_eq!((next.former, replica_stores(&next)), (ClusterId(7), replica_stores(&first)));
+                    assert_eq!(
+                        (next.former, replica_stores(&next)),
+                        (ClusterId(7), replica_stores(&first))
+                    );
                     assert!(!has_begun || next.cluster == first.cluster, "after {steps} steps");
                     write(&next, &stores, usize::MAX).unwrap();
                 }

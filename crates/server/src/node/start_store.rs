@@ -2,28 +2,26 @@
 
 use std::sync::Arc;
 
-use arc_swap::ArcSwapOption;
 use cribwork_engine::{LogWriter, LogWriterMetrics, LogWriterOptions, StoreIdentity};
-use cribwork_multiraft::{MultiRaft, MultiRaftMetrics, NodeParts, Observer, Sender};
+use cribwork_multiraft::{MultiRaft, MultiRaftMetrics, NodeParts, Observer};
 use cribwork_placement::BootstrapPlan;
 use cribwork_proto::cribwork::lineage::lineage_server::LineageServer;
-use cribwork_transport::{
-    Class, Message, PeerIdentity, SendError, Transport, TransportMetrics, TransportOptions,
-};
-use cribwork_types::{ClusterId, RangeDescriptor, RangeId, ReplicaDescriptor, StoreId};
+use cribwork_transport::{PeerIdentity, Transport, TransportMetrics, TransportOptions};
+use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor, StoreId};
 
-use crate::autosplit::{SplitCheckMetrics, SplitChecker};
-use crate::bootstrap::InitOnly;
-use crate::disk::DiskMonitor;
-use crate::gc::{Collector, CollectorParts, Compaction, GcMetrics};
+use super::bootstrap::Bootstrapper;
 use crate::lineage::{Ledger, LedgerParts, LineageService};
-use crate::loadsplit::{LoadSplitMetrics, LoadSplitter};
-use crate::monitor::{self, Monitor};
-use crate::node_state::NodeState;
-use crate::ranges::LocalRanges;
-use crate::report::{ReportQueue, HeartbeatSender, HeartbeatParts};
-use crate::sizes::RangeSizes;
-use crate::verify::{ConsistencyChecker, ConsistencyParts, ConsistencyMetrics};
+use crate::monitor;
+use crate::state::{DetachableSender, MonitorState, NodeState, RunningStore};
+use crate::workers::consistency_check::{ConsistencyChecker, ConsistencyMetrics, ConsistencyParts};
+use crate::workers::disk_usage::DiskMonitor;
+use crate::workers::gc::{Collector, CollectorParts, Compaction, GcMetrics};
+use crate::workers::heartbeat::{HeartbeatParts, HeartbeatSender};
+use crate::workers::load_split::{LoadSplitMetrics, LoadSplitter};
+use crate::workers::local_ranges::LocalRanges;
+use crate::workers::range_sizes::RangeSizes;
+use crate::workers::report_queue::ReportQueue;
+use crate::workers::split_check::{SplitCheckMetrics, SplitChecker};
 use cribwork_kv::gateway::Forwarder;
 use cribwork_kv::{KvMetrics, KvParts, KvService, LockWaits};
 use cribwork_pd::admin::AdminService;
@@ -32,55 +30,11 @@ use cribwork_pd::pd::leaders::Leaders;
 use cribwork_pd::place::{Place, PlaceMetrics, PlaceParts};
 use cribwork_rpc::{ServerError, StoreInfo};
 
-/// The components of a store that is a member of a cluster.
-pub(crate) struct RunningStore {
-    pub(crate) identity: StoreIdentity,
-    pub(crate) multi: MultiRaft,
-    pub(crate) kv: KvService,
-    pub(crate) place: Place,
-    pub(crate) ranges: Arc<LocalRanges>,
-    pub(crate) heartbeat: Arc<HeartbeatSender>,
-    pub(crate) checker: Arc<ConsistencyChecker>,
-    pub(crate) writer: LogWriter,
-    pub(crate) ledger: Arc<Ledger>,
-    transport: Transport,
-    sender: Arc<DetachableSender>,
-}
-
-impl RunningStore {
-    pub(crate) fn cluster(&self) -> ClusterId {
-        self.identity.cluster
-    }
-
-    pub(crate) fn store(&self) -> StoreId {
-        self.identity.store
-    }
-
-    /// Closes the streams to and from other stores. Raft groups cannot send afterwards.
-    pub(crate) fn disconnect(&self) {
-        self.transport.shutdown();
-        self.sender.0.store(None);
-    }
-}
-
-/// Sends Raft messages through the transport until it is detached. The transport holds the Raft groups, to deliver to
-/// them, so detaching is what breaks the reference cycle.
-struct DetachableSender(ArcSwapOption<Transport>);
-
-impl Sender for DetachableSender {
-    fn send(&self, to: StoreId, class: Class, message: Message) -> Result<(), SendError> {
-        match &*self.0.load() {
-            Some(transport) => transport.send(to, class, message),
-            None => Err(SendError::Shutdown),
-        }
-    }
-}
-
 /// Fans out changes of local ranges to the components that observe them.
 struct Observers {
     reports: Arc<ReportQueue>,
     lock_waits: Arc<LockWaits>,
-    monitor: Arc<Monitor>,
+    monitor: Arc<MonitorState>,
 }
 
 impl Observer for Observers {
@@ -153,7 +107,7 @@ pub(crate) async fn start(
     let heartbeat = start_heartbeat(node, &identity, &parts);
     let checker = start_consistency_checker(node, &identity, &parts);
     let Started { multi, place, ranges, writer, .. } = parts;
-    let member = RunningStore {
+    let running = RunningStore {
         identity,
         multi,
         kv,
@@ -166,7 +120,7 @@ pub(crate) async fn start(
         transport,
         sender,
     };
-    node.set_member(member).await;
+    node.set_running(running).await;
     monitor::start(node);
     tracing::info!(cluster = %identity.cluster, %store, "running as a member of the cluster");
     Ok(())
@@ -178,7 +132,7 @@ fn open_gates(node: &Arc<NodeState>, kv: &KvService, place: &Place) {
         kv.clone(),
         Forwarder::new(node.addresses.clone(), node.connector.clone(), node.runtime.clone()),
         PdService::new(place.clone()),
-        AdminService::new(place.clone(), Arc::new(InitOnly::new(Arc::downgrade(node)))),
+        AdminService::new(place.clone(), Arc::new(Bootstrapper(Arc::downgrade(node)))),
     );
 }
 
@@ -223,7 +177,11 @@ fn start_collector(
 
 /// Starts the store heartbeat and the workers that it configures: garbage collection, splits by size and by load, and
 /// the disk monitor.
-fn start_heartbeat(node: &NodeState, identity: &StoreIdentity, parts: &Started) -> Arc<HeartbeatSender> {
+fn start_heartbeat(
+    node: &NodeState,
+    identity: &StoreIdentity,
+    parts: &Started,
+) -> Arc<HeartbeatSender> {
     let Started { multi, place, ranges, queue, .. } = parts;
     let sizes = RangeSizes::new(node.engine.clone());
     let collector = start_collector(node, identity, parts, &sizes);
@@ -276,7 +234,11 @@ fn start_heartbeat(node: &NodeState, identity: &StoreIdentity, parts: &Started) 
 }
 
 /// Starts the background consistency check.
-fn start_consistency_checker(node: &NodeState, identity: &StoreIdentity, parts: &Started) -> Arc<ConsistencyChecker> {
+fn start_consistency_checker(
+    node: &NodeState,
+    identity: &StoreIdentity,
+    parts: &Started,
+) -> Arc<ConsistencyChecker> {
     let checker = ConsistencyChecker::new(ConsistencyParts {
         store: identity.store,
         cluster: identity.cluster,
@@ -326,7 +288,7 @@ async fn open_ledger(
         addresses: node.addresses.clone(),
         on_stale: Box::new(move |error| {
             stop.cancel();
-            on_fatal(crate::store::stale(&error));
+            on_fatal(super::open_store::stale(&error));
         }),
     })
     .await
@@ -349,9 +311,10 @@ fn connect_groups(
         TransportMetrics::new(&mut node.registry.lock()),
     )
     .with_admission(ledger.clone());
-    let sender = Arc::new(DetachableSender(ArcSwapOption::from_pointee(transport.clone())));
+    let sender = DetachableSender::new(transport.clone());
     node.gates.peer.open(transport.service());
-    node.gates.lineage.open(LineageServer::new(LineageService::new(node)));
+    let witness = Arc::downgrade(node);
+    node.gates.lineage.open(LineageServer::new(LineageService(witness)));
     multi.start(sender.clone());
     node.runtime.spawn(Box::pin(ledger.clone().run(transport.clone(), node.stop.clone())));
     (transport, sender)

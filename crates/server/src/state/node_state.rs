@@ -5,6 +5,8 @@ use std::sync::{Arc, OnceLock};
 
 use cribwork_engine::{Engine, EngineError};
 use cribwork_multiraft::Replica;
+use cribwork_proto::cribwork::admin::IdentifyResponse;
+use cribwork_proto::cribwork::lineage::{RecallRequest, RecallResponse};
 use cribwork_transport::Connector;
 use cribwork_types::{ClusterId, RangeId, Runtime, StoreId};
 use parking_lot::Mutex;
@@ -14,12 +16,11 @@ use tokio_util::sync::CancellationToken;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
+use super::{Gates, MonitorState, RunningStore};
 use crate::config::Config;
-use crate::grpc::Gates;
 use crate::identity::NodeRecords;
-use crate::member::RunningStore;
-use crate::monitor::Monitor;
-use crate::report::DECOMMISSIONED;
+use crate::lineage::Witness;
+use crate::workers::heartbeat::DECOMMISSIONED;
 use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError, StoreInfo};
 
 /// Services whose status gRPC health checks can request by name.
@@ -42,7 +43,7 @@ pub(crate) struct NodeState {
     pub(crate) connector: Arc<dyn Connector>,
     pub(crate) gates: Gates,
     pub(crate) health: HealthReporter,
-    pub(crate) monitor: Arc<Monitor>,
+    pub(crate) monitor: Arc<MonitorState>,
     pub(crate) on_fatal: FatalHook,
     /// The advertised gRPC address.
     pub(crate) address: String,
@@ -58,14 +59,14 @@ pub(crate) struct NodeState {
     pub(crate) joining: tokio::sync::Mutex<()>,
     /// Held while this node coordinates an initialisation.
     pub(crate) initialising: tokio::sync::Mutex<()>,
-    pub(crate) member: OnceLock<RunningStore>,
+    pub(crate) running: OnceLock<RunningStore>,
     pub(crate) is_member: watch::Sender<bool>,
 }
 
 impl NodeState {
     /// The running store, or [`ServerError::Uninitialised`] if the node is not a member yet.
-    pub(crate) fn member(&self) -> Result<&RunningStore, ServerError> {
-        self.member.get().ok_or(ServerError::Uninitialised)
+    pub(crate) fn running(&self) -> Result<&RunningStore, ServerError> {
+        self.running.get().ok_or(ServerError::Uninitialised)
     }
 
     /// The description of this store that other stores receive.
@@ -79,14 +80,31 @@ impl NodeState {
         }
     }
 
-    pub(crate) async fn set_member(&self, member: RunningStore) {
-        if self.member.set(member).is_err() {
+    pub(crate) async fn set_running(&self, running: RunningStore) {
+        if self.running.set(running).is_err() {
             tracing::error!("became a member twice");
         }
         for service in MEMBER_SERVICES {
             self.health.set_service_status(service, ServingStatus::Serving).await;
         }
         self.is_member.send_replace(true);
+    }
+
+    /// This node's response to `Identify`. A node that has persisted its own plan reports that plan's cluster.
+    pub(crate) fn identify_response(&self) -> Result<IdentifyResponse, ServerError> {
+        let identity = self.records.identity()?;
+        let cluster = match identity {
+            Some(identity) => identity.cluster,
+            None => self.records.plan()?.map_or(ClusterId(0), |plan| plan.cluster),
+        };
+        Ok(IdentifyResponse {
+            cluster_id: cluster.get(),
+            store_id: identity.map_or(0, |identity| identity.store.get()),
+            address: self.address.clone(),
+            http: self.http.clone(),
+            zone: self.config.zone.clone(),
+            instance: self.instance,
+        })
     }
 
     /// Marks the node as stopping, and reports `NOT_SERVING` to health checks.
@@ -99,7 +117,7 @@ impl NodeState {
 
     /// Rejects a call that is meant for another cluster, or that arrives before this node is a member.
     pub(crate) fn check_cluster(&self, theirs: u64) -> Result<(), ServerError> {
-        let ours = self.member()?.cluster();
+        let ours = self.running()?.cluster();
         match theirs == ours.get() {
             true => Ok(()),
             false => Err(ServerError::WrongCluster { ours, theirs: ClusterId(theirs) }),
@@ -111,11 +129,11 @@ impl NodeState {
         if self.stopping.load(Ordering::Acquire) {
             return Err("stopping".to_owned());
         }
-        let member = self.member().map_err(|error| error.to_string())?;
-        if member.heartbeat.is_decommissioned() {
-            return Err(format!("store {} {DECOMMISSIONED}", member.store()));
+        let running = self.running().map_err(|error| error.to_string())?;
+        if running.heartbeat.is_decommissioned() {
+            return Err(format!("store {} {DECOMMISSIONED}", running.store()));
         }
-        let replicas = member.multi.replicas();
+        let replicas = running.multi.replicas();
         let mut leaderless = replicas.iter().filter(|replica| is_leaderless(replica));
         match leaderless.next().map(|replica| replica.range_id()) {
             None => {}
@@ -131,13 +149,26 @@ impl NodeState {
                 });
             }
         }
-        match member.heartbeat.placement_leader() {
+        match running.heartbeat.placement_leader() {
             Some(_) => Ok(()),
             None => Err("the placement leader does not respond".to_owned()),
         }
     }
 }
 
+impl Witness for NodeState {
+    fn recall(&self, request: RecallRequest) -> Result<RecallResponse, ServerError> {
+        self.check_cluster(request.cluster_id)?;
+        let (running, store) = (self.running()?, StoreId(request.store));
+        Ok(RecallResponse {
+            witness: running.store().get(),
+            mark: running.ledger.recall(store),
+            address: self.addresses.get(store).map(|info| info.address).unwrap_or_default(),
+        })
+    }
+}
+
+/// True if the replica's range has no leader that can serve, as far as this store knows.
 pub(crate) fn is_leaderless(replica: &Replica) -> bool {
     let view = replica.leader();
     let leads = view.leader.is_some_and(|leader| leader.id == replica.replica_id());

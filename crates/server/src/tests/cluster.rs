@@ -62,7 +62,7 @@ impl Cluster {
     fn compare(&self, range: RangeId) -> Option<(usize, Vec<u64>)> {
         let leader = (0..3).find(|at| self.leads(*at, range))?;
         let node = &self.nodes[leader];
-        let checker = node.node().state().member().unwrap().checker.clone();
+        let checker = node.node().state().running().unwrap().checker.clone();
         let found = node.wait(checker.compare(range)).ok()?;
         let present = found.replicas.iter().filter(|it| it.missing.is_empty()).count();
         (present == 3).then_some((leader, found.differing_stores))
@@ -91,7 +91,7 @@ impl Cluster {
     /// Whether the placement driver's explanation of range 1 contains `words`.
     fn explains(&self, words: &str) -> bool {
         self.nodes.iter().any(|node| {
-            let place = &node.node().state().member().unwrap().place;
+            let place = &node.node().state().running().unwrap().place;
             let explained = place.explain_range(RangeId(1)).map(|it| it.decisions);
             explained.unwrap_or_default().iter().any(|it| it.summary.contains(words))
         })
@@ -113,7 +113,7 @@ fn three_nodes_share_the_ranges_and_follow_placement() {
     let leader = (0..3).find(|at| cluster.leads(*at, RangeId(1))).unwrap();
     let target = (leader + 1) % 3;
     let state = cluster.nodes[leader].node().state();
-    state.member().unwrap().heartbeat.execute(vec![Operator {
+    state.running().unwrap().heartbeat.execute(vec![Operator {
         step: Some(operator::Step::TransferLeader(TransferLeaderOperator {
             range: 1,
             to_store: cluster.store(target).get(),
@@ -128,9 +128,9 @@ fn a_split_takes_ids_from_placement_and_happens_everywhere() {
     let cluster = Cluster::ready(3, 1);
     let bound = Bytes::from(key::encode(b"m"));
     let leader = (0..3).find(|at| cluster.leads(*at, RangeId(1))).unwrap();
-    let member = cluster.nodes[leader].node().state().member().unwrap();
-    let split = |epoch| member.ranges.split_at_epoch(RangeId(1), epoch, bound.clone());
-    let old = member.multi.replica(RangeId(1)).unwrap().descriptor().epoch;
+    let running = cluster.nodes[leader].node().state().running().unwrap();
+    let split = |epoch| running.ranges.split_at_epoch(RangeId(1), epoch, bound.clone());
+    let old = running.multi.replica(RangeId(1)).unwrap().descriptor().epoch;
     let (left, right) = cluster.nodes[leader].wait(split(old)).unwrap();
     assert_eq!((left.span.end.clone(), right.id), (bound.clone(), RangeId(3)));
     let late = cluster.nodes[leader].wait(split(old)).unwrap_err();
@@ -141,8 +141,8 @@ fn a_split_takes_ids_from_placement_and_happens_everywhere() {
         eventually("the right side is everywhere", here);
         node.wait_ready();
     }
-    let group = RaftError::RangeNotFound { range: RangeId::PLACEMENT, store: member.store() };
-    let refused = member.ranges.split_at_epoch(RangeId::PLACEMENT, old, bound);
+    let group = RaftError::RangeNotFound { range: RangeId::PLACEMENT, store: running.store() };
+    let refused = running.ranges.split_at_epoch(RangeId::PLACEMENT, old, bound);
     let refused = cluster.nodes[leader].wait(refused).unwrap_err();
     assert_eq!(refused.to_string(), group.to_string());
     cluster.shutdown();
@@ -347,7 +347,7 @@ fn a_decommissioned_store_is_not_ready_and_its_node_rejoins_as_a_new_store() {
     node.wait(node.node().wait_member());
     eventually("the store has left", || {
         cluster.nodes.iter().any(|other| {
-            let place = other.node().state().member().unwrap().place.clone();
+            let place = other.node().state().running().unwrap().place.clone();
             other.wait(place.decommission(StoreId(4))).is_ok_and(|progress| progress.done)
         })
     });
@@ -419,7 +419,7 @@ fn an_inconsistent_replica_is_replaced_if_the_setting_allows_it() {
     let cluster = Cluster::ready(3, 1);
     eventually("the setting is changed", || {
         cluster.nodes.iter().any(|node| {
-            let place = node.node().state().member().unwrap().place.clone();
+            let place = node.node().state().running().unwrap().place.clone();
             node.wait(place.config("replace_differing", Some("on"))).is_ok()
         })
     });

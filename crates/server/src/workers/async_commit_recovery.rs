@@ -46,13 +46,14 @@ impl AsyncCommitRecovery {
         keys.push(primary.primary_lock.clone());
         keys.sort_unstable();
         keys.dedup();
-        let check = |mut client: TikvClient<Channel>, context, keys| -> BoxFuture<RangeResponse<_>> {
-            let request = CheckSecondaryLocksRequest { context, keys, start_version };
-            Box::pin(async move {
-                let response = client.kv_check_secondary_locks(request).await?.into_inner();
-                Ok((response.region_error.clone(), response))
-            })
-        };
+        let check =
+            |mut client: TikvClient<Channel>, context, keys| -> BoxFuture<RangeResponse<_>> {
+                let request = CheckSecondaryLocksRequest { context, keys, start_version };
+                Box::pin(async move {
+                    let response = client.kv_check_secondary_locks(request).await?.into_inner();
+                    Ok((response.region_error.clone(), response))
+                })
+            };
         let (mut committed, mut min_commit_ts, mut plain) = (0, 0, false);
         for response in self.send_to_leaders(&keys, check).await? {
             committed = committed.max(response.commit_ts);
@@ -66,19 +67,20 @@ impl AsyncCommitRecovery {
             (0, false) => min_commit_ts,
             (commit_ts, _) => commit_ts,
         };
-        let resolve = |mut client: TikvClient<Channel>, context, keys| -> BoxFuture<RangeResponse<_>> {
-            let request = ResolveLockRequest {
-                context,
-                start_version,
-                commit_version,
-                keys,
-                ..Default::default()
+        let resolve =
+            |mut client: TikvClient<Channel>, context, keys| -> BoxFuture<RangeResponse<_>> {
+                let request = ResolveLockRequest {
+                    context,
+                    start_version,
+                    commit_version,
+                    keys,
+                    ..Default::default()
+                };
+                Box::pin(async move {
+                    let response = client.kv_resolve_lock(request).await?.into_inner();
+                    Ok((response.region_error, ()))
+                })
             };
-            Box::pin(async move {
-                let response = client.kv_resolve_lock(request).await?.into_inner();
-                Ok((response.region_error, ()))
-            })
-        };
         self.send_to_leaders(&keys, resolve).await?;
         Ok(())
     }
@@ -114,7 +116,8 @@ impl AsyncCommitRecovery {
     async fn send_to_leaders<T: Send>(
         &self,
         mut keys: &[Bytes],
-        call: impl Fn(TikvClient<Channel>, Option<Context>, Vec<Bytes>) -> BoxFuture<RangeResponse<T>> + Sync,
+        call: impl Fn(TikvClient<Channel>, Option<Context>, Vec<Bytes>) -> BoxFuture<RangeResponse<T>>
+        + Sync,
     ) -> Result<Vec<T>, ServerError> {
         let runtime = self.client.runtime();
         let deadline = runtime.now() + TOTAL_TIMEOUT;

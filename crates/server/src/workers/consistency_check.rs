@@ -28,7 +28,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
-use crate::ranges::LocalRanges;
+use crate::workers::local_ranges::LocalRanges;
 use cribwork_pd::place::Place;
 use cribwork_rpc::{AddressBook, PeerClients, ServerError};
 
@@ -142,10 +142,12 @@ impl ConsistencyChecker {
         let replica = self.parts.ranges.group(range)?;
         let index = replica.ask_for_fingerprints().await?;
         let descriptor = replica.descriptor();
-        let asked = descriptor.replicas.iter().map(|member| self.fetch_checksums(*member, range, index));
+        let asked =
+            descriptor.replicas.iter().map(|member| self.fetch_checksums(*member, range, index));
         let replicas: Vec<ReplicaSums> = join_all(asked).await;
         let differing_stores = inconsistent_stores(&replicas, self.parts.store);
-        let outlier = inconsistent_voter(&descriptor, &replicas, index).filter(|_| range != RangeId::PLACEMENT);
+        let outlier = inconsistent_voter(&descriptor, &replicas, index)
+            .filter(|_| range != RangeId::PLACEMENT);
         Ok((VerifyRangeResponse { range: range.get(), index, replicas, differing_stores }, outlier))
     }
 
@@ -187,7 +189,12 @@ impl ConsistencyChecker {
         Ok(ReplicaSums { quarantined, ..to_proto(self.parts.store, sums) })
     }
 
-    async fn fetch_checksums(&self, member: ReplicaDescriptor, range: RangeId, index: u64) -> ReplicaSums {
+    async fn fetch_checksums(
+        &self,
+        member: ReplicaDescriptor,
+        range: RangeId,
+        index: u64,
+    ) -> ReplicaSums {
         let asked = async {
             match member.store == self.parts.store {
                 true => self.read(range, index).await,
@@ -309,7 +316,11 @@ fn inconsistent_stores(replicas: &[ReplicaSums], leader: StoreId) -> Vec<u64> {
 }
 
 /// The inconsistent voter, if there is exactly one and a quorum of voters agrees against it.
-fn inconsistent_voter(range: &RangeDescriptor, replicas: &[ReplicaSums], index: u64) -> Option<Differing> {
+fn inconsistent_voter(
+    range: &RangeDescriptor,
+    replicas: &[ReplicaSums],
+    index: u64,
+) -> Option<Differing> {
     if range.is_joint() {
         return None;
     }
@@ -384,7 +395,8 @@ mod tests {
             let range = RangeDescriptor { replicas, ..RangeDescriptor::default() };
             let of = |(id, sum): &(u64, u64)| ReplicaSums { replica: *id, ..sums(*id, *sum) };
             let replicas: Vec<ReplicaSums> = found.iter().map(of).collect();
-            inconsistent_voter(&range, &replicas, 9).map(|it| (it.replica.id.get(), it.agreeing.len()))
+            inconsistent_voter(&range, &replicas, 9)
+                .map(|it| (it.replica.id.get(), it.agreeing.len()))
         };
         assert_eq!(outlier(&[(1, 7), (2, 7), (3, 7)], 3), None);
         assert_eq!(outlier(&[(1, 7), (2, 8), (3, 7)], 3), Some((2, 2)));

@@ -12,27 +12,27 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cribwork_engine::LogWriter;
-use cribwork_multiraft::{MultiRaft, Observer, Replica, unhurried};
+use cribwork_multiraft::{MultiRaft, Replica, unhurried};
 use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::admin::{
     DoubtfulReplica, HeartbeatRequest, HeartbeatResponse, NodeInfo, Operator, RangeReport,
     ReportDifferingRequest, operator,
 };
 use cribwork_types::{
-    ClusterId, FeatureLevel, RangeDescriptor, RangeId, ReplicaDescriptor, ReplicaId, Runtime,
-    RuntimeExt, StoreId, Timestamp,
+    ClusterId, FeatureLevel, RangeDescriptor, RangeId, ReplicaId, Runtime, RuntimeExt, StoreId,
+    Timestamp,
 };
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::autosplit::SplitChecker;
-use crate::disk::DiskMonitor;
-use crate::doubts::StaleReplicaCheck;
-use crate::gc::Collector;
 use crate::identity::NodeRecords;
-use crate::loadsplit::LoadSplitter;
-use crate::sizes::RangeSizes;
+use crate::workers::disk_usage::DiskMonitor;
+use crate::workers::gc::Collector;
+use crate::workers::load_split::LoadSplitter;
+use crate::workers::range_sizes::RangeSizes;
+use crate::workers::report_queue::ReportQueue;
+use crate::workers::split_check::SplitChecker;
+use crate::workers::stale_replicas::StaleReplicaCheck;
 use cribwork_pd::place::Place;
 use cribwork_rpc::{AddressBook, HybridClock, ServerError, StoreInfo};
 
@@ -51,54 +51,6 @@ const OPERATORS_MAX: usize = 32;
 /// The message for a decommissioned store; it follows the store's name.
 pub(crate) const DECOMMISSIONED: &str = "was decommissioned and receives no more data: stop this \
      node, or restart it with an empty data directory to join as a new store";
-
-/// Collects the ranges to report in the next heartbeat.
-#[derive(Default)]
-pub(crate) struct ReportQueue {
-    /// At most one entry per local range.
-    changed: Mutex<BTreeSet<RangeId>>,
-    wake: Notify,
-    placement_changed: Notify,
-}
-
-impl ReportQueue {
-    /// Includes `range` in the next heartbeat, without sending that heartbeat sooner.
-    pub(crate) fn add(&self, range: RangeId) {
-        self.changed.lock().insert(range);
-    }
-
-    fn push(&self, range: RangeId) {
-        if range == RangeId::PLACEMENT {
-            return self.placement_changed.notify_one();
-        }
-        self.changed.lock().insert(range);
-        self.wake.notify_one();
-    }
-
-    /// Sends the next heartbeat early, because the state of the store has changed.
-    pub(crate) fn send_soon(&self) {
-        self.wake.notify_one();
-    }
-
-    fn take(&self) -> BTreeSet<RangeId> {
-        std::mem::take(&mut *self.changed.lock())
-    }
-
-    /// Requeues the ranges of a heartbeat that failed.
-    fn requeue(&self, mut ranges: BTreeSet<RangeId>) {
-        self.changed.lock().append(&mut ranges);
-    }
-}
-
-impl Observer for ReportQueue {
-    fn leader_changed(&self, range: RangeId, _: Option<ReplicaDescriptor>, _: u64, _: bool) {
-        self.push(range);
-    }
-
-    fn range_changed(&self, descriptor: Arc<RangeDescriptor>) {
-        self.push(descriptor.id);
-    }
-}
 
 /// The result of the last scan of all replicas.
 #[derive(Clone, Copy, Default)]
@@ -207,7 +159,7 @@ impl HeartbeatSender {
             self.parts.place.leader_changed();
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = self.parts.queue.placement_changed.notified() => {}
+                () = self.parts.queue.placement_changed() => {}
             }
         }
     }
@@ -245,7 +197,7 @@ impl HeartbeatSender {
     async fn wait(&self, urgent: bool) {
         let runtime = &self.parts.runtime;
         if !urgent {
-            let _ = runtime.timeout(PERIOD, self.parts.queue.wake.notified()).await;
+            let _ = runtime.timeout(PERIOD, self.parts.queue.woken()).await;
         }
         runtime.sleep(COALESCE).await;
     }
@@ -393,13 +345,17 @@ impl HeartbeatSender {
         for descriptor in response.gone {
             match RangeDescriptor::decode(descriptor) {
                 Ok(now) => drop(self.parts.multi.check_gone(&now)),
-                Err(error) => tracing::warn!(%error, "the placement leader sent a malformed descriptor"),
+                Err(error) => {
+                    tracing::warn!(%error, "the placement leader sent a malformed descriptor")
+                }
             }
         }
         for merged in response.merged {
             match RangeDescriptor::decode(merged.descriptor) {
                 Ok(now) => drop(self.parts.multi.check_merged(RangeId(merged.range), &now)),
-                Err(error) => tracing::warn!(%error, "the placement leader sent a malformed descriptor"),
+                Err(error) => {
+                    tracing::warn!(%error, "the placement leader sent a malformed descriptor")
+                }
             }
         }
         self.parts.split_checker.set_limit(response.split_size_bytes);
@@ -427,7 +383,9 @@ impl HeartbeatSender {
         if state == StoreState::Decommissioned && before != Some(state) {
             match before {
                 None => tracing::error!(%store, "this store {DECOMMISSIONED}"),
-                Some(_) => tracing::info!(%store, "this store has left the cluster: the node can be stopped"),
+                Some(_) => {
+                    tracing::info!(%store, "this store has left the cluster: the node can be stopped")
+                }
             }
         }
     }
@@ -450,13 +408,18 @@ impl HeartbeatSender {
             let Some(replica) = self.parts.multi.replica(range) else { continue };
             // Every response repeats an operator until the placement leader sees that it has finished.
             let mut transferring = self.transferring.lock();
-            if !replica.leads() || transferring.len() >= OPERATORS_MAX || !transferring.insert(range) {
+            if !replica.leads()
+                || transferring.len() >= OPERATORS_MAX
+                || !transferring.insert(range)
+            {
                 continue;
             }
             let heartbeat = self.clone();
             self.parts.runtime.spawn(Box::pin(async move {
                 match replica.transfer_leader(to).await {
-                    Ok(()) => tracing::debug!(%range, %to, "transferred leadership for an operator"),
+                    Ok(()) => {
+                        tracing::debug!(%range, %to, "transferred leadership for an operator")
+                    }
                     Err(error) => tracing::info!(%range, %to, %error, "leadership transfer failed"),
                 }
                 heartbeat.transferring.lock().remove(&range);
@@ -467,11 +430,11 @@ impl HeartbeatSender {
     fn queue_changed_ranges(&self) {
         let parts = &self.parts;
         let notable_bytes = parts.split_checker.limit_bytes() / 8;
-        let moved = parts.sizes.refresh(&parts.multi.replicas(), parts.runtime.now(), notable_bytes);
-        let mut changed = parts.queue.changed.lock();
-        changed.extend(moved);
-        changed.extend(parts.split_checker.take_changed());
-        changed.extend(parts.load_splitter.take_changed());
+        let moved =
+            parts.sizes.refresh(&parts.multi.replicas(), parts.runtime.now(), notable_bytes);
+        let (by_size, by_load) =
+            (parts.split_checker.take_changed(), parts.load_splitter.take_changed());
+        parts.queue.extend(moved.into_iter().chain(by_size).chain(by_load));
     }
 
     fn report(&self, replica: &Replica) -> RangeReport {
@@ -507,25 +470,12 @@ mod tests {
     #[test]
     fn scans_of_many_replicas_are_rate_limited() {
         let at = Duration::from_secs;
-        let (never, recent) = (ReplicaScan::default(), ReplicaScan { at: Some(at(5)), ..ReplicaScan::default() });
+        let (never, recent) =
+            (ReplicaScan::default(), ReplicaScan { at: Some(at(5)), ..ReplicaScan::default() });
         assert!(never.is_due(at(5), 10_000), "the first heartbeat always scans");
         assert!(!recent.is_due(at(5) + COALESCE, 10_000));
         assert!(recent.is_due(at(5) + PERIOD, 1_500) && !recent.is_due(at(14), 10_000));
         assert!(recent.is_due(at(15), 10_000));
         assert!(recent.is_due(at(5) + COALESCE, 10), "a small scan is cheap");
-    }
-
-    #[test]
-    fn ranges_of_a_failed_heartbeat_are_requeued() {
-        let queue = ReportQueue::default();
-        queue.push(RangeId(4));
-        queue.leader_changed(RangeId(2), None, 3, false);
-        queue.push(RangeId::PLACEMENT);
-        let taken = queue.take();
-        assert_eq!(taken, BTreeSet::from([RangeId(2), RangeId(4)]));
-        queue.push(RangeId(7));
-        queue.requeue(taken);
-        assert_eq!(queue.take().len(), 3);
-        assert!(queue.take().is_empty());
     }
 }

@@ -22,9 +22,10 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
-use crate::autosplit::{divides, first_bound};
-use crate::loads::{LoadSamples, RangeLoads};
-use crate::ranges::LocalRanges;
+use crate::mutants;
+use crate::workers::local_ranges::LocalRanges;
+use crate::workers::range_loads::{LoadSamples, RangeLoads};
+use crate::workers::split_check::divides;
 use cribwork_kv::RangeOps;
 use cribwork_pd::place::SPLIT_LOAD;
 
@@ -156,10 +157,12 @@ impl LoadSplitter {
 
     /// Samples the busy ranges, and returns those that have been busy long enough to split.
     fn check(&self) -> Vec<Arc<Replica>> {
-        let LoadSamples { served, changed } = self.loads.sample(&self.multi.replicas(), self.runtime.now());
+        let LoadSamples { served, changed } =
+            self.loads.sample(&self.multi.replicas(), self.runtime.now());
         self.changed.lock().extend(changed);
         let limit = self.limit();
-        let checks_needed = if at_work(Quirk::BusyRanges) { BUGGIFY_BUSY_CHECKS } else { BUSY_CHECKS };
+        let checks_needed =
+            if at_work(Quirk::BusyRanges) { BUGGIFY_BUSY_CHECKS } else { BUSY_CHECKS };
         let mut busy = self.busy.lock();
         let mut before = std::mem::take(&mut *busy);
         let mut due = Vec::new();
@@ -232,7 +235,7 @@ impl LoadSplitter {
             let unreadable = |error: EngineError| format!("its data cannot be read: {error}");
             divides(&*snapshot, span, bound).map_err(unreadable)
         };
-        if let Some(bound) = first_bound(span).filter(|_| has(Bug::BusyCutsNothing)) {
+        if let Some(bound) = mutants::lowest_split_key(span).filter(|_| has(Bug::BusyCutsNothing)) {
             assert!(!cfg!(debug_assertions) || check(&bound)?, "a split that leaves nothing");
             return Ok(bound);
         }

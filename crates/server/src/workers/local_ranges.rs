@@ -19,7 +19,8 @@ use cribwork_types::{
 };
 use tonic::transport::Channel;
 
-use crate::finisher::AsyncCommitRecovery;
+use crate::workers::async_commit_recovery::AsyncCommitRecovery;
+use crate::workers::destroy_range::destroy;
 use cribwork_kv::RangeOps;
 use cribwork_pd::pd::leaders::Leaders;
 use cribwork_pd::place::Place;
@@ -185,7 +186,7 @@ impl RangeOps for LocalRanges {
     }
 
     async fn destroy(&self, keys: KeyRange) -> Result<(), ServerError> {
-        crate::destroy::destroy(&Leaders::new(self.place.clone()), keys).await
+        destroy(&Leaders::new(self.place.clone()), keys).await
     }
 
     async fn tso(&self, count: u32) -> Result<Timestamp, ServerError> {

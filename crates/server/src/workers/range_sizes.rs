@@ -56,7 +56,9 @@ struct Size {
 impl Size {
     /// True if refresh number `refresh` can skip the range, which now has epoch `version`.
     fn is_fresh(&self, refresh: u64, version: u64) -> bool {
-        self.size_bytes >= SMALL_BYTES && self.version == version && refresh < self.refresh + FRESH_REFRESHES
+        self.size_bytes >= SMALL_BYTES
+            && self.version == version
+            && refresh < self.refresh + FRESH_REFRESHES
     }
 }
 
@@ -123,8 +125,12 @@ impl RangeSizes {
         let written_bytes = replica.written_bytes();
         let range = replica.descriptor();
         let size_bytes = size_bytes(&*self.engine, &range.span);
-        let now =
-            Size { size_bytes, written_bytes, refresh: estimates.refreshes, version: range.epoch.version };
+        let now = Size {
+            size_bytes,
+            written_bytes,
+            refresh: estimates.refreshes,
+            version: range.epoch.version,
+        };
         let before = estimates.ranges.insert(replica.range_id(), now).unwrap_or_default();
         before.size_bytes.abs_diff(size_bytes) >= REPORT_BYTES
     }
@@ -136,7 +142,11 @@ fn has_size(replica: &Replica) -> bool {
 }
 
 /// Chooses the ranges of one refresh: the most written ones, and a few in round-robin order.
-fn due<'a>(estimates: &mut Estimates, here: &[&'a Arc<Replica>], notable: u64) -> Vec<&'a Arc<Replica>> {
+fn due<'a>(
+    estimates: &mut Estimates,
+    here: &[&'a Arc<Replica>],
+    notable: u64,
+) -> Vec<&'a Arc<Replica>> {
     let written = |replica: &Replica| {
         let all = replica.written_bytes();
         // Skip the lookup for the many ranges with few writes in total.
@@ -155,7 +165,9 @@ fn due<'a>(estimates: &mut Estimates, here: &[&'a Arc<Replica>], notable: u64) -
     }
     round_robin.retain(|replica| {
         let size = estimates.ranges.get(&replica.range_id());
-        !size.is_some_and(|size| size.is_fresh(estimates.refreshes, replica.descriptor().epoch.version))
+        !size.is_some_and(|size| {
+            size.is_fresh(estimates.refreshes, replica.descriptor().epoch.version)
+        })
     });
     due.into_iter().map(|(_, replica)| replica).chain(round_robin).collect()
 }

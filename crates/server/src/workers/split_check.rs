@@ -16,14 +16,15 @@ use cribwork_multiraft::{MultiRaft, Replica};
 use cribwork_router::SplitSampler;
 use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::seeded::{Bug, has};
-use cribwork_types::{Cf, KeyRange, RangeId, Runtime, key};
+use cribwork_types::{Cf, KeyRange, RangeId, Runtime};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
-use crate::ranges::LocalRanges;
-use crate::sizes::RangeSizes;
+use crate::mutants;
+use crate::workers::local_ranges::LocalRanges;
+use crate::workers::range_sizes::RangeSizes;
 use cribwork_kv::{RangeOps, key_form};
 use cribwork_pd::place::SPLIT_SIZE_BYTES;
 
@@ -180,24 +181,27 @@ impl SplitChecker {
             return false;
         }
         let marked = self.marked.lock();
-        marked.get(&range).is_none_or(|marked| size.abs_diff(marked.size_bytes) > marked.size_bytes / 4)
+        marked
+            .get(&range)
+            .is_none_or(|marked| size.abs_diff(marked.size_bytes) > marked.size_bytes / 4)
     }
 
     /// Splits one range. Returns both halves, or nothing if it was not split.
     async fn split(&self, replica: &Arc<Replica>) -> Vec<RangeId> {
         let range = replica.range_id();
         let limit = self.limit_bytes();
-        let bound = match self.find_split_key(&replica.descriptor().span, self.sizes.of(range)).await {
-            Ok(SplitScan { bound: Some(bound), live_bytes }) if live_bytes > limit / 2 => bound,
-            Ok(SplitScan { bound, live_bytes }) => {
-                self.mark_unsplittable(range, bound.is_some().then_some(live_bytes));
-                return Vec::new();
-            }
-            Err(error) => {
-                tracing::warn!(%range, %error, "cannot scan for a split key");
-                return Vec::new();
-            }
-        };
+        let bound =
+            match self.find_split_key(&replica.descriptor().span, self.sizes.of(range)).await {
+                Ok(SplitScan { bound: Some(bound), live_bytes }) if live_bytes > limit / 2 => bound,
+                Ok(SplitScan { bound, live_bytes }) => {
+                    self.mark_unsplittable(range, bound.is_some().then_some(live_bytes));
+                    return Vec::new();
+                }
+                Err(error) => {
+                    tracing::warn!(%range, %error, "cannot scan for a split key");
+                    return Vec::new();
+                }
+            };
         match self.ranges.split_here(range, bound).await {
             Ok((left, right)) => {
                 tracing::info!(%range, right = %right.id, "split a range by size");
@@ -218,9 +222,8 @@ impl SplitChecker {
     /// Skips a range until its size changes, because it has no split key or only `live_bytes` of live data.
     fn mark_unsplittable(&self, range: RangeId, live_bytes: Option<u64>) {
         let why = match live_bytes {
-            None => {
-                "unsplittable: prefix (its keys share a prefix that no split key can divide)".to_owned()
-            }
+            None => "unsplittable: prefix (its keys share a prefix that no split key can divide)"
+                .to_owned(),
             Some(live) => format!("only {live} bytes are live data, the rest awaits compaction"),
         };
         tracing::info!(%range, why, "an oversized range is unsplittable");
@@ -231,7 +234,11 @@ impl SplitChecker {
     }
 
     /// Scans all of `span` for the key that halves its bytes.
-    async fn find_split_key(&self, span: &KeyRange, size_bytes: u64) -> Result<SplitScan, EngineError> {
+    async fn find_split_key(
+        &self,
+        span: &KeyRange,
+        size_bytes: u64,
+    ) -> Result<SplitScan, EngineError> {
         let mut sampler = SplitSampler::new(size_bytes);
         let snapshot = self.engine.snapshot();
         for cf in Cf::DATA {
@@ -252,7 +259,7 @@ impl SplitChecker {
         }
         let live_bytes = sampler.total_bytes();
         let bound = match has(Bug::SplitCutsNothing) {
-            true => first_bound(span),
+            true => mutants::lowest_split_key(span),
             false => sampler.choose(span),
         };
         if cfg!(debug_assertions)
@@ -283,14 +290,6 @@ fn holds_rows(snapshot: &dyn EngineSnapshot, span: &KeyRange) -> Result<bool, En
         }
     }
     Ok(false)
-}
-
-/// The lowest possible split key in `span`, which leaves the left half empty. `Bug::SplitCutsNothing` and
-/// `Bug::BusyCutsNothing` split there.
-pub(crate) fn first_bound(span: &KeyRange) -> Option<Bytes> {
-    let mut first = key::decode(&span.start).ok()?;
-    first.push(0);
-    Some(Bytes::from(key::encode(&first))).filter(|bound| span.contains(bound))
 }
 
 /// The result of a scan for a split key.

@@ -12,7 +12,7 @@ use cribwork_types::{RangeId, StoreId};
 const CHECKS_BEHIND_MAX: usize = 3;
 
 #[derive(Default)]
-pub(super) struct LagWatch {
+pub(crate) struct LagWatch {
     /// By range and term, the leader's applied index at the last checks, oldest first. Quiesced leaders are not
     /// tracked.
     applied: BTreeMap<(RangeId, u64), VecDeque<u64>>,
@@ -20,7 +20,7 @@ pub(super) struct LagWatch {
 }
 
 impl LagWatch {
-    pub(super) fn check(&mut self, ranges: Vec<Replication>) {
+    pub(crate) fn check(&mut self, ranges: Vec<Replication>) {
         let mut before = std::mem::take(&mut self.applied);
         self.lagging.clear();
         for Replication { range, term, applied, voters } in ranges {
@@ -37,7 +37,7 @@ impl LagWatch {
     }
 
     /// As of the last check, by range.
-    pub(super) fn lagging(&self) -> &[(RangeId, StoreId)] {
+    pub(crate) fn lagging(&self) -> &[(RangeId, StoreId)] {
         &self.lagging
     }
 }

@@ -16,7 +16,7 @@ const UNSTABLE_WITHIN: Duration = Duration::from_secs(5);
 
 /// A change that is worth logging.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Change {
+pub(crate) enum PeerChange {
     Down,
     /// Down, as it had announced.
     Stopped,
@@ -38,11 +38,11 @@ struct Peer {
 }
 
 impl Peer {
-    fn alive(&mut self, process: u64) -> Option<Change> {
+    fn alive(&mut self, process: u64) -> Option<PeerChange> {
         let is_new = self.process.is_some_and(|before| before != process);
         let change = match (self.logged_down, is_new) {
-            (true, _) => Some(Change::Back),
-            (false, true) => Some(Change::Restarted),
+            (true, _) => Some(PeerChange::Back),
+            (false, true) => Some(PeerChange::Restarted),
             (false, false) => None,
         };
         if is_new {
@@ -52,7 +52,7 @@ impl Peer {
         change
     }
 
-    fn silent(&mut self, now: Duration) -> Option<Change> {
+    fn silent(&mut self, now: Duration) -> Option<PeerChange> {
         if self.silent_since.is_none() && self.process.is_some() {
             self.losses = [self.losses[1], Some(now)];
         }
@@ -60,8 +60,8 @@ impl Peer {
         let limit = if self.process.is_some() { DOWN_AFTER } else { NEVER_SEEN_AFTER };
         let change = match self.stop_announced.is_some_and(|at| now < at + STOP_WITHIN) {
             _ if self.logged_down => None,
-            true => Some(Change::Stopped),
-            false => (now >= since + limit).then_some(Change::Down),
+            true => Some(PeerChange::Stopped),
+            false => (now >= since + limit).then_some(PeerChange::Down),
         };
         self.logged_down |= change.is_some();
         change
@@ -70,17 +70,17 @@ impl Peer {
 
 /// One entry for each expected peer.
 #[derive(Default)]
-pub(super) struct PeerWatch {
+pub(crate) struct PeerWatch {
     peers: BTreeMap<StoreId, Peer>,
 }
 
 impl PeerWatch {
     /// Takes the expected peers, each with its process or `None` if it is silent.
-    pub(super) fn check(
+    pub(crate) fn check(
         &mut self,
         now: Duration,
         expected: &[(StoreId, Option<u64>)],
-    ) -> Vec<(StoreId, Change)> {
+    ) -> Vec<(StoreId, PeerChange)> {
         self.peers.retain(|store, _| expected.iter().any(|(other, _)| other == store));
         let check = |(store, process): &(StoreId, Option<u64>)| {
             let peer = self.peers.entry(*store).or_default();
@@ -93,11 +93,11 @@ impl PeerWatch {
         expected.iter().filter_map(check).collect()
     }
 
-    pub(super) fn announce_stop(&mut self, now: Duration, store: StoreId) {
+    pub(crate) fn announce_stop(&mut self, now: Duration, store: StoreId) {
         self.peers.entry(store).or_default().stop_announced = Some(now);
     }
 
-    pub(super) fn unstable(&self, now: Duration) -> impl Iterator<Item = StoreId> {
+    pub(crate) fn unstable(&self, now: Duration) -> impl Iterator<Item = StoreId> {
         let is_unstable =
             move |peer: &Peer| peer.losses[0].is_some_and(|at| now < at + UNSTABLE_WITHIN);
         self.peers.iter().filter(move |(_, peer)| is_unstable(peer)).map(|(store, _)| *store)
@@ -111,7 +111,7 @@ mod tests {
     const PEER: StoreId = StoreId(2);
 
     /// Runs checks at the given seconds with the given process ids, and returns the changes with their seconds.
-    fn changes(watch: &mut PeerWatch, checks: &[(u64, Option<u64>)]) -> Vec<(u64, Change)> {
+    fn changes(watch: &mut PeerWatch, checks: &[(u64, Option<u64>)]) -> Vec<(u64, PeerChange)> {
         let check = |(at, process): &(u64, Option<u64>)| {
             Some((*at, watch.check(Duration::from_secs(*at), &[(PEER, *process)]).pop()?.1))
         };
@@ -122,15 +122,18 @@ mod tests {
     fn an_outage_is_logged_once_and_a_short_gap_not_at_all() {
         let checks = [(0, Some(1)), (1, None), (2, Some(1)), (10, None), (12, None), (13, None)];
         let mut watch = PeerWatch::default();
-        assert_eq!(changes(&mut watch, &checks), [(12, Change::Down)]);
+        assert_eq!(changes(&mut watch, &checks), [(12, PeerChange::Down)]);
         let checks = [(14, Some(2)), (15, Some(2)), (16, Some(3))];
-        assert_eq!(changes(&mut watch, &checks), [(14, Change::Back), (16, Change::Restarted)]);
+        assert_eq!(
+            changes(&mut watch, &checks),
+            [(14, PeerChange::Back), (16, PeerChange::Restarted)]
+        );
     }
 
     #[test]
     fn a_peer_has_time_to_start() {
         let found = changes(&mut PeerWatch::default(), &[(0, None), (29, None), (30, None)]);
-        assert_eq!(found, [(30, Change::Down)]);
+        assert_eq!(found, [(30, PeerChange::Down)]);
     }
 
     #[test]
@@ -138,7 +141,7 @@ mod tests {
         let mut watch = PeerWatch::default();
         watch.announce_stop(Duration::ZERO, PEER);
         let checks = [(0, Some(1)), (1, None), (9, None), (10, Some(2)), (11, None), (13, None)];
-        let expected = [(1, Change::Stopped), (10, Change::Back), (13, Change::Down)];
+        let expected = [(1, PeerChange::Stopped), (10, PeerChange::Back), (13, PeerChange::Down)];
         assert_eq!(changes(&mut watch, &checks), expected);
     }
 

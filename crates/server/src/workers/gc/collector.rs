@@ -13,9 +13,9 @@ use tokio::task::yield_now;
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::GcMetrics;
-use super::sweep::{SweepStart, SweepResult};
-use crate::report::ReportQueue;
-use crate::sizes::RangeSizes;
+use super::sweep::{SweepResult, SweepStart};
+use crate::workers::range_sizes::RangeSizes;
+use crate::workers::report_queue::ReportQueue;
 use cribwork_kv::KvService;
 use cribwork_kv::failure::Failure;
 use cribwork_pd::pd::leaders::Leaders;
@@ -80,7 +80,9 @@ impl Collector {
     /// The timestamp up to which the range has no locks, if it was checked at epoch `version`; otherwise zero.
     pub(crate) fn lock_free_ts(&self, range: RangeId, version: u64) -> Timestamp {
         let progress = self.ranges.lock().get(&range).and_then(|progress| progress.lock_free);
-        progress.filter(|progress| progress.0 == version).map_or(Timestamp::ZERO, |progress| progress.1)
+        progress
+            .filter(|progress| progress.0 == version)
+            .map_or(Timestamp::ZERO, |progress| progress.1)
     }
 
     /// Runs until `stop`.
@@ -172,7 +174,9 @@ impl Collector {
         if self.lock_free_ts(range, replica.descriptor().epoch.version) >= target {
             return Ok(true);
         }
-        let Some(version) = self.resolve_old_locks(replica, target).await? else { return Ok(false) };
+        let Some(version) = self.resolve_old_locks(replica, target).await? else {
+            return Ok(false);
+        };
         self.update(range, |progress| progress.lock_free = Some((version, target)));
         self.parts.queue.add(range);
         Ok(true)
@@ -203,8 +207,9 @@ impl Collector {
         // A value with a TTL was either written through this store, or existed before it led the range.
         let ttl_writes = self.parts.kv.core.mortal_values();
         let hidden = |end_ms| end_ms <= self.parts.kv.core.clock.now_ms();
-        let more = before
-            .is_none_or(|before| before.up_to < ttl_writes || before.next_end_ms.is_some_and(hidden));
+        let more = before.is_none_or(|before| {
+            before.up_to < ttl_writes || before.next_end_ms.is_some_and(hidden)
+        });
         let now = self.sweep_start(replica);
         if more && now.is_due(before.as_ref(), Timestamp::ZERO) {
             let now_ms = match *now_ms {

@@ -194,7 +194,10 @@ mod tests {
     fn a_compaction_waits_for_deletions_to_end_and_for_its_interval() {
         let at = Duration::from_secs;
         let mut deletions = Deletions::default();
-        assert!(!deletions.observe(ROWS_MIN - 1, at(0)) && !deletions.observe(ROWS_MIN - 1, at(100)), "too few");
+        assert!(
+            !deletions.observe(ROWS_MIN - 1, at(0)) && !deletions.observe(ROWS_MIN - 1, at(100)),
+            "too few"
+        );
         assert!(!deletions.observe(ROWS_MIN, at(110)), "there may be more to come");
         assert!(
             !deletions.observe(ROWS_MIN + 1, at(130)) && !deletions.observe(ROWS_MIN + 1, at(150)),
@@ -204,7 +207,10 @@ mod tests {
         (deletions.compacted, deletions.at) = (ROWS_MIN + 1, Some(at(160)));
         assert!(!deletions.observe(ROWS_MIN + 1, at(200)));
         let more = 3 * ROWS_MIN;
-        assert!(!deletions.observe(more, at(210)) && !deletions.observe(more, at(300)), "compacted recently");
+        assert!(
+            !deletions.observe(more, at(210)) && !deletions.observe(more, at(300)),
+            "compacted recently"
+        );
         assert!(deletions.observe(more, at(160) + INTERVAL_MIN));
         assert!(Deletions::default().observe(ROWS_MANY, at(0)), "many rows do not wait");
     }

@@ -93,7 +93,9 @@ impl SweepStart {
             INTERVAL_MIN
         } else if self.has_expired_since(before) {
             // Values written together are deleted soon after they expire. A steady trickle backs off.
-            INTERVAL_MIN.saturating_mul(2_u32.saturating_pow(before.expiry_sweeps)).min(INTERVAL_MAX)
+            INTERVAL_MIN
+                .saturating_mul(2_u32.saturating_pow(before.expiry_sweeps))
+                .min(INTERVAL_MAX)
         } else {
             INTERVAL_MAX
         };
@@ -126,7 +128,11 @@ fn is_next_step_due(deleted: usize, after: Duration, written: u64) -> bool {
 
 impl Collector {
     /// Takes a snapshot of the range. Fails if its epoch version has changed since the sweep started.
-    async fn view(&self, replica: &Arc<Replica>, start: &SweepStart) -> Result<ReadHandle, Failure> {
+    async fn view(
+        &self,
+        replica: &Arc<Replica>,
+        start: &SweepStart,
+    ) -> Result<ReadHandle, Failure> {
         let handle = replica.read().await?;
         match handle.descriptor.epoch.version == start.version {
             true => Ok(handle),
@@ -243,7 +249,10 @@ mod tests {
         let ms = Duration::from_millis;
         assert!(!is_next_step_due(1024, ms(290), 255));
         assert!(is_next_step_due(1024, ms(300), 0) && is_next_step_due(1024, ms(1), 256));
-        assert!(is_next_step_due(10, ms(3), 0) && is_next_step_due(0, ms(0), 0), "there was little to apply");
+        assert!(
+            is_next_step_due(10, ms(3), 0) && is_next_step_due(0, ms(0), 0),
+            "there was little to apply"
+        );
     }
 
     #[test]
@@ -254,14 +263,19 @@ mod tests {
             size_bytes: 1 << 30,
             ..SweepStart::default()
         };
-        let mut before = SweepResult { start: at(0), next_end_ms: Some(10_000), ..SweepResult::default() };
+        let mut before =
+            SweepResult { start: at(0), next_end_ms: Some(10_000), ..SweepResult::default() };
         let mut sweeps = Vec::new();
         for second in 0..2000 {
             let start = at(second);
             if start.is_due(Some(&before), Timestamp::ZERO) {
                 let expiry_sweeps = start.expiry_sweeps(Some(&before));
-                before =
-                    SweepResult { start, expiry_sweeps, next_end_ms: Some(start.clock_ms + 1), ..before };
+                before = SweepResult {
+                    start,
+                    expiry_sweeps,
+                    next_end_ms: Some(start.clock_ms + 1),
+                    ..before
+                };
                 sweeps.push(second);
             }
         }

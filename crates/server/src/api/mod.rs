@@ -1,0 +1,45 @@
+//! The node's two ports, and the services that need the state of the whole node.
+//!
+//! - `grpc`: the gRPC port. It also mounts the services of `cribwork-kv`, `cribwork-pd` and the transport.
+//! - `init_service`: the admin service before the node is a member.
+//! - `node_service`: calls between nodes.
+//! - `monitor_service`: the node's health report.
+//! - `http`: the HTTP port.
+
+pub(crate) mod grpc;
+pub(crate) mod http;
+mod init_service;
+mod monitor_service;
+mod node_service;
+
+use cribwork_pd::InitHook;
+use cribwork_placement::BootstrapPlan;
+use cribwork_rpc::ServerError;
+use cribwork_types::{BoxFuture, ClusterId, Runtime, StoreId};
+use tokio::sync::oneshot;
+
+/// The requests that make a node a member of a cluster. The `node` folder implements them.
+#[tonic::async_trait]
+pub(crate) trait BootstrapHook: InitHook {
+    /// Makes the node `store` of the planned cluster. Idempotent, and completes even if the caller is cancelled.
+    async fn accept_plan(
+        &self,
+        cluster: ClusterId,
+        store: StoreId,
+        plan: BootstrapPlan,
+    ) -> Result<(), ServerError>;
+}
+
+/// Runs `work` in its own task, so that it completes even if the caller is cancelled.
+pub(crate) async fn detached<T: Send + 'static>(
+    runtime: &dyn Runtime,
+    work: BoxFuture<Result<T, ServerError>>,
+) -> Result<T, ServerError> {
+    let (sender, receiver) = oneshot::channel();
+    runtime.spawn(Box::pin(async move {
+        let result = work.await;
+        // The send fails if the caller was cancelled.
+        drop(sender.send(result));
+    }));
+    receiver.await.unwrap_or(Err(ServerError::Shutdown))
+}

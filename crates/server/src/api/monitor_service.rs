@@ -1,0 +1,50 @@
+//! The `Monitor` service: a node's report, and the stop announcements of its peers.
+
+use std::sync::{Arc, Weak};
+
+use cribwork_proto::cribwork::monitor::monitor_server::Monitor;
+use cribwork_proto::cribwork::monitor::{
+    AnnounceStopRequest, AnnounceStopResponse, NodeReport, ReportRequest,
+};
+use cribwork_rpc::ServerError;
+use cribwork_types::StoreId;
+use tonic::{Request, Response, Status};
+
+use crate::monitor::{report, settings};
+use crate::state::NodeState;
+
+/// Implements the `Monitor` service. It has no gate, so it responds before the node is a member.
+pub(crate) struct MonitorService(pub(crate) Weak<NodeState>);
+
+impl MonitorService {
+    fn node(&self) -> Result<Arc<NodeState>, ServerError> {
+        self.0.upgrade().ok_or(ServerError::Shutdown)
+    }
+}
+
+#[tonic::async_trait]
+impl Monitor for MonitorService {
+    async fn report(
+        &self,
+        request: Request<ReportRequest>,
+    ) -> Result<Response<NodeReport>, Status> {
+        let node = self.node()?;
+        let mut report = report(&node);
+        if request.into_inner().with_settings {
+            report.settings = settings(&node);
+        }
+        Ok(Response::new(report))
+    }
+
+    async fn announce_stop(
+        &self,
+        request: Request<AnnounceStopRequest>,
+    ) -> Result<Response<AnnounceStopResponse>, Status> {
+        let (node, request) = (self.node()?, request.into_inner());
+        node.check_cluster(request.cluster_id)?;
+        let store = StoreId(request.store);
+        node.addresses.get(store).ok_or_else(|| ServerError::NotFound(format!("store {store}")))?;
+        node.monitor.peers.lock().announce_stop(node.runtime.now(), store);
+        Ok(Response::new(AnnounceStopResponse {}))
+    }
+}

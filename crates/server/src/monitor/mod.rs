@@ -1,0 +1,104 @@
+//! Self-monitoring: a node watches its peers and followers, logs what changes, and publishes the results as a report
+//! and as metrics. [`crate::health`] turns the reports of all nodes into a verdict.
+//!
+//! - `report`: builds the node's report, which the `Monitor` service returns.
+//! - `poll`: the placement leader's poll of all stores.
+//! - `metrics`: the report and the poll as gauges.
+//!
+//! Invariant: nothing here wakes a quiesced replica, or writes anything.
+
+mod metrics;
+mod poll;
+mod report;
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use cribwork_placement::StoreState;
+use cribwork_proto::cribwork::monitor::AnnounceStopRequest;
+use cribwork_proto::cribwork::monitor::monitor_client::MonitorClient;
+use cribwork_types::{RuntimeExt, StoreId};
+use futures::future::join_all;
+
+use crate::health::count;
+use crate::state::{NodeState, PeerChange, RunningStore};
+pub(crate) use report::{report, settings};
+
+/// Interval between checks of the peers: half of the default liveness timeout.
+const PEERS_PERIOD: Duration = Duration::from_millis(250);
+/// Peer checks per check of the followers, and per log line about new leaderships.
+const CHECKS_PER_SECOND: u32 = 4;
+/// How long a stopping node waits for its peers to acknowledge the announcement.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The peers that should send liveness heartbeats, each with its process id, or `None` if it is silent.
+fn expected_peers(node: &NodeState, running: &RunningStore) -> Vec<(StoreId, Option<u64>)> {
+    let stays =
+        |store| node.addresses.get(store).is_some_and(|it| it.state != StoreState::Decommissioned);
+    let mut peers = running.multi.peers();
+    // The peers of a decommissioned store stop sending to it when they restart.
+    peers.retain(|(store, _)| stays(*store) && !running.heartbeat.is_decommissioned());
+    peers
+}
+
+/// Starts the monitor's tasks and registers its metrics, once the node is a member.
+pub(crate) fn start(node: &Arc<NodeState>) {
+    let (weak, stop) = (Arc::downgrade(node), node.stop.clone());
+    node.registry.lock().register_collector(Box::new(metrics::HealthMetrics(weak.clone())));
+    node.runtime.spawn(Box::pin(async move {
+        let work = futures::future::join(watch(&weak), poll::run(&weak));
+        stop.run_until_cancelled(work).await;
+    }));
+}
+
+async fn watch(node: &Weak<NodeState>) {
+    for check in (0..CHECKS_PER_SECOND).cycle() {
+        let Some(node) = node.upgrade() else { return };
+        if let Ok(running) = node.running()
+            && !node.stopping.load(Ordering::Acquire)
+        {
+            check_peers(&node, running);
+            if check == 0 {
+                check_ranges(&node, running);
+            }
+        }
+        node.runtime.sleep(PEERS_PERIOD).await;
+    }
+}
+
+fn check_peers(node: &NodeState, running: &RunningStore) {
+    let changes =
+        node.monitor.peers.lock().check(node.runtime.now(), &expected_peers(node, running));
+    for (store, change) in changes {
+        let address = node.addresses.get(store).map(|it| it.address).unwrap_or_default();
+        match change {
+            PeerChange::Down => tracing::warn!(address, "store {store} is down"),
+            PeerChange::Stopped => tracing::info!(address, "store {store} is down: it was stopped"),
+            PeerChange::Back => tracing::info!(address, "store {store} is back"),
+            PeerChange::Restarted => tracing::info!(address, "store {store} is back: it restarted"),
+        }
+    }
+}
+
+fn check_ranges(node: &NodeState, running: &RunningStore) {
+    node.monitor.lag.lock().check(running.multi.replication());
+    let ranges = node.monitor.taken_over.swap(0, Ordering::Relaxed);
+    if ranges > 0 {
+        tracing::info!("took over {}", count(ranges, "range"));
+    }
+}
+
+/// Notifies the live peers that this node is about to stop.
+pub(crate) async fn announce_stop(node: &NodeState, running: &RunningStore) {
+    let request =
+        AnnounceStopRequest { cluster_id: running.cluster().get(), store: running.store().get() };
+    let announce = |store| async move {
+        let channel = node.peers.channel(&node.addresses.get(store)?.address).await.ok()?;
+        MonitorClient::new(channel).announce_stop(request).await.ok()
+    };
+    let live = running.multi.peers().into_iter().filter(|(_, process)| process.is_some());
+    let all = join_all(live.map(|(store, _)| announce(store)));
+    // A peer that misses it, or runs an older build, only logs a warning.
+    let _ = node.runtime.timeout(ANNOUNCE_TIMEOUT, all).await;
+}

@@ -1,0 +1,13 @@
+//! Sockets and their limits.
+//!
+//! - `network`: the traits for listening and connecting, and their TCP implementation.
+//! - `inbound_quota`: the memory quota for partly received gRPC messages.
+//! - `incoming`: a listener whose connections close on shutdown or eviction.
+
+mod inbound_quota;
+mod incoming;
+mod network;
+
+pub(crate) use inbound_quota::InboundQuota;
+pub(crate) use incoming::Incoming;
+pub use network::{Accepted, Accepting, Io, Listener, Network, TcpNetwork};

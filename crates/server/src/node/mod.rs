@@ -1,0 +1,19 @@
+//! Starting and stopping a node.
+//!
+//! - `lifecycle`: [`Node::start`] and [`RunningNode`].
+//! - `open_store`: opens the data directory. `rebuild_check` decides whether a damaged store may be replaced.
+//! - `bootstrap`: initialises a new cluster.
+//! - `join`: joins an existing cluster, or finds it again after a restart.
+//! - `start_store`: starts the Raft groups, the services and the workers, once the node is a member.
+//! - `recovery`: offline loss-of-quorum recovery.
+
+mod bootstrap;
+mod join;
+mod lifecycle;
+mod open_store;
+mod rebuild_check;
+mod recovery;
+mod start_store;
+
+pub use lifecycle::{Node, NodeOptions, RunningNode};
+pub use recovery::ClusterRecovery;

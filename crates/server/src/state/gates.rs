@@ -1,0 +1,142 @@
+//! Slots for the gRPC services that start only when the node becomes a member of a cluster.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
+
+use cribwork_kv::KvService;
+use cribwork_kv::gateway::{Forwarder, Gateway};
+use cribwork_pd::{AdminService, PdService};
+use cribwork_proto::cribwork::admin::admin_server::AdminServer;
+use cribwork_proto::cribwork::lineage::lineage_server::LineageServer;
+use cribwork_proto::cribwork::peer::peer_server::PeerServer;
+use cribwork_proto::cribwork::txn::txn_server::TxnServer;
+use cribwork_proto::etcdserverpb::cluster_server::ClusterServer;
+use cribwork_proto::etcdserverpb::kv_server::KvServer;
+use cribwork_proto::pdpb::pd_server::PdServer;
+use cribwork_rpc::ServerError;
+use cribwork_transport::PeerService;
+use cribwork_types::limits::MESSAGE_BYTES_MAX;
+use futures::future::ready;
+use http::{Request, Response};
+use tonic::body::Body;
+use tonic::server::NamedService;
+use tower::Service;
+
+use crate::lineage::LineageService;
+
+type GrpcFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+
+/// A service that is mounted from the start but only filled in when the node becomes a member.
+pub(crate) struct Gate<S, B = Refuse> {
+    slot: Arc<OnceLock<S>>,
+    before: B,
+}
+
+impl<S: Clone, B: Clone> Clone for Gate<S, B> {
+    fn clone(&self) -> Self {
+        Self { slot: self.slot.clone(), before: self.before.clone() }
+    }
+}
+
+impl<S> Default for Gate<S> {
+    /// A closed gate that rejects all requests.
+    fn default() -> Self {
+        Self { slot: Arc::default(), before: Refuse }
+    }
+}
+
+impl<S> Gate<S> {
+    /// The same gate, except that `before` handles requests while it is closed.
+    pub(crate) fn with_fallback<B>(self, before: B) -> Gate<S, B> {
+        Gate { slot: self.slot, before }
+    }
+
+    /// Routes all further requests to `service`. Called once.
+    pub(crate) fn open(&self, service: S) {
+        if self.slot.set(service).is_err() {
+            tracing::error!("a service was started twice");
+        }
+    }
+}
+
+impl<S: NamedService, B> NamedService for Gate<S, B> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S, B> Service<Request<Body>> for Gate<S, B>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future = GrpcFuture>
+        + Clone,
+    B: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future = GrpcFuture>,
+{
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = GrpcFuture;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        // Generated services are always ready.
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> GrpcFuture {
+        match self.slot.get() {
+            Some(service) => service.clone().call(request),
+            None => self.before.call(request),
+        }
+    }
+}
+
+/// Responds to every request that the node is not initialised.
+#[derive(Clone, Copy)]
+pub(crate) struct Refuse;
+
+impl Service<Request<Body>> for Refuse {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = GrpcFuture;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Request<Body>) -> GrpcFuture {
+        Box::pin(ready(Ok(ServerError::Uninitialised.status().into_http())))
+    }
+}
+
+/// The services that only a member provides. Clones share the gates.
+#[derive(Clone, Default)]
+pub(crate) struct Gates {
+    pub(crate) peer: Gate<PeerServer<PeerService>>,
+    pub(crate) lineage: Gate<LineageServer<LineageService>>,
+    pub(crate) tikv: Gate<Gateway>,
+    pub(crate) txn: Gate<TxnServer<KvService>>,
+    pub(crate) pd: Gate<PdServer<PdService>>,
+    pub(crate) etcd_kv: Gate<KvServer<PdService>>,
+    pub(crate) etcd_cluster: Gate<ClusterServer<PdService>>,
+    pub(crate) admin: Gate<AdminServer<AdminService>>,
+}
+
+impl Gates {
+    /// Opens the gates of the client-facing services.
+    pub(crate) fn open(
+        &self,
+        kv: KvService,
+        forwarder: Forwarder,
+        pd: PdService,
+        admin: AdminService,
+    ) {
+        let max = MESSAGE_BYTES_MAX;
+        self.tikv.open(Gateway::new(kv.clone(), forwarder));
+        let txn = TxnServer::new(kv);
+        self.txn.open(txn.max_decoding_message_size(max).max_encoding_message_size(max));
+        self.etcd_kv.open(KvServer::new(pd.clone()));
+        self.etcd_cluster.open(ClusterServer::new(pd.clone()));
+        let pd = PdServer::new(pd);
+        self.pd.open(pd.max_decoding_message_size(max).max_encoding_message_size(max));
+        let admin = AdminServer::new(admin);
+        self.admin.open(admin.max_decoding_message_size(max).max_encoding_message_size(max));
+    }
+}

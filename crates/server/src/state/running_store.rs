@@ -1,0 +1,66 @@
+//! The components that exist only once the node is a member of a cluster.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+use cribwork_engine::{LogWriter, StoreIdentity};
+use cribwork_kv::KvService;
+use cribwork_multiraft::{MultiRaft, Sender};
+use cribwork_pd::place::Place;
+use cribwork_transport::{Class, Message, SendError, Transport};
+use cribwork_types::{ClusterId, StoreId};
+
+use crate::lineage::Ledger;
+use crate::workers::consistency_check::ConsistencyChecker;
+use crate::workers::heartbeat::HeartbeatSender;
+use crate::workers::local_ranges::LocalRanges;
+
+/// The components of a store that is a member of a cluster.
+pub(crate) struct RunningStore {
+    pub(crate) identity: StoreIdentity,
+    pub(crate) multi: MultiRaft,
+    pub(crate) kv: KvService,
+    pub(crate) place: Place,
+    pub(crate) ranges: Arc<LocalRanges>,
+    pub(crate) heartbeat: Arc<HeartbeatSender>,
+    pub(crate) checker: Arc<ConsistencyChecker>,
+    pub(crate) writer: LogWriter,
+    pub(crate) ledger: Arc<Ledger>,
+    pub(crate) transport: Transport,
+    pub(crate) sender: Arc<DetachableSender>,
+}
+
+impl RunningStore {
+    pub(crate) fn cluster(&self) -> ClusterId {
+        self.identity.cluster
+    }
+
+    pub(crate) fn store(&self) -> StoreId {
+        self.identity.store
+    }
+
+    /// Closes the streams to and from other stores. Raft groups cannot send afterwards.
+    pub(crate) fn disconnect(&self) {
+        self.transport.shutdown();
+        self.sender.0.store(None);
+    }
+}
+
+/// Sends Raft messages through the transport until it is detached. The transport holds the Raft groups, to deliver to
+/// them, so detaching is what breaks the reference cycle.
+pub(crate) struct DetachableSender(ArcSwapOption<Transport>);
+
+impl DetachableSender {
+    pub(crate) fn new(transport: Transport) -> Arc<Self> {
+        Arc::new(Self(ArcSwapOption::from_pointee(transport)))
+    }
+}
+
+impl Sender for DetachableSender {
+    fn send(&self, to: StoreId, class: Class, message: Message) -> Result<(), SendError> {
+        match &*self.0.load() {
+            Some(transport) => transport.send(to, class, message),
+            None => Err(SendError::Shutdown),
+        }
+    }
+}
