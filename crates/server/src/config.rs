@@ -4,6 +4,7 @@
 //! starting. Durations are written `500ms`, sizes `64MiB`.
 
 mod listing;
+#[cfg(target_os = "linux")]
 mod machine;
 mod sizing;
 mod sources;
@@ -418,6 +419,15 @@ impl<'de> Deserialize<'de> for LogFormat {
 }
 
 impl Config {
+    /// The machine's memory in bytes, or the lowest limit of this process's cgroups (v1 or v2) if that is less. `None`
+    /// on systems other than Linux.
+    pub fn available_memory() -> Option<u64> {
+        #[cfg(target_os = "linux")]
+        return machine::available(&|path| std::fs::read_to_string(path).ok());
+        #[cfg(not(target_os = "linux"))]
+        None
+    }
+
     /// Validates the settings beyond their types. A node calls this when it starts.
     ///
     /// # Errors

@@ -2,46 +2,37 @@
 
 use std::path::{Path, PathBuf};
 
-use super::Config;
+use procfs::process::MountInfo;
+use procfs::{FromRead, ProcessCGroup, ProcessCGroups};
 
-/// Reads a file of the kernel; `None` if it is not there.
+/// Reads a file in `/proc` or in a cgroup file system; `None` if it does not exist.
 type Read<'a> = &'a dyn Fn(&Path) -> Option<String>;
 
-impl Config {
-    /// The machine's memory in bytes, or the lowest limit of this process's cgroups (v1 or v2) if that is less. `None`
-    /// on systems other than Linux.
-    pub fn available_memory() -> Option<u64> {
-        available(&|path| std::fs::read_to_string(path).ok())
-    }
-}
-
-fn available(read: Read<'_>) -> Option<u64> {
+/// The lowest of the machine's memory and the limits of this process's cgroups, in bytes.
+pub(super) fn available(read: Read<'_>) -> Option<u64> {
     let text = |path: &str| read(Path::new(path)).unwrap_or_default();
+    // Not `procfs::Meminfo`: it fails if any of its many fields is missing, as in some sandboxes.
     let machine = number_after("MemTotal:", &text("/proc/meminfo")).map(|kib| kib * 1024);
-    let (groups, mounts) = (text("/proc/self/cgroup"), text("/proc/self/mountinfo"));
-    let directories = mounts.lines().flat_map(|mount| group_directories(mount, &groups));
+    let groups = ProcessCGroups::from_read(text("/proc/self/cgroup").as_bytes());
+    let (groups, mounts) =
+        (groups.map(|it| it.0).unwrap_or_default(), text("/proc/self/mountinfo"));
+    let mounts = mounts.lines().filter_map(|line| MountInfo::from_line(line).ok());
+    let directories = mounts.flat_map(|mount| group_directories(&mount, &groups));
     directories.filter_map(|directory| limit(&directory, read)).chain(machine).min()
 }
 
-/// The directories of this process's cgroup and of its ancestors, if a line of `mountinfo` describes a hierarchy that
-/// controls memory.
-fn group_directories(mount: &str, groups: &str) -> Vec<PathBuf> {
-    let has_memory = |names: &str| names.split(',').any(|name| name == "memory");
-    let fields: Vec<&str> = mount.split(' ').collect();
-    let (root, point, is_v2) = match fields[..] {
-        [_, _, _, root, point, .., "-", "cgroup2", _, _] => (root, point, true),
-        [_, _, _, root, point, .., "-", "cgroup", _, options] if has_memory(options) => {
-            (root, point, false)
+/// The directories of this process's cgroup and of its ancestors, if `mount` is a hierarchy that controls memory.
+fn group_directories(mount: &MountInfo, groups: &[ProcessCGroup]) -> Vec<PathBuf> {
+    let own = match mount.fs_type.as_str() {
+        "cgroup2" => groups.iter().find(|group| group.controllers.is_empty()),
+        "cgroup" if mount.super_options.contains_key("memory") => {
+            groups.iter().find(|group| group.controllers.iter().any(|name| name == "memory"))
         }
         _ => return Vec::new(),
     };
-    let own = groups.lines().find_map(|line| {
-        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        (if is_v2 { controllers.is_empty() } else { has_memory(controllers) }).then_some(path)
-    });
     // In a container only a subtree is mounted, and `root` names it.
-    let below = own.and_then(|own| Path::new(own).strip_prefix(root).ok()).unwrap_or(Path::new(""));
-    below.ancestors().map(|group| Path::new(point).join(group)).collect()
+    let below = own.and_then(|own| Path::new(&own.pathname).strip_prefix(&mount.root).ok());
+    below.unwrap_or(Path::new("")).ancestors().map(|group| mount.mount_point.join(group)).collect()
 }
 
 /// The lowest limit of one cgroup. "No limit" is `max` in v2, and a huge number in v1.
