@@ -2,7 +2,7 @@
 
 /// The admin service, from `cribwork-pd`.
 pub mod admin {
-    pub use cribwork_pd::admin::{AdminService, InitHook};
+    pub use cribwork_pd::{AdminService, InitHook};
 }
 
 /// The key-value service, from `cribwork-kv`.
@@ -14,10 +14,16 @@ pub mod kv {
 
 /// The `pdpb.PD` service, from `cribwork-pd`.
 pub mod pd {
-    pub use cribwork_pd::pd::PdService;
+    pub use cribwork_pd::PdService;
 }
 
 /// The placement driver, from `cribwork-pd`.
 pub mod place {
-    pub use cribwork_pd::place::{Place, PlaceMetrics, PlaceParts};
+    #[deprecated(note = "renamed to `PlacementDriver`")]
+    pub use cribwork_pd::PlacementDriver as Place;
+    #[deprecated(note = "renamed to `PlacementDriverParts`")]
+    pub use cribwork_pd::PlacementDriverParts as PlaceParts;
+    #[deprecated(note = "renamed to `PlacementMetrics`")]
+    pub use cribwork_pd::PlacementMetrics as PlaceMetrics;
+    pub use cribwork_pd::{PlacementDriver, PlacementDriverParts, PlacementMetrics};
 }

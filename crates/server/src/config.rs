@@ -14,13 +14,12 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use cribwork_engine::EngineOptions;
-use cribwork_multiraft::MultiRaftOptions;
-use cribwork_types::StoreId;
-use serde::Deserialize;
-
 use cribwork_kv::KvLimits;
+use cribwork_multiraft::MultiRaftOptions;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::units::field;
+use cribwork_types::StoreId;
+use serde::Deserialize;
 
 /// Maximum number of addresses in a join list.
 const JOIN_MAX: usize = 256;

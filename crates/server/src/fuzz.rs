@@ -1,9 +1,9 @@
 //! Fuzzes the parsers of settings.
 
 use cribwork_fuzz::{Shape, target};
+use cribwork_rpc::{ServerError, parse_duration, parse_size};
 
 use crate::Config;
-use cribwork_rpc::{ServerError, parse_duration, parse_size};
 
 /// The parser's message without the quoted input, which would make every input a new shape.
 fn kind(error: &ServerError) -> String {

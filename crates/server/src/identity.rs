@@ -8,10 +8,9 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_engine::{Engine, EngineError, EngineSnapshot, IDENTITY_KEY, StoreIdentity, identity};
 use cribwork_placement::BootstrapPlan;
+use cribwork_rpc::{AddressBook, ServerError, StoreInfo};
 use cribwork_types::codec::{Reader, put_bytes};
 use cribwork_types::{Cf, ClusterId, CodecError, StoreId, WriteBatch};
-
-use cribwork_rpc::{AddressBook, ServerError, StoreInfo};
 
 #[cfg(test)]
 mod fuzz;

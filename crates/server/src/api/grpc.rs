@@ -8,7 +8,7 @@ use cribwork_proto::FILE_DESCRIPTOR_SET;
 use cribwork_proto::cribwork::admin::admin_server::AdminServer;
 use cribwork_proto::cribwork::admin::node_server::NodeServer;
 use cribwork_proto::cribwork::monitor::monitor_server::MonitorServer;
-use cribwork_rpc::guests::GuestLimits;
+use cribwork_rpc::connection_limiter::ConnectionLimits;
 use cribwork_transport::tune_server;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
 use cribwork_types::{Runtime, RuntimeExt};
@@ -42,11 +42,11 @@ const CANCELLED_STREAMS_MAX: usize = 1024;
 const GRACE: Duration = Duration::from_millis(500);
 
 /// The port's limits: `configured` connections, or fewer if the open-file limit is low.
-pub(crate) fn limits(configured: usize) -> GuestLimits {
+pub(crate) fn limits(configured: usize) -> ConnectionLimits {
     let files = process_metrics::open_files_max().unwrap_or(usize::MAX);
     let connections_max = configured.min(files / OPEN_FILES_DIVISOR).max(1);
     let open_requests_max = configured.saturating_mul(OPEN_REQUESTS_PER_CONNECTION);
-    GuestLimits { connections_max, open_requests_max }
+    ConnectionLimits { connections_max, open_requests_max }
 }
 
 /// Dependencies of the services that respond before the node is a member.

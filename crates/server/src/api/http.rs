@@ -8,13 +8,13 @@ use axum::middleware::map_response;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use cribwork_rpc::connection_limiter::ConnectionLimits;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use crate::net::Incoming;
 use crate::process_metrics;
 use crate::state::NodeState;
-use cribwork_rpc::guests::GuestLimits;
 
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -26,10 +26,10 @@ const OPEN_FILES_DIVISOR: usize = 16;
 const CONNECTION_BYTES_MAX: u64 = 16 * 1024;
 
 /// The port's connection limits.
-pub(crate) fn limits() -> GuestLimits {
+pub(crate) fn limits() -> ConnectionLimits {
     let files = process_metrics::open_files_max().unwrap_or(usize::MAX);
     let connections_max = CONNECTIONS_MAX.min(files / OPEN_FILES_DIVISOR).max(1);
-    GuestLimits { connections_max, open_requests_max: usize::MAX }
+    ConnectionLimits { connections_max, open_requests_max: usize::MAX }
 }
 
 /// Serves until `stop` is cancelled.

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use cribwork_multiraft::{ReplicaChange, SnapshotProgress};
+use cribwork_pd::is_forwarded;
 use cribwork_placement::{BootstrapPlan, IdKind};
 use cribwork_proto::cribwork::admin::node_server::Node;
 use cribwork_proto::cribwork::admin::{
@@ -14,13 +15,12 @@ use cribwork_proto::cribwork::admin::{
     SplitRangeRequest, SplitRangeResponse, TransferRangeLeaderRequest, TransferRangeLeaderResponse,
     VerifyRangeResponse,
 };
+use cribwork_rpc::ServerError;
 use cribwork_types::{ClusterId, RangeDescriptor, RangeEpoch, RangeId, ReplicaId, StoreId};
 use tonic::{Request, Response, Status};
 
 use super::{BootstrapHook, detached};
 use crate::state::NodeState;
-use cribwork_pd::place::forward::is_forwarded;
-use cribwork_rpc::ServerError;
 
 /// Implements the `Node` service. Holds the node weakly, because connections may outlive it.
 #[derive(Clone)]
@@ -81,8 +81,8 @@ impl Node for NodeService {
             node.check_cluster(request.get_ref().cluster_id)?;
         }
         let forwarded = is_forwarded(&request);
-        let place = &node.running()?.place;
-        Ok(Response::new(place.serve_register(request.into_inner(), forwarded).await?))
+        let pd = &node.running()?.pd;
+        Ok(Response::new(pd.serve_register(request.into_inner(), forwarded).await?))
     }
 
     async fn heartbeat(
@@ -91,8 +91,8 @@ impl Node for NodeService {
     ) -> Result<Response<HeartbeatResponse>, Status> {
         let node = self.member_of(request.get_ref().cluster_id)?;
         let forwarded = is_forwarded(&request);
-        let place = &node.running()?.place;
-        Ok(Response::new(place.serve_heartbeat(request.into_inner(), forwarded).await?))
+        let pd = &node.running()?.pd;
+        Ok(Response::new(pd.serve_heartbeat(request.into_inner(), forwarded).await?))
     }
 
     async fn alloc_ids(
@@ -111,7 +111,7 @@ impl Node for NodeService {
             }
         };
         let (forwarded, count) = (is_forwarded(&request), request.into_inner().count);
-        let first = node.running()?.place.serve_alloc_ids(kind, count, forwarded).await?;
+        let first = node.running()?.pd.serve_alloc_ids(kind, count, forwarded).await?;
         Ok(Response::new(AllocIdsResponse { first }))
     }
 
@@ -206,8 +206,8 @@ impl Node for NodeService {
     ) -> Result<Response<ReportDifferingResponse>, Status> {
         let node = self.member_of(request.get_ref().cluster_id)?;
         let forwarded = is_forwarded(&request);
-        let place = &node.running()?.place;
-        Ok(Response::new(place.serve_report_differing(request.into_inner(), forwarded).await?))
+        let pd = &node.running()?.pd;
+        Ok(Response::new(pd.serve_report_differing(request.into_inner(), forwarded).await?))
     }
 
     async fn begin_wait(
@@ -216,8 +216,8 @@ impl Node for NodeService {
     ) -> Result<Response<BeginWaitResponse>, Status> {
         let node = self.member_of(request.get_ref().cluster_id)?;
         let forwarded = is_forwarded(&request);
-        let place = &node.running()?.place;
-        Ok(Response::new(place.serve_begin_wait(request.into_inner(), forwarded).await?))
+        let pd = &node.running()?.pd;
+        Ok(Response::new(pd.serve_begin_wait(request.into_inner(), forwarded).await?))
     }
 }
 

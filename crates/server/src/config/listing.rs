@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use super::{Config, EngineConfig, LimitsConfig, LogConfig, LogFormat, RaftConfig};
 use cribwork_rpc::units::format_size;
+
+use super::{Config, EngineConfig, LimitsConfig, LogConfig, LogFormat, RaftConfig};
 
 type Listed = Vec<(&'static str, String)>;
 

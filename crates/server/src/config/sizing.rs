@@ -1,8 +1,9 @@
 //! Sizes caches and budgets for the memory that a node may use.
 
-use super::{Config, LARGE_MESSAGE_BYTES};
 use cribwork_rpc::ServerError;
 use cribwork_rpc::units::format_size;
+
+use super::{Config, LARGE_MESSAGE_BYTES};
 
 const MIB: u64 = 1 << 20;
 

@@ -3,8 +3,9 @@
 use std::io::Read;
 use std::path::Path;
 
-use super::{Config, LogFormat, sizing};
 use cribwork_rpc::{ServerError, units};
+
+use super::{Config, LogFormat, sizing};
 
 /// Size limit of a configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;

@@ -259,8 +259,9 @@ impl Judge<'_> {
     fn placement(&mut self) {
         let survey = self.survey;
         let remembered = survey.members().map(|(_, report)| &report.placement_stores);
-        let told = survey.placement.iter().map(|view| &view.status.placement_stores);
-        let members = told.chain(remembered).find(|it| !it.is_empty()).cloned().unwrap_or_default();
+        let current = survey.placement.iter().map(|view| &view.status.placement_stores);
+        let members =
+            current.chain(remembered).find(|it| !it.is_empty()).cloned().unwrap_or_default();
         let down: Vec<u64> =
             members.iter().copied().filter(|it| self.has(Kind::Down, *it)).collect();
         if !members.is_empty() && down.len() * 2 >= members.len() {

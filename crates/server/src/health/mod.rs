@@ -17,7 +17,7 @@ mod probe;
 mod survey;
 mod verdict;
 
-pub use cribwork_pd::admin::{PlacementView, UNREACHABLE};
+pub use cribwork_pd::{PlacementView, UNREACHABLE};
 pub(crate) use judge::count;
 pub use judge::judge;
 pub use probe::Prober;

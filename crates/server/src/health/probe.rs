@@ -10,6 +10,7 @@ use cribwork_proto::cribwork::admin::admin_client::AdminClient;
 use cribwork_proto::cribwork::admin::{IdentifyRequest, NodeInfo, NodesRequest, StatusRequest};
 use cribwork_proto::cribwork::monitor::monitor_client::MonitorClient;
 use cribwork_proto::cribwork::monitor::{NodeReport, ReportRequest};
+use cribwork_rpc::{PeerClients, ServerError};
 use cribwork_transport::TransportError;
 use cribwork_types::{Runtime, RuntimeExt};
 use futures::future::{join, join_all};
@@ -17,7 +18,6 @@ use tonic::Code;
 
 use super::survey::{Contact, NoAnswer, PlacementView, Survey, store_of};
 use crate::net::{Network, TcpNetwork};
-use cribwork_rpc::{PeerClients, ServerError};
 
 /// Addresses that one survey asks beyond its endpoints: more than any cluster has stores.
 const ADDRESSES_MAX: usize = 1024;

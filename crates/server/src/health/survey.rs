@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-pub(super) use cribwork_pd::admin::PlacementView;
+pub(super) use cribwork_pd::PlacementView;
 use cribwork_placement::StoreState;
-use cribwork_proto::cribwork::admin::{NodeInfo, StatusResponse};
+use cribwork_proto::cribwork::admin::NodeInfo;
 use cribwork_proto::cribwork::monitor::{NodeReport, PlacementFigures};
 
 use super::UNREACHABLE;

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use cribwork_engine::{Engine, EngineError, LogWriter, StoreIdentity};
 use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::lineage::{Greeting, Mark, PeerMark, SavedMarks};
+use cribwork_rpc::{AddressBook, HybridClock, ServerError};
 use cribwork_transport::{Admission, Class, Denial, Message, MessageHandler, Transport};
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{BoxFuture, RangeId, ReplicaId, Runtime, StoreId, WriteBatch};
@@ -20,7 +21,6 @@ use prost::Message as _;
 use tokio_util::sync::CancellationToken;
 
 use super::{history, records, refusal};
-use cribwork_rpc::{AddressBook, HybridClock, ServerError};
 
 /// Time between two steps of a run. A copy of a running store that is less than about two steps old is not detected.
 const STEP_PERIOD: Duration = Duration::from_millis(500);
@@ -220,7 +220,7 @@ impl Ledger {
         }
         state.peers.insert(peer, current);
         state.greeted.insert(peer);
-        self.parts.clock.hear(peer, greeting.wall_ms);
+        self.parts.clock.observe_peer(peer, greeting.wall_ms);
         Ok(Some(current))
     }
 
@@ -249,7 +249,7 @@ impl Ledger {
         let mut state = self.state.lock();
         if let Some(seen) = state.peers.get_mut(&peer).filter(|seen| same_run(**seen, current)) {
             seen.step = seen.step.max(current.step);
-            self.parts.clock.hear(peer, greeting.wall_ms);
+            self.parts.clock.observe_peer(peer, greeting.wall_ms);
         }
     }
 }

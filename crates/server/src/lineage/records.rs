@@ -3,10 +3,9 @@
 
 use cribwork_engine::Engine;
 use cribwork_proto::cribwork::lineage::{Mark, SavedHistory, SavedMarks, SavedRefusal};
+use cribwork_rpc::ServerError;
 use cribwork_types::{Cf, ClusterId, CodecError, WriteBatch};
 use prost::Message;
-
-use cribwork_rpc::ServerError;
 
 const HISTORY_KEY: &[u8] = b"\xFFlineage-history";
 const MARKS_KEY: &[u8] = b"\xFFlineage-marks";

@@ -4,9 +4,8 @@ use std::sync::Weak;
 
 use cribwork_proto::cribwork::lineage::lineage_server::Lineage;
 use cribwork_proto::cribwork::lineage::{RecallRequest, RecallResponse};
-use tonic::{Request, Response, Status};
-
 use cribwork_rpc::ServerError;
+use tonic::{Request, Response, Status};
 
 /// A node that remembers the marks of its peers.
 pub(crate) trait Witness: Send + Sync {

@@ -12,6 +12,7 @@ use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::admin::IdentifyRequest;
 use cribwork_proto::cribwork::lineage::lineage_client::LineageClient;
 use cribwork_proto::cribwork::lineage::{Mark, RecallRequest};
+use cribwork_rpc::{PeerClients, ServerError};
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{Runtime, RuntimeExt, StoreId};
 use futures::StreamExt;
@@ -21,7 +22,6 @@ use super::history::{self, Gap};
 use super::{records, refusal};
 use crate::config::Config;
 use crate::identity::PersistedNode;
-use cribwork_rpc::{PeerClients, ServerError};
 
 /// How long a start waits for peers that neither respond nor refuse the connection.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);

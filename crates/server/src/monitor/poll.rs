@@ -8,15 +8,14 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use cribwork_multiraft::unhurried;
+use cribwork_pd::{PollFindings, placement_view};
 use cribwork_placement::StoreState;
+use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{RangeId, StoreId};
 
 use super::report::report;
 use crate::health::{Contact, Prober, Survey, judge};
 use crate::state::{ClusterFigures, NodeState, RunningStore};
-use cribwork_pd::admin::placement_view;
-use cribwork_pd::place::view::Findings;
-use cribwork_rpc::{ServerError, StoreInfo};
 
 /// Interval between polls. It is longer while a cluster with thousands of ranges is healthy.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -52,9 +51,9 @@ async fn poll(
     running: &RunningStore,
     misses: &mut BTreeMap<StoreId, u32>,
 ) -> Result<ClusterFigures, ServerError> {
-    let place = &running.place;
-    place.await_heartbeats().await;
-    let mut others = place.store_infos()?;
+    let pd = &running.pd;
+    pd.await_heartbeats().await;
+    let mut others = pd.store_infos()?;
     others.retain(|it| it.id != running.store() && it.state != StoreState::Decommissioned);
     let addresses: BTreeSet<String> = others.iter().map(|it| it.address.clone()).collect();
     let addresses = addresses.into_iter().filter(|address| *address != node.address).collect();
@@ -68,11 +67,11 @@ async fn poll(
 
     let lagging = survey.members().flat_map(|(_, report)| &report.lagging);
     let lagging = lagging.map(|it| (RangeId(it.range), StoreId(it.store))).collect();
-    others.retain(|store| place.hears(store.id));
+    others.retain(|store| pd.store_is_live(store.id));
     let unreachable = count_misses(&survey, &others, misses);
-    place.set_findings(Findings { unreachable, lagging })?;
+    pd.set_findings(PollFindings { unreachable, lagging })?;
 
-    let view = placement_view(place)?;
+    let view = placement_view(pd)?;
     let status = view.status.clone();
     survey.placement = Some(view);
     let placement = survey.figures().unwrap_or_default();

@@ -52,13 +52,13 @@ pub(crate) fn report(node: &NodeState) -> NodeReport {
 
 /// Adds this node's view of the other stores and of the placement group.
 fn add_cluster(report: &mut NodeReport, node: &NodeState, running: &RunningStore) {
-    let (place, monitor) = (&running.place, &node.monitor);
+    let (pd, monitor) = (&running.pd, &node.monitor);
     report.cluster_id = running.cluster().get();
     report.stores = node.addresses.all().iter().map(Into::into).collect();
-    report.placement_stores = place.members().into_iter().map(StoreId::get).collect();
+    report.placement_stores = pd.members().into_iter().map(StoreId::get).collect();
     let silent = expected_peers(node, running).into_iter().filter(|(_, process)| process.is_none());
     report.silent_peers = silent.map(|(store, _)| store.get()).collect();
-    let leader = place.leader_store().map(StoreId::get);
+    let leader = pd.leader_store().map(StoreId::get);
     report.placement_leader = leader.filter(|it| !report.silent_peers.contains(it)).unwrap_or(0);
     let now = node.runtime.now();
     report.unstable_peers = monitor.peers.lock().unstable(now).map(StoreId::get).collect();
@@ -67,7 +67,7 @@ fn add_cluster(report: &mut NodeReport, node: &NodeState, running: &RunningStore
         store: store.get(),
     };
     report.lagging = monitor.lag.lock().lagging().iter().take(LAGGING_MAX).map(replica).collect();
-    report.placement = place.figures().ok();
+    report.placement = pd.figures().ok();
 }
 
 /// Adds the state of this store's replicas, disk and clock.
@@ -86,5 +86,5 @@ fn add_store(report: &mut NodeReport, mut row: NodeInfo, node: &NodeState, runni
     report.node = Some(row);
     report.sync_ms =
         running.writer.recent_sync_time(node.runtime.now()).map(|it| it.as_millis() as u64);
-    report.wrong_clock = running.place.has_wrong_clock();
+    report.wrong_clock = running.pd.has_wrong_clock();
 }

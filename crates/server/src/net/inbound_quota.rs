@@ -21,6 +21,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
+use cribwork_kv::gateway::BATCH_PATH;
+use cribwork_rpc::connection_limiter::{ConnectionPermit, OpenRequest};
 use cribwork_transport::PeerAddress;
 use http::Request;
 use http_body::{Body as _, Frame, SizeHint};
@@ -28,9 +30,6 @@ use parking_lot::Mutex;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::Status;
 use tonic::body::Body;
-
-use cribwork_kv::gateway::BATCH_PATH;
-use cribwork_rpc::guests::{Guest, OpenRequest};
 
 /// Quota for clients, and separately for peers. It fits one message of maximum size and many of typical size.
 const UNFINISHED_BYTES_MAX: usize = 24 << 20;
@@ -51,7 +50,7 @@ fn is_peer_call(path: &str) -> bool {
 #[derive(Clone)]
 pub(crate) struct ConnectionInfo {
     pub(crate) address: PeerAddress,
-    pub(crate) permit: Arc<Guest>,
+    pub(crate) permit: Arc<ConnectionPermit>,
 }
 
 /// The quotas for incomplete messages of all connections.

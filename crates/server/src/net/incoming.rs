@@ -11,6 +11,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use cribwork_rpc::ServerError;
+use cribwork_rpc::connection_limiter::{ConnectionLimiter, ConnectionLimits, ConnectionPermit};
 use cribwork_transport::PeerAddress;
 use cribwork_types::Runtime;
 use futures::Stream;
@@ -20,8 +22,6 @@ use tonic::transport::server::Connected;
 
 use super::inbound_quota::ConnectionInfo;
 use super::network::{Accepted, Io, Listener, Network};
-use cribwork_rpc::ServerError;
-use cribwork_rpc::guests::{Guest, GuestLimits, Guests};
 
 /// Backoff after a failed `accept`. The usual cause is a lack of file descriptors, so an immediate retry would fail
 /// too.
@@ -32,7 +32,7 @@ pub(crate) struct Incoming {
     listener: Box<dyn Listener>,
     stop: CancellationToken,
     runtime: Arc<dyn Runtime>,
-    limiter: Arc<Guests>,
+    limiter: Arc<ConnectionLimiter>,
     /// Maximum number of bytes read from one connection.
     bytes_max: u64,
 }
@@ -42,7 +42,7 @@ impl Incoming {
     pub(crate) async fn bind(
         network: &dyn Network,
         address: &str,
-        limits: GuestLimits,
+        limits: ConnectionLimits,
         stop: CancellationToken,
         runtime: Arc<dyn Runtime>,
     ) -> Result<Self, ServerError> {
@@ -51,7 +51,7 @@ impl Incoming {
             why: error.to_string(),
         };
         let listener = network.listen(address).await.map_err(failed)?;
-        let limiter = Guests::new(limits, runtime.clone());
+        let limiter = ConnectionLimiter::new(limits, runtime.clone());
         Ok(Self { listener, stop, runtime, limiter, bytes_max: u64::MAX })
     }
 
@@ -70,7 +70,7 @@ impl Incoming {
             match self.listener.accept().await {
                 Ok(Accepted { io, peer }) => {
                     let permit = self.limiter.admit(&self.stop);
-                    let closing = Box::pin(permit.leave().clone().cancelled_owned());
+                    let closing = Box::pin(permit.closing().clone().cancelled_owned());
                     let bytes_left = self.bytes_max;
                     return (Connection { io, peer, permit, closing, bytes_left }, peer);
                 }
@@ -110,7 +110,7 @@ impl axum::serve::Listener for Incoming {
 pub(crate) struct Connection {
     io: Box<dyn Io>,
     peer: SocketAddr,
-    permit: Arc<Guest>,
+    permit: Arc<ConnectionPermit>,
     /// Completes when the node stops or the connection is evicted.
     closing: Pin<Box<WaitForCancellationFutureOwned>>,
     bytes_left: u64,
@@ -126,14 +126,14 @@ impl AsyncRead for Connection {
         let read = Pin::new(&mut self.io).poll_read(context, buffer);
         let count = (buffer.filled().len() - before) as u64;
         if count > 0 {
-            self.permit.heard();
+            self.permit.record_activity();
         }
         // The stop signal is polled only when there is nothing to read, which costs nothing under load and lets
         // requests sent before the stop be served. Eviction and the byte limit apply even to a client that keeps
         // sending.
         let must_close = match read.is_pending() {
             true => self.closing.as_mut().poll(context).is_ready(),
-            false => self.bytes_left < count || self.permit.is_shown_out(),
+            false => self.bytes_left < count || self.permit.is_evicted(),
         };
         if must_close {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
@@ -152,7 +152,7 @@ impl Connection {
     ) -> Poll<io::Result<T>> {
         match write.is_pending()
             && self.closing.as_mut().poll(context).is_ready()
-            && self.permit.is_shown_out()
+            && self.permit.is_evicted()
         {
             true => Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
             false => write,

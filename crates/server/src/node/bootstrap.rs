@@ -17,10 +17,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cribwork_engine::StoreIdentity;
+use cribwork_pd::InitHook;
 use cribwork_placement::{BootstrapPlan, PlannedStore, zones_in_turn};
 use cribwork_proto::cribwork::admin::{
     BootstrapRequest, IdentifyRequest, IdentifyResponse, InitResponse,
 };
+use cribwork_rpc::ServerError;
 use cribwork_types::{ClusterId, CodedError, RuntimeExt, StoreId};
 use futures::future::join_all;
 
@@ -28,8 +30,6 @@ use super::start_store;
 use crate::api::{BootstrapHook, detached};
 use crate::identity::InitProgress;
 use crate::state::NodeState;
-use cribwork_pd::admin::InitHook;
-use cribwork_rpc::ServerError;
 
 /// How long an initialisation waits for the nodes of the join list.
 const INIT_TIMEOUT: Duration = Duration::from_secs(30);

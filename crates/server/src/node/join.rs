@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_engine::StoreIdentity;
+use cribwork_pd::AWAITS_INIT;
 use cribwork_placement::{BootstrapPlan, IdAllocator, PlannedStore};
 use cribwork_proto::cribwork::admin::{RegisterRequest, RegisterResponse};
+use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{ClusterId, CodedError, FeatureLevel, RangeDescriptor, RuntimeExt, StoreId};
 
 use super::start_store;
 use crate::state::NodeState;
-use cribwork_pd::place::AWAITS_INIT;
-use cribwork_rpc::{ServerError, StoreInfo};
 
 /// Interval between rounds over the join list.
 const ROUND_PAUSE: Duration = Duration::from_millis(500);

@@ -6,8 +6,12 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use cribwork_engine::{Engine, Watched};
+use cribwork_kv::KvService;
 use cribwork_multiraft::MultiRaft;
+use cribwork_pd::{InitHook, PlacementDriver};
 use cribwork_proto::cribwork::admin::InitResponse;
+use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
+use cribwork_runtime::TokioRuntime;
 use cribwork_types::{ClusterId, Runtime, RuntimeExt, StoreId};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -25,11 +29,6 @@ use crate::monitor;
 use crate::net::{InboundQuota, Incoming, Network, TcpNetwork};
 use crate::process_metrics::ProcessMetrics;
 use crate::state::{FatalHook, Gates, NodeState};
-use cribwork_kv::KvService;
-use cribwork_pd::InitHook;
-use cribwork_pd::place::Place;
-use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
-use cribwork_runtime::TokioRuntime;
 
 /// How long a shutdown waits for leadership transfers.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -232,8 +231,8 @@ impl RunningNode {
     }
 
     /// The placement driver, for clients in this process, once the node is a member.
-    pub fn place(&self) -> Option<Place> {
-        self.state.running.get().map(|running| running.place.clone())
+    pub fn place(&self) -> Option<PlacementDriver> {
+        self.state.running.get().map(|running| running.pd.clone())
     }
 
     /// The node's metrics registry.

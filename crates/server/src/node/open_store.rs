@@ -7,6 +7,7 @@ use cribwork_engine::{
     Engine, EngineError, EngineOptions, RocksEngine, finish_set_aside, has_database, note_damage,
     noted_damage, set_aside,
 };
+use cribwork_rpc::{PeerClients, STALE_CODE, STALE_HINT, ServerError};
 use cribwork_types::{CodedError, Runtime};
 
 use super::rebuild_check;
@@ -14,7 +15,6 @@ use crate::config::Config;
 use crate::lineage::check_before_start;
 use crate::process_metrics::open_files_max;
 use crate::state::FatalHook;
-use cribwork_rpc::{PeerClients, STALE_CODE, STALE_HINT, ServerError};
 
 /// Exit code of a process whose disk failed (`EX_SOFTWARE` of sysexits).
 const EXIT_DISK_FAILED: i32 = 70;

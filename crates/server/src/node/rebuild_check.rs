@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use cribwork_proto::cribwork::admin::admin_client::AdminClient;
 use cribwork_proto::cribwork::admin::{NodeInfo, NodesRequest, StatusRequest, StatusResponse};
+use cribwork_rpc::{PeerClients, ServerError};
 use cribwork_types::{Runtime, RuntimeExt};
 
 use crate::config::Config;
-use cribwork_rpc::{PeerClients, ServerError};
 
 /// How long to wait for the check to pass. It exceeds the time that the placement driver takes to mark a store down.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,7 +1,7 @@
 //! Loss-of-quorum recovery: rebuilds a cluster from the surviving stores after most nodes are permanently lost.
 //!
 //! Recovery runs offline, and rewrites everything that refers to the lost nodes: the ranges ([`Recovery`]), the
-//! placement driver's tables ([`Tables`]) and the stores' identities ([`PersistedNode`]). The survivors become a new
+//! placement driver's tables ([`MetaRecovery`]) and the stores' identities ([`PersistedNode`]). The survivors become a new
 //! cluster with a new id. If lost nodes return, the survivors and their clients reject them, however many there are.
 //!
 //! Each store is written in one batch. If recovery is interrupted, running it again completes it: the replicas that it
@@ -13,11 +13,11 @@ use std::sync::Arc;
 
 use cribwork_engine::Engine;
 use cribwork_multiraft::{RecoveredRange, Recovery, RecoveryPlan, StoreView};
+use cribwork_pd::{MetaRecovery, RecoveredCluster};
+use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{ClusterId, RangeId, Runtime, StoreId, WriteBatch};
 
 use crate::identity::{PersistedNode, end_recovery};
-use cribwork_pd::place::recover::{Next, Tables};
-use cribwork_rpc::{ServerError, StoreInfo};
 
 /// A planned loss-of-quorum recovery: the writes to the surviving stores, and a summary of their effect.
 pub struct ClusterRecovery {
@@ -45,10 +45,10 @@ impl ClusterRecovery {
         let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
         let (former, cluster) = clusters(&nodes, runtime)?;
         let recovery = Recovery::new(stores)?;
-        let mut tables = Tables::read(&recovery.placement_rows()?)?;
+        let mut tables = MetaRecovery::read(&recovery.placement_rows()?)?;
         for node in &nodes {
             let itself = StoreInfo { id: node.identity.store, ..StoreInfo::default() };
-            node.stores.iter().cloned().chain([itself]).for_each(|store| tables.learn(store));
+            node.stores.iter().cloned().chain([itself]).for_each(|store| tables.add_store(store));
         }
         let free = tables.skip_ids(recovery.highest_ids()?)?;
         let RecoveryPlan { ranges, mut writes } = recovery.plan(&tables.epochs(), free)?;
@@ -60,9 +60,13 @@ impl ClusterRecovery {
             node.move_to(cluster, placement, batch);
         }
         let survivors: BTreeSet<StoreId> = stores.iter().map(|store| store.store).collect();
-        let lost = tables.lost(&survivors);
-        let next =
-            Next { cluster, survivors: &survivors, ranges: &ranges, now_ms: runtime.wall_ms() };
+        let lost = tables.lost_stores(&survivors);
+        let next = RecoveredCluster {
+            cluster,
+            survivors: &survivors,
+            ranges: &ranges,
+            now_ms: runtime.wall_ms(),
+        };
         tables.write(&next, writes.entry(placement).or_default())?;
         Ok(Self { former, cluster, lost, ranges, placement, writes })
     }

@@ -3,9 +3,17 @@
 use std::sync::Arc;
 
 use cribwork_engine::{LogWriter, LogWriterMetrics, LogWriterOptions, StoreIdentity};
+use cribwork_kv::gateway::Forwarder;
+use cribwork_kv::maintenance::Maintenance;
+use cribwork_kv::{KvMetrics, KvParts, KvService, LockWaits};
 use cribwork_multiraft::{MultiRaft, MultiRaftMetrics, NodeParts, Observer};
+use cribwork_pd::{
+    AdminService, InternalKvClient, PdService, PlacementDriver, PlacementDriverParts,
+    PlacementMetrics,
+};
 use cribwork_placement::BootstrapPlan;
 use cribwork_proto::cribwork::lineage::lineage_server::LineageServer;
+use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_transport::{PeerIdentity, Transport, TransportMetrics, TransportOptions};
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor, StoreId};
 
@@ -22,13 +30,6 @@ use crate::workers::local_ranges::LocalRanges;
 use crate::workers::range_sizes::RangeSizes;
 use crate::workers::report_queue::ReportQueue;
 use crate::workers::split_check::{SplitCheckMetrics, SplitChecker};
-use cribwork_kv::gateway::Forwarder;
-use cribwork_kv::{KvMetrics, KvParts, KvService, LockWaits};
-use cribwork_pd::admin::AdminService;
-use cribwork_pd::pd::PdService;
-use cribwork_pd::pd::leaders::Leaders;
-use cribwork_pd::place::{Place, PlaceMetrics, PlaceParts};
-use cribwork_rpc::{ServerError, StoreInfo};
 
 /// Fans out changes of local ranges to the components that observe them.
 struct Observers {
@@ -79,7 +80,7 @@ pub(crate) async fn start(
     let ledger = open_ledger(node, identity, &writer).await?;
     let (transport, sender) = connect_groups(node, &identity, &multi, &ledger);
 
-    let place = Place::new(PlaceParts {
+    let pd = PlacementDriver::new(PlacementDriverParts {
         store,
         cluster: identity.cluster,
         plan,
@@ -88,9 +89,9 @@ pub(crate) async fn start(
         clock: node.clock.clone(),
         addresses: node.addresses.clone(),
         peers: node.peers.clone(),
-        metrics: PlaceMetrics::register(&mut node.registry.lock()),
+        metrics: PlacementMetrics::register(&mut node.registry.lock()),
     });
-    let ranges = LocalRanges::new(store, multi.clone(), place.clone(), node.runtime.clone());
+    let ranges = LocalRanges::new(store, multi.clone(), pd.clone(), node.runtime.clone());
     let kv = KvService::new(KvParts {
         store,
         cluster: identity.cluster,
@@ -102,16 +103,16 @@ pub(crate) async fn start(
         limits: node.config.limits.options(),
         metrics: KvMetrics::register(&mut node.registry.lock()),
     });
-    open_gates(node, &kv, &place);
-    let parts = Started { multi, place, ranges, queue, kv: kv.clone(), writer };
+    open_gates(node, &kv, &pd);
+    let parts = Started { multi, pd, ranges, queue, kv: kv.clone(), writer };
     let heartbeat = start_heartbeat(node, &identity, &parts);
     let checker = start_consistency_checker(node, &identity, &parts);
-    let Started { multi, place, ranges, writer, .. } = parts;
+    let Started { multi, pd, ranges, writer, .. } = parts;
     let running = RunningStore {
         identity,
         multi,
         kv,
-        place,
+        pd,
         ranges,
         heartbeat,
         checker,
@@ -127,19 +128,19 @@ pub(crate) async fn start(
 }
 
 /// Starts serving clients.
-fn open_gates(node: &Arc<NodeState>, kv: &KvService, place: &Place) {
+fn open_gates(node: &Arc<NodeState>, kv: &KvService, pd: &PlacementDriver) {
     node.gates.open(
         kv.clone(),
         Forwarder::new(node.addresses.clone(), node.connector.clone(), node.runtime.clone()),
-        PdService::new(place.clone()),
-        AdminService::new(place.clone(), Arc::new(Bootstrapper(Arc::downgrade(node)))),
+        PdService::new(pd.clone()),
+        AdminService::new(pd.clone(), Arc::new(Bootstrapper(Arc::downgrade(node)))),
     );
 }
 
 /// The components that the background workers depend on.
 struct Started {
     multi: MultiRaft,
-    place: Place,
+    pd: PlacementDriver,
     ranges: Arc<LocalRanges>,
     queue: Arc<ReportQueue>,
     kv: KvService,
@@ -147,12 +148,7 @@ struct Started {
 }
 
 /// Starts garbage collection, and the compactions that reclaim its disk space.
-fn start_collector(
-    node: &NodeState,
-    identity: &StoreIdentity,
-    parts: &Started,
-    sizes: &Arc<RangeSizes>,
-) -> Arc<Collector> {
+fn start_collector(node: &NodeState, parts: &Started, sizes: &Arc<RangeSizes>) -> Arc<Collector> {
     let (metrics, runtime) = (GcMetrics::register(&mut node.registry.lock()), &node.runtime);
     let compaction = Compaction {
         multi: parts.multi.clone(),
@@ -162,10 +158,9 @@ fn start_collector(
     };
     runtime.spawn_worker("gc-compaction", Box::pin(compaction.run(node.stop.clone())));
     let collector = Collector::new(CollectorParts {
-        store: identity.store,
-        kv: parts.kv.clone(),
+        kv: Maintenance::new(&parts.kv),
         multi: parts.multi.clone(),
-        leaders: Leaders::new(parts.place.clone()),
+        client: InternalKvClient::new(parts.pd.clone()),
         sizes: sizes.clone(),
         queue: parts.queue.clone(),
         runtime: runtime.clone(),
@@ -182,9 +177,9 @@ fn start_heartbeat(
     identity: &StoreIdentity,
     parts: &Started,
 ) -> Arc<HeartbeatSender> {
-    let Started { multi, place, ranges, queue, .. } = parts;
+    let Started { multi, pd, ranges, queue, .. } = parts;
     let sizes = RangeSizes::new(node.engine.clone());
-    let collector = start_collector(node, identity, parts, &sizes);
+    let collector = start_collector(node, parts, &sizes);
     let split_checker = SplitChecker::new(
         multi.clone(),
         ranges.clone(),
@@ -216,7 +211,7 @@ fn start_heartbeat(
         incarnation: identity.boot_count,
         queue: queue.clone(),
         multi: multi.clone(),
-        place: place.clone(),
+        pd: pd.clone(),
         addresses: node.addresses.clone(),
         sizes,
         split_checker,
@@ -244,7 +239,7 @@ fn start_consistency_checker(
         cluster: identity.cluster,
         multi: parts.multi.clone(),
         ranges: parts.ranges.clone(),
-        place: parts.place.clone(),
+        pd: parts.pd.clone(),
         addresses: node.addresses.clone(),
         peers: node.peers.clone(),
         runtime: node.runtime.clone(),

@@ -7,6 +7,7 @@ use cribwork_engine::{Engine, EngineError};
 use cribwork_multiraft::Replica;
 use cribwork_proto::cribwork::admin::IdentifyResponse;
 use cribwork_proto::cribwork::lineage::{RecallRequest, RecallResponse};
+use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError, StoreInfo};
 use cribwork_transport::Connector;
 use cribwork_types::{ClusterId, RangeId, Runtime, StoreId};
 use parking_lot::Mutex;
@@ -21,7 +22,6 @@ use crate::config::Config;
 use crate::identity::NodeRecords;
 use crate::lineage::Witness;
 use crate::workers::heartbeat::DECOMMISSIONED;
-use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError, StoreInfo};
 
 /// Services whose status gRPC health checks can request by name.
 const MEMBER_SERVICES: [&str; 3] = ["tikvpb.Tikv", "pdpb.PD", "cribwork.admin.Admin"];

@@ -6,7 +6,7 @@ use arc_swap::ArcSwapOption;
 use cribwork_engine::{LogWriter, StoreIdentity};
 use cribwork_kv::KvService;
 use cribwork_multiraft::{MultiRaft, Sender};
-use cribwork_pd::place::Place;
+use cribwork_pd::PlacementDriver;
 use cribwork_transport::{Class, Message, SendError, Transport};
 use cribwork_types::{ClusterId, StoreId};
 
@@ -20,7 +20,7 @@ pub(crate) struct RunningStore {
     pub(crate) identity: StoreIdentity,
     pub(crate) multi: MultiRaft,
     pub(crate) kv: KvService,
-    pub(crate) place: Place,
+    pub(crate) pd: PlacementDriver,
     pub(crate) ranges: Arc<LocalRanges>,
     pub(crate) heartbeat: Arc<HeartbeatSender>,
     pub(crate) checker: Arc<ConsistencyChecker>,

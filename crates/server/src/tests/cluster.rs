@@ -9,12 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_multiraft::RaftError;
 use cribwork_proto::cribwork::admin::{Operator, TransferLeaderOperator, operator};
+use cribwork_rpc::ServerError;
 use cribwork_types::{Cf, RangeId, StoreId, WriteBatch, key};
 use tempfile::TempDir;
 
 use super::harness::{TestNode, config, eventually, free_addresses};
 use crate::Config;
-use cribwork_rpc::ServerError;
 
 struct Cluster {
     _dir: TempDir,
@@ -91,7 +91,7 @@ impl Cluster {
     /// Whether the placement driver's explanation of range 1 contains `words`.
     fn explains(&self, words: &str) -> bool {
         self.nodes.iter().any(|node| {
-            let place = &node.node().state().running().unwrap().place;
+            let place = &node.node().state().running().unwrap().pd;
             let explained = place.explain_range(RangeId(1)).map(|it| it.decisions);
             explained.unwrap_or_default().iter().any(|it| it.summary.contains(words))
         })
@@ -347,7 +347,7 @@ fn a_decommissioned_store_is_not_ready_and_its_node_rejoins_as_a_new_store() {
     node.wait(node.node().wait_member());
     eventually("the store has left", || {
         cluster.nodes.iter().any(|other| {
-            let place = other.node().state().running().unwrap().place.clone();
+            let place = other.node().state().running().unwrap().pd.clone();
             other.wait(place.decommission(StoreId(4))).is_ok_and(|progress| progress.done)
         })
     });
@@ -419,7 +419,7 @@ fn an_inconsistent_replica_is_replaced_if_the_setting_allows_it() {
     let cluster = Cluster::ready(3, 1);
     eventually("the setting is changed", || {
         cluster.nodes.iter().any(|node| {
-            let place = node.node().state().running().unwrap().place.clone();
+            let place = node.node().state().running().unwrap().pd.clone();
             node.wait(place.config("replace_differing", Some("on"))).is_ok()
         })
     });

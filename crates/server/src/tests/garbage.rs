@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use cribwork_multiraft::MergePart;
 use cribwork_proto::kvrpcpb::*;
 use cribwork_proto::pdpb::UpdateGcSafePointRequest;
 use cribwork_proto::pdpb::pd_client::PdClient;
@@ -261,9 +262,12 @@ fn destroying_continues_past_a_busy_range_and_after_a_client_timeout() {
         client.put(key, "v");
     }
     let range = client.context("A").unwrap().region_id;
-    let kv = node.node().kv().unwrap();
-    let busy = node.wait(kv.core.write_for_test(RangeId(range)));
-    drop(kv);
+    // A range that is frozen for a merge rejects all writes until the merge is rolled back.
+    let busy = node.node().multi().unwrap().replica(RangeId(range)).unwrap();
+    let (merge, planned) = (u64::MAX, busy.descriptor().epoch);
+    let left = node.node().multi().unwrap().replica(RangeId(range - 1)).unwrap().descriptor();
+    let part = MergePart { merge, planned, with: left.id, with_version: left.epoch.version };
+    node.wait(busy.freeze(part)).unwrap();
     let mut request = Request::new(UnsafeDestroyRangeRequest {
         start_key: "A".into(),
         end_key: "z".into(),
@@ -272,6 +276,7 @@ fn destroying_continues_past_a_busy_range_and_after_a_client_timeout() {
     request.set_timeout(Duration::from_millis(200));
     node.wait(client.tikv.unsafe_destroy_range(request)).unwrap_err();
     eventually("the other range is empty", || client.rows(Cf::Write) == 1);
+    node.wait(busy.abandon_merge(merge, planned)).unwrap();
     drop(busy);
     eventually("so is this one", || client.rows(Cf::Write) == 0);
     drop(client);

@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use cribwork_engine::{Engine, EngineOptions};
+use cribwork_rpc::ServerError;
+use cribwork_runtime::{TokioRuntime, tokio_runtime};
 use cribwork_types::{BoxFuture, Runtime};
 use tokio::sync::Notify;
 
 use crate::{Config, Node, NodeOptions, RunningNode};
-use cribwork_rpc::ServerError;
-use cribwork_runtime::{TokioRuntime, tokio_runtime};
 
 /// Sleeps at least this long are pauses of background workers, not timeouts.
 const LONG_PAUSE: Duration = Duration::from_secs(45);

@@ -16,6 +16,7 @@ use cribwork_proto::pdpb::{GetMembersRequest, SplitAndScatterRegionsRequest, Spl
 use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
 use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Answer;
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
+use cribwork_rpc::{CODE_METADATA, ServerError};
 use cribwork_types::{CodedError, key};
 use futures::TryStreamExt;
 use tonic::transport::Channel;
@@ -29,7 +30,6 @@ use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse
 
 use super::harness::{TestNode, config};
 use crate::RunningNode;
-use cribwork_rpc::{CODE_METADATA, ServerError};
 
 async fn channel(node: &RunningNode) -> Channel {
     let url = format!("http://{}", node.grpc_addr());

@@ -7,17 +7,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use cribwork_pd::{InternalKvClient, Route};
 use cribwork_proto::errorpb;
 use cribwork_proto::kvrpcpb::{
     CheckSecondaryLocksRequest, CheckTxnStatusRequest, Context, LockInfo, ResolveLockRequest,
 };
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
+use cribwork_rpc::ServerError;
 use cribwork_types::{BoxFuture, key};
 use tonic::Status;
 use tonic::transport::Channel;
-
-use cribwork_pd::pd::leaders::{Leaders, Route};
-use cribwork_rpc::ServerError;
 
 /// How long each phase of a recovery retries.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,11 +30,11 @@ type RangeResponse<T> = Result<(Option<Box<errorpb::Error>>, T), Status>;
 
 /// Recovers async commits through the leaders of their ranges, on any store.
 pub(crate) struct AsyncCommitRecovery {
-    client: Leaders,
+    client: InternalKvClient,
 }
 
 impl AsyncCommitRecovery {
-    pub(crate) fn new(client: Leaders) -> Self {
+    pub(crate) fn new(client: InternalKvClient) -> Self {
         Self { client }
     }
 
@@ -135,7 +134,7 @@ impl AsyncCommitRecovery {
                     (Some(error), _) => Err(ServerError::NotFound(error.message)),
                 }
             };
-            match self.client.limited(attempt).await {
+            match self.client.with_timeout(attempt).await {
                 Ok((count, response)) => {
                     responses.push(response);
                     keys = &keys[count..];

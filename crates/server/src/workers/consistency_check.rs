@@ -14,10 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_multiraft::{FamilySums, MultiRaft, Replica};
+use cribwork_pd::PlacementDriver;
 use cribwork_placement::Differing;
 use cribwork_proto::cribwork::admin::{
     FamilySum, ReadFingerprintRequest, ReplicaSums, VerifyRangeResponse,
 };
+use cribwork_rpc::{AddressBook, PeerClients, ServerError};
 use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::{
     ClusterId, RangeDescriptor, RangeId, ReplicaDescriptor, Runtime, RuntimeExt, StoreId,
@@ -28,9 +30,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
-use crate::workers::local_ranges::LocalRanges;
-use cribwork_pd::place::Place;
-use cribwork_rpc::{AddressBook, PeerClients, ServerError};
+use super::local_ranges::LocalRanges;
 
 /// How long a replica may take to apply the entry and compute its checksums.
 const CHECKSUM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -75,7 +75,7 @@ pub(crate) struct ConsistencyParts {
     pub(crate) cluster: ClusterId,
     pub(crate) multi: MultiRaft,
     pub(crate) ranges: Arc<LocalRanges>,
-    pub(crate) place: Place,
+    pub(crate) pd: PlacementDriver,
     pub(crate) addresses: Arc<AddressBook>,
     pub(crate) peers: Arc<PeerClients>,
     pub(crate) runtime: Arc<dyn Runtime>,
@@ -156,7 +156,7 @@ impl ConsistencyChecker {
         let range = first.range;
         let reported = match self.compare_once(range).await {
             Ok((_, Some(again))) if again.replica == first.replica => {
-                self.parts.place.report_differing(&again).await
+                self.parts.pd.report_inconsistent(&again).await
             }
             Ok(_) => {
                 tracing::warn!(%range, "a replica was inconsistent, but not in a second check");
@@ -171,7 +171,7 @@ impl ConsistencyChecker {
 
     /// Reports to the placement leader that all replicas of `range` are consistent again.
     async fn lift_quarantine(&self, range: RangeId) {
-        match self.parts.place.report_equal(range).await {
+        match self.parts.pd.report_consistent(range).await {
             Ok(()) => tracing::info!(%range, "all replicas are consistent again"),
             Err(error) => tracing::warn!(%range, %error, "cannot lift a replica's quarantine yet"),
         }

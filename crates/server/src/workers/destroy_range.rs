@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_mvcc::KeySpan;
+use cribwork_pd::InternalKvClient;
 use cribwork_proto::kvrpcpb::DeleteRangeRequest;
+use cribwork_rpc::ServerError;
 use cribwork_types::KeyRange;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-
-use cribwork_pd::pd::leaders::Leaders;
-use cribwork_rpc::ServerError;
 
 /// Number of ranges in which one call deletes concurrently.
 const CONCURRENT_RANGES: usize = 16;
@@ -21,7 +20,7 @@ const RETRY: Duration = Duration::from_millis(50);
 
 /// Deletes all transactional data in `keys` (not encoded), in every range. Returns once all leaders have applied the
 /// deletion.
-pub(crate) async fn destroy(client: &Leaders, keys: KeyRange) -> Result<(), ServerError> {
+pub(crate) async fn destroy(client: &InternalKvClient, keys: KeyRange) -> Result<(), ServerError> {
     let deadline = client.runtime().now() + TOTAL_TIMEOUT;
     let span = KeySpan::of(&keys).encoded().clone();
     // Ranges that are missing from the listing are still covered, but sequentially.
@@ -45,7 +44,7 @@ pub(crate) async fn destroy(client: &Leaders, keys: KeyRange) -> Result<(), Serv
 
 /// Deletes `keys` between two encoded bounds, one range at a time.
 async fn destroy_between(
-    client: &Leaders,
+    client: &InternalKvClient,
     mut at: Bytes,
     end: Bytes,
     keys: &KeyRange,
@@ -53,7 +52,7 @@ async fn destroy_between(
 ) -> Result<(), ServerError> {
     let runtime = client.runtime();
     while end.is_empty() || at < end {
-        match client.limited(destroy_in_one(client, &at, keys)).await {
+        match client.with_timeout(destroy_in_one(client, &at, keys)).await {
             Ok(next) if next.is_empty() => break,
             Ok(next) => at = next,
             Err(error) if runtime.now() >= deadline => return Err(error),
@@ -65,7 +64,7 @@ async fn destroy_between(
 
 /// Deletes `keys` in the range that contains `bound`, and returns that range's end.
 async fn destroy_in_one(
-    client: &Leaders,
+    client: &InternalKvClient,
     bound: &Bytes,
     keys: &KeyRange,
 ) -> Result<Bytes, ServerError> {

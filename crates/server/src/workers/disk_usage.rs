@@ -16,7 +16,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
-use crate::workers::report_queue::ReportQueue;
+use super::report_queue::ReportQueue;
 
 /// Interval between checks. Even a fast disk writes less than half of the reserve in this time.
 const PERIOD: Duration = Duration::from_millis(250);

@@ -13,11 +13,13 @@ use std::time::Duration;
 
 use cribwork_engine::LogWriter;
 use cribwork_multiraft::{MultiRaft, Replica, unhurried};
+use cribwork_pd::PlacementDriver;
 use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::admin::{
     DoubtfulReplica, HeartbeatRequest, HeartbeatResponse, NodeInfo, Operator, RangeReport,
     ReportDifferingRequest, operator,
 };
+use cribwork_rpc::{AddressBook, HybridClock, ServerError, StoreInfo};
 use cribwork_types::{
     ClusterId, FeatureLevel, RangeDescriptor, RangeId, ReplicaId, Runtime, RuntimeExt, StoreId,
     Timestamp,
@@ -25,16 +27,14 @@ use cribwork_types::{
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
+use super::disk_usage::DiskMonitor;
+use super::gc::Collector;
+use super::load_split::LoadSplitter;
+use super::range_sizes::RangeSizes;
+use super::report_queue::ReportQueue;
+use super::split_check::SplitChecker;
+use super::stale_replicas::StaleReplicaCheck;
 use crate::identity::NodeRecords;
-use crate::workers::disk_usage::DiskMonitor;
-use crate::workers::gc::Collector;
-use crate::workers::load_split::LoadSplitter;
-use crate::workers::range_sizes::RangeSizes;
-use crate::workers::report_queue::ReportQueue;
-use crate::workers::split_check::SplitChecker;
-use crate::workers::stale_replicas::StaleReplicaCheck;
-use cribwork_pd::place::Place;
-use cribwork_rpc::{AddressBook, HybridClock, ServerError, StoreInfo};
 
 /// Interval between heartbeats while nothing changes.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -77,7 +77,7 @@ pub(crate) struct HeartbeatParts {
     pub(crate) incarnation: u64,
     pub(crate) queue: Arc<ReportQueue>,
     pub(crate) multi: MultiRaft,
-    pub(crate) place: Place,
+    pub(crate) pd: PlacementDriver,
     pub(crate) addresses: Arc<AddressBook>,
     pub(crate) sizes: Arc<RangeSizes>,
     pub(crate) split_checker: Arc<SplitChecker>,
@@ -156,7 +156,7 @@ impl HeartbeatSender {
     pub(crate) async fn watch_placement(self: Arc<Self>, stop: CancellationToken) {
         loop {
             // Notify before waiting: this store may have become the leader before the task started.
-            self.parts.place.leader_changed();
+            self.parts.pd.leader_changed();
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = self.parts.queue.placement_changed() => {}
@@ -207,7 +207,7 @@ impl HeartbeatSender {
         self.queue_changed_ranges();
         let changed = self.parts.queue.take();
         let (request, reported) = self.request(full, &changed);
-        match self.parts.place.heartbeat(request).await {
+        match self.parts.pd.heartbeat(request).await {
             Ok(response) => {
                 let mut led = self.led.lock();
                 for (range, is_leader) in reported {
@@ -247,7 +247,7 @@ impl HeartbeatSender {
             capacity_bytes: parts.disk.space().capacity_bytes,
             disk_full: parts.disk.is_full(),
             sync_ms: sync_time.map(|took| took.as_millis() as u64),
-            wrong_clock: parts.place.has_wrong_clock(),
+            wrong_clock: parts.pd.has_wrong_clock(),
             feature_level: FeatureLevel::OWN.0,
             full,
             ranges,
@@ -331,9 +331,9 @@ impl HeartbeatSender {
         let before = self.placement_leader.swap(leader, Ordering::AcqRel);
         self.responded_ms.store(self.now_ms().max(1), Ordering::Release);
         let members = response.placement_members.iter().copied().map(StoreId).collect();
-        self.parts.place.heard(StoreId(leader), members);
+        self.parts.pd.observe_leader(StoreId(leader), members);
         self.parts.clock.observe(Timestamp::new(response.tso_physical_ms, 0));
-        self.parts.place.hear_time(StoreId(leader), response.time_ms);
+        self.parts.pd.observe_leader_time(StoreId(leader), response.time_ms);
         // This store's own entry is authoritative, so the response does not overwrite it.
         let others = response.stores.into_iter().filter(|it| it.id != self.parts.store.id.get());
         let updated = others.filter(|it| self.parts.addresses.set(it.clone().into())).count();

@@ -12,7 +12,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_engine::{Engine, EngineError};
+use cribwork_kv::RangeOps;
 use cribwork_multiraft::{MultiRaft, Replica};
+use cribwork_pd::SPLIT_LOAD;
 use cribwork_router::{LOAD_SAMPLES_MIN, LoadSample, load_bounds};
 use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::seeded::{Bug, has};
@@ -22,12 +24,10 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
+use super::local_ranges::LocalRanges;
+use super::range_loads::{LoadSamples, RangeLoads};
+use super::split_check::divides;
 use crate::mutants;
-use crate::workers::local_ranges::LocalRanges;
-use crate::workers::range_loads::{LoadSamples, RangeLoads};
-use crate::workers::split_check::divides;
-use cribwork_kv::RangeOps;
-use cribwork_pd::place::SPLIT_LOAD;
 
 /// The limit under [`Quirk::BusyRanges`].
 const BUSY_LOAD: u64 = 6;

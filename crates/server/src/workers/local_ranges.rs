@@ -6,25 +6,24 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use cribwork_kv::RangeOps;
 use cribwork_multiraft::{
     MergePart, MultiRaft, NewRange, RaftError, Replica, ReplicaChange, SnapshotProgress,
 };
+use cribwork_pd::{InternalKvClient, PlacementDriver};
 use cribwork_placement::{IdKind, Wait};
 use cribwork_proto::cribwork::admin::{MergeStepKind, MergeStepRequest};
 use cribwork_proto::kvrpcpb::{LockInfo, ReadIndexRequest, ReadIndexResponse};
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
+use cribwork_rpc::ServerError;
 use cribwork_types::{
     KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, Runtime, StoreId,
     Timestamp,
 };
 use tonic::transport::Channel;
 
-use crate::workers::async_commit_recovery::AsyncCommitRecovery;
-use crate::workers::destroy_range::destroy;
-use cribwork_kv::RangeOps;
-use cribwork_pd::pd::leaders::Leaders;
-use cribwork_pd::place::Place;
-use cribwork_rpc::ServerError;
+use super::async_commit_recovery::AsyncCommitRecovery;
+use super::destroy_range::destroy;
 
 /// Attempts at a split while the range keeps changing.
 const SPLIT_ATTEMPTS: u32 = 5;
@@ -47,7 +46,7 @@ fn waits_for(change: &ReplicaChange, member: &ReplicaDescriptor) -> bool {
 pub(crate) struct LocalRanges {
     store: StoreId,
     multi: MultiRaft,
-    place: Place,
+    pd: PlacementDriver,
     runtime: Arc<dyn Runtime>,
 }
 
@@ -55,10 +54,10 @@ impl LocalRanges {
     pub(crate) fn new(
         store: StoreId,
         multi: MultiRaft,
-        place: Place,
+        pd: PlacementDriver,
         runtime: Arc<dyn Runtime>,
     ) -> Arc<Self> {
-        Arc::new(Self { store, multi, place, runtime })
+        Arc::new(Self { store, multi, pd, runtime })
     }
 
     /// The local replica of a range of the key space.
@@ -155,8 +154,8 @@ impl LocalRanges {
         let token = replica.token().await?;
         let stores: Vec<StoreId> =
             replica.descriptor().replicas.iter().map(|replica| replica.store).collect();
-        let id = RangeId(self.place.alloc_ids(IdKind::Range, 1).await?);
-        let first = self.place.alloc_ids(IdKind::Replica, stores.len() as u32).await?;
+        let id = RangeId(self.pd.alloc_ids(IdKind::Range, 1).await?);
+        let first = self.pd.alloc_ids(IdKind::Replica, stores.len() as u32).await?;
         let replicas = stores.into_iter().zip((first..).map(ReplicaId)).collect();
         Ok(replica.split(&token, bound, NewRange { id, replicas }).await?)
     }
@@ -186,15 +185,15 @@ impl RangeOps for LocalRanges {
     }
 
     async fn destroy(&self, keys: KeyRange) -> Result<(), ServerError> {
-        destroy(&Leaders::new(self.place.clone()), keys).await
+        destroy(&InternalKvClient::new(self.pd.clone()), keys).await
     }
 
     async fn tso(&self, count: u32) -> Result<Timestamp, ServerError> {
-        self.place.tso(count).await
+        self.pd.tso(count).await
     }
 
     async fn begin_wait(&self, wait: Wait, limit: Duration) -> Result<Vec<Wait>, ServerError> {
-        self.place.begin_wait(wait, limit).await
+        self.pd.begin_wait(wait, limit).await
     }
 
     async fn read_index(
@@ -202,15 +201,15 @@ impl RangeOps for LocalRanges {
         store: StoreId,
         request: ReadIndexRequest,
     ) -> Result<ReadIndexResponse, ServerError> {
-        Leaders::new(self.place.clone()).read_index(store, request).await
+        InternalKvClient::new(self.pd.clone()).read_index(store, request).await
     }
 
     async fn finish(&self, primary: LockInfo) -> Result<(), ServerError> {
-        AsyncCommitRecovery::new(Leaders::new(self.place.clone())).finish(primary).await
+        AsyncCommitRecovery::new(InternalKvClient::new(self.pd.clone())).finish(primary).await
     }
 
     async fn store_client(&self, store: StoreId) -> Result<TikvClient<Channel>, ServerError> {
-        Leaders::new(self.place.clone()).client(store).await
+        InternalKvClient::new(self.pd.clone()).client(store).await
     }
 }
 

@@ -12,7 +12,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_engine::{Engine, EngineError, EngineSnapshot};
+use cribwork_kv::RangeOps;
+use cribwork_kv::maintenance::key_form;
 use cribwork_multiraft::{MultiRaft, Replica};
+use cribwork_pd::SPLIT_SIZE_BYTES;
 use cribwork_router::SplitSampler;
 use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::seeded::{Bug, has};
@@ -22,11 +25,9 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
+use super::local_ranges::LocalRanges;
+use super::range_sizes::RangeSizes;
 use crate::mutants;
-use crate::workers::local_ranges::LocalRanges;
-use crate::workers::range_sizes::RangeSizes;
-use cribwork_kv::{RangeOps, key_form};
-use cribwork_pd::place::SPLIT_SIZE_BYTES;
 
 /// The limit under [`Quirk::SmallRanges`].
 const SMALL_RANGE_BYTES: u64 = 4 << 10;

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use cribwork_kv::maintenance::{Maintenance, MaintenanceError};
 use cribwork_multiraft::{MultiRaft, Replica, unhurried};
+use cribwork_pd::InternalKvClient;
 use cribwork_types::quirk::{Quirk, at_work};
-use cribwork_types::{RangeId, Runtime, StoreId, Timestamp};
+use cribwork_types::{RangeId, Runtime, Timestamp};
 use parking_lot::Mutex;
 use tokio::task::yield_now;
 use tokio_util::sync::CancellationToken;
@@ -16,9 +18,6 @@ use super::metrics::GcMetrics;
 use super::sweep::{SweepResult, SweepStart};
 use crate::workers::range_sizes::RangeSizes;
 use crate::workers::report_queue::ReportQueue;
-use cribwork_kv::KvService;
-use cribwork_kv::failure::Failure;
-use cribwork_pd::pd::leaders::Leaders;
 
 /// Interval between passes over all ranges. It is longer on a store with many replicas.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -29,10 +28,9 @@ const ELECTION_WAITS_MAX: usize = 20;
 
 /// Dependencies of a [`Collector`].
 pub(crate) struct CollectorParts {
-    pub(crate) store: StoreId,
-    pub(crate) kv: KvService,
+    pub(crate) kv: Maintenance,
     pub(crate) multi: MultiRaft,
-    pub(crate) leaders: Leaders,
+    pub(crate) client: InternalKvClient,
     pub(crate) sizes: Arc<RangeSizes>,
     /// Receives the ranges that have been cleared of old locks.
     pub(crate) queue: Arc<ReportQueue>,
@@ -90,16 +88,16 @@ impl Collector {
         // Two loops, because the whole cluster waits for lock resolution, and a sweep may take minutes.
         let locks = async {
             loop {
-                self.pause().await;
-                self.parts.kv.core.forget_departed_ranges();
+                self.wait_for_next_pass().await;
+                self.parts.kv.forget_departed_ranges();
                 self.resolve_locks().await;
             }
         };
         let sweeps = async {
             loop {
                 // A value is counted before it is applied, so the sweep only covers those counted before the pause.
-                let settled = self.parts.kv.core.mortal_values();
-                self.pause().await;
+                let settled = self.parts.kv.ttl_values_written();
+                self.wait_for_next_pass().await;
                 self.sweep(settled).await;
             }
         };
@@ -110,7 +108,7 @@ impl Collector {
         }
     }
 
-    async fn pause(&self) {
+    async fn wait_for_next_pass(&self) {
         let period = if at_work(Quirk::BriefVersions) { BRIEF_PERIOD } else { PERIOD };
         let replicas = self.parts.multi.replicas().len();
         self.parts.runtime.sleep(unhurried(period, replicas)).await;
@@ -155,12 +153,12 @@ impl Collector {
         }
     }
 
-    fn record_outcome(&self, replica: &Replica, what: &str, done: Result<(), Failure>) {
+    fn record_outcome(&self, replica: &Replica, what: &str, done: Result<(), MaintenanceError>) {
         if let Err(failure) = done {
             // Leadership or the range's bounds may have changed. The next pass retries.
             self.parts.metrics.failures.inc();
-            let is_persistent = matches!(failure, Failure::Key(_) | Failure::Internal(_));
-            let (range, why) = (replica.range_id(), failure.into_text());
+            let is_persistent = failure.is_persistent();
+            let (range, why) = (replica.range_id(), failure.to_string());
             match is_persistent {
                 true => tracing::warn!(%range, why, "garbage collection of {what} is blocked"),
                 false => tracing::debug!(%range, why, "cannot collect {what} now"),
@@ -169,7 +167,7 @@ impl Collector {
     }
 
     /// Resolves the range's old locks. Returns true if none is left.
-    async fn resolve_range_locks(&self, replica: &Arc<Replica>) -> Result<bool, Failure> {
+    async fn resolve_range_locks(&self, replica: &Arc<Replica>) -> Result<bool, MaintenanceError> {
         let (range, target) = (replica.range_id(), Timestamp(self.target.load(Ordering::Relaxed)));
         if self.lock_free_ts(range, replica.descriptor().epoch.version) >= target {
             return Ok(true);
@@ -182,7 +180,7 @@ impl Collector {
         Ok(true)
     }
 
-    async fn sweep_versions(&self, replica: &Arc<Replica>) -> Result<(), Failure> {
+    async fn sweep_versions(&self, replica: &Arc<Replica>) -> Result<(), MaintenanceError> {
         let range = replica.range_id();
         let to = Timestamp(self.safe_point.load(Ordering::Relaxed));
         let before = self.progress(range).versions;
@@ -202,11 +200,11 @@ impl Collector {
         replica: &Arc<Replica>,
         settled: u64,
         now_ms: &mut Option<u64>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), MaintenanceError> {
         let (range, before) = (replica.range_id(), self.progress(replica.range_id()).expired);
         // A value with a TTL was either written through this store, or existed before it led the range.
-        let ttl_writes = self.parts.kv.core.mortal_values();
-        let hidden = |end_ms| end_ms <= self.parts.kv.core.clock.now_ms();
+        let ttl_writes = self.parts.kv.ttl_values_written();
+        let hidden = |end_ms| end_ms <= self.parts.kv.now_ms();
         let more = before.is_none_or(|before| {
             before.up_to < ttl_writes || before.next_end_ms.is_some_and(hidden)
         });
@@ -214,7 +212,7 @@ impl Collector {
         if more && now.is_due(before.as_ref(), Timestamp::ZERO) {
             let now_ms = match *now_ms {
                 Some(now_ms) => now_ms,
-                None => *now_ms.insert(self.parts.leaders.now().await?.physical_ms()),
+                None => *now_ms.insert(self.parts.client.now().await?.physical_ms()),
             };
             let mut result = self.collect_expired(replica, now, now_ms).await?;
             result.up_to = settled;
@@ -228,7 +226,7 @@ impl Collector {
     fn sweep_start(&self, replica: &Replica) -> SweepStart {
         SweepStart {
             at: self.parts.runtime.now(),
-            clock_ms: self.parts.kv.core.clock.now_ms(),
+            clock_ms: self.parts.kv.now_ms(),
             version: replica.descriptor().epoch.version,
             written_bytes: replica.written_bytes(),
             size_bytes: self.parts.sizes.of(replica.range_id()),

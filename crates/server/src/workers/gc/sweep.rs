@@ -1,9 +1,9 @@
 //! Sweeps: paced scans of one range that delete old versions or expired raw values.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use cribwork_kv::maintenance::{MaintenanceError, View, txn_span};
 use cribwork_multiraft::{ReadHandle, Replica, StaleRow};
 use cribwork_mvcc::raw::expired_rows;
 use cribwork_mvcc::{CollectParams, collect};
@@ -11,10 +11,6 @@ use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::{Cf, KeyRange, Timestamp};
 
 use super::Collector;
-use cribwork_kv::context::{as_read, txn_span};
-use cribwork_kv::failure::{self, Failure};
-use cribwork_kv::txn_write::txn_keys;
-use cribwork_kv::view::View;
 
 /// Limits of one step: rows scanned, and bytes of deleted keys.
 const STEP_ROWS: usize = 1024;
@@ -132,11 +128,11 @@ impl Collector {
         &self,
         replica: &Arc<Replica>,
         start: &SweepStart,
-    ) -> Result<ReadHandle, Failure> {
+    ) -> Result<ReadHandle, MaintenanceError> {
         let handle = replica.read().await?;
         match handle.descriptor.epoch.version == start.version {
             true => Ok(handle),
-            false => Err(failure::busy("the range has changed", 0)),
+            false => Err(MaintenanceError::range_changed()),
         }
     }
 
@@ -151,7 +147,7 @@ impl Collector {
     /// a few such steps run per second, unless clients create garbage faster.
     async fn pause_after_deleting(&self, versions: usize, begun: Duration) {
         let runtime = &self.parts.runtime;
-        let written = || self.parts.kv.core.written_rows.load(Ordering::Relaxed);
+        let written = || self.parts.kv.rows_written();
         let before = written();
         self.pause(begun).await;
         while !is_next_step_due(versions, runtime.now().saturating_sub(begun), written() - before) {
@@ -165,13 +161,13 @@ impl Collector {
         replica: &Arc<Replica>,
         start: SweepStart,
         to: Timestamp,
-    ) -> Result<SweepResult, Failure> {
+    ) -> Result<SweepResult, MaintenanceError> {
         let mut result = SweepResult { start, up_to: to.get(), ..SweepResult::default() };
         let mut resume = None;
         loop {
             let begun = self.parts.runtime.now();
             let handle = self.view(replica, &start).await?;
-            let span = txn_span(&handle.descriptor, &KeyRange::all());
+            let span = txn_span(&handle.descriptor);
             let (records_max, batch_bytes) = (STEP_ROWS, STEP_BYTES);
             let params =
                 CollectParams { span: &span, safe_point: to, resume, records_max, batch_bytes };
@@ -182,12 +178,10 @@ impl Collector {
                     // Make the range reject reads of the versions that are about to be deleted.
                     replica.raise_safe_point(&handle.token, to).await?;
                 }
-                let context = as_read(&handle, self.parts.store);
+                let context = self.parts.kv.context(&handle);
                 drop(handle);
                 // The deletion takes the keys' latches, so it follows any write to them that is in flight.
-                let (core, batch) = (&self.parts.kv.core, found.batch);
-                core.write(context.as_ref(), txn_keys(found.keys.iter()), |_| Ok((batch, ())))
-                    .await?;
+                self.parts.kv.delete_versions(&context, &found.keys, found.batch).await?;
                 self.parts.metrics.versions.inc_by(found.records as u64);
             }
             resume = found.resume;
@@ -211,7 +205,7 @@ impl Collector {
         replica: &Arc<Replica>,
         start: SweepStart,
         now_ms: u64,
-    ) -> Result<SweepResult, Failure> {
+    ) -> Result<SweepResult, MaintenanceError> {
         let mut result = SweepResult { start, ..SweepResult::default() };
         for cf in RAW {
             let mut rest = Some(replica.descriptor().span.clone());
