@@ -18,88 +18,48 @@
 
 #![forbid(unsafe_code)]
 
-mod acks;
 mod apply;
-mod bond;
-mod calls;
-mod cold;
-mod cold_election;
-mod command;
-mod compare;
-mod driver;
-mod effect;
-mod elections;
+mod context;
 mod error;
-mod fate;
-mod fence;
-mod fingerprint;
-mod follow;
-mod followers;
-#[cfg(test)]
-mod fuzz;
-mod inbound;
-mod keys;
-mod leadership;
-mod leads;
-mod liveness;
-mod load;
+mod format;
+mod lease;
 mod log;
-mod log_view;
-mod looks;
-mod members;
-mod merge;
+mod machine;
 mod metrics;
-mod node;
 mod observer;
+mod offline;
 mod options;
-mod overlay;
-mod overwritten;
-mod pace;
-mod position;
-mod progress;
-mod propose;
 mod raft;
-mod read;
-mod records;
-mod recover;
-mod removal;
 mod replica;
-mod room;
-mod seed;
 mod snapshot;
-mod spare;
-mod split;
-mod staging;
-mod stale_rows;
-mod support;
-mod trim;
-mod verify;
-mod waves;
+mod store;
 
-pub use cold::COLD_AFTER;
-pub use compare::{Comparison, Outcome, RangeComparison, ReplicaComparison, StoreView, compare};
+pub use apply::consistency_check::FamilySums;
+pub use apply::destroy::tombstones;
+pub use context::disk_usage::Room;
+pub use context::scan::unhurried;
 pub use error::RaftError;
-pub use fate::Applied;
-pub use fingerprint::{Fingerprint, fingerprints};
-pub use followers::Replication;
-pub use leadership::LeaderView;
-pub use load::{LoadMeter, REQUEST_BYTES};
-pub use log_view::{StoredEntry, StoredLog, has_open_split, stored_logs};
-pub use looks::unhurried;
-pub use members::ReplicaChange;
-pub use merge::MergePart;
+pub use format::conditional_delete::StaleRow;
+pub use machine::checksum::{Fingerprint, fingerprints};
 pub use metrics::MultiRaftMetrics;
-pub use node::{MultiRaft, NodeParts, Sender};
 pub use observer::{NoObserver, Observer};
-pub use options::MultiRaftOptions;
-pub use progress::SnapshotProgress;
-pub use read::{ReadHandle, WriteToken};
-pub use recover::{
+pub use offline::compare::{
+    Comparison, Outcome, RangeComparison, ReplicaComparison, StoreView, compare,
+};
+pub use offline::log_view::{StoredEntry, StoredLog, has_open_split, stored_logs};
+pub use offline::recover::{
     Continuation, FreeIds, HighestIds, Loss, RecoveredRange, Recovery, RecoveryPlan,
 };
-pub use removal::tombstones;
+pub use options::MultiRaftOptions;
+pub use replica::conf_change::ReplicaChange;
+pub use replica::leadership::LeaderView;
+pub use replica::load::{LoadMeter, REQUEST_BYTES};
+pub use replica::merge::MergePart;
+pub use replica::pending::Applied;
+pub use replica::progress::SnapshotProgress;
+pub use replica::quiesce::COLD_AFTER;
+pub use replica::read::{ReadHandle, WriteToken};
+pub use replica::split::NewRange;
 pub use replica::{Replica, ReplicaState, SavedVote};
-pub use room::Room;
-pub use split::NewRange;
-pub use stale_rows::StaleRow;
-pub use verify::FamilySums;
+pub use store::replication::Replication;
+pub use store::{MultiRaft, NodeParts, Sender};

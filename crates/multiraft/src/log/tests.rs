@@ -10,7 +10,7 @@ use cribwork_engine::{LogWriterMetrics, LogWriterOptions, MemoryEngine};
 use cribwork_types::{BoxFuture, Runtime};
 
 use super::*;
-use crate::records::Payload;
+use crate::format::records::Payload;
 
 /// Tasks of the test's own thread: one runs only while the test waits.
 #[derive(Default)]

@@ -1,6 +1,9 @@
 //! Raft messages between replicas as bytes: the payload of a transport message. Peers of one cluster
 //! run builds that agree on the version byte; anything else is dropped and Raft retries.
 
+#[cfg(test)]
+mod fuzz;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_types::CodecError;
 use cribwork_types::codec::{Reader, put_bytes};
@@ -10,12 +13,10 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 
-use super::types::{self, Types};
-use crate::position::{Position, VoteRecord};
-use crate::records;
-
-#[cfg(test)]
-mod fuzz;
+use super::types;
+use super::types::Types;
+use crate::format::log_id::{Position, VoteRecord};
+use crate::format::records;
 
 const VERSION: u8 = 1;
 /// An empty entry: index, length, version, checksum, term and kind.

@@ -14,8 +14,7 @@ use openraft::errors::{
     ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError as Openraft,
 };
 use openraft::impls::OneshotResponder;
-use openraft::raft::Precondition;
-use openraft::raft::{AppendEntriesRequest, ClientWriteResult, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, ClientWriteResult, Precondition, VoteRequest};
 use openraft::{
     AsyncRuntime, ChangeMembers, Config, LinearizerOption, Raft, ReadPolicy, SnapshotPolicy,
 };
@@ -24,12 +23,14 @@ use super::log_store::LogStore;
 use super::network::NetworkFactory;
 use super::state_machine::{RaftSnapshot, StateMachine, stored_membership};
 use super::streams::{InboundStreams, acknowledgement};
-use super::types::{self, Commands, CommittedLeaderId, OnStore, Types};
-use super::{ChangeError, Instance, InstanceFactory, MembersChange, WriteError, codec, kind};
+use super::types::{Commands, CommittedLeaderId, OnStore, Types};
+use super::{
+    ChangeError, Instance, InstanceFactory, MembersChange, WriteError, codec, kind, types,
+};
 use crate::error::RaftError;
+use crate::format::log_id::VoteRecord;
 use crate::log::RangeLog;
 use crate::options::{APPEND_ENTRIES_MAX, MultiRaftOptions};
-use crate::position::VoteRecord;
 use crate::replica::Replica;
 use crate::snapshot::{Complete, Taken};
 

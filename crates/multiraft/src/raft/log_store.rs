@@ -9,9 +9,10 @@ use std::sync::Arc;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{AsyncRuntime, LogState, OptionalSend, RaftLogReader};
 
-use super::types::{self, Entry, LogId, Types, Vote};
+use super::types;
+use super::types::{Entry, LogId, Types, Vote};
+use crate::format::records;
 use crate::log::RangeLog;
-use crate::records;
 
 pub(super) struct LogStore<A> {
     log: Arc<RangeLog>,

@@ -6,9 +6,9 @@
 mod codec;
 mod instance;
 mod log_store;
+mod match_probe;
 mod network;
 mod outbound;
-mod shortcut;
 mod state_machine;
 mod streams;
 mod types;
@@ -21,14 +21,14 @@ use bytes::Bytes;
 use cribwork_transport::Message;
 use cribwork_types::{BoxFuture, ReplicaId, StoreId};
 
+use crate::error::RaftError;
+use crate::format::log_id::VoteRecord;
+use crate::log::RangeLog;
+use crate::replica::Replica;
+
 pub(crate) use codec::{Ballot, Candidacy, brings_entries, without_log};
 pub(crate) use instance::OpenraftFactory;
 pub(crate) use streams::stream_append;
-
-use crate::error::RaftError;
-use crate::log::RangeLog;
-use crate::position::VoteRecord;
-use crate::replica::Replica;
 
 /// Why openraft did not take or finish a proposal.
 #[derive(Clone, Debug)]
@@ -75,7 +75,7 @@ pub(crate) trait Instance: Send + Sync + 'static {
     fn write(&self, term: u64, payload: Bytes) -> BoxFuture<Result<(), WriteError>>;
 
     /// Asks a majority whether this replica leads, and waits until what was committed then is
-    /// applied. Gives the term. What openraft takes for proof is not enough: see [`crate::acks`].
+    /// applied. Gives the term. What openraft takes for proof is not enough: see [`crate::lease::quorum`].
     fn confirm(&self, limit: Duration) -> BoxFuture<Result<u64, WriteError>>;
 
     /// Hands over a message of another member.

@@ -1,6 +1,9 @@
 //! The transport as openraft's network: every request is a numbered message, every answer finds its
 //! caller by that number.
 
+#[cfg(test)]
+mod tests;
+
 use std::future::Future;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -24,16 +27,14 @@ use openraft::{AsyncRuntime, OptionalSend};
 use parking_lot::Mutex;
 
 use super::codec::Appended;
-use super::shortcut::Shortcut;
+use super::match_probe::Shortcut;
 use super::state_machine::{RaftSnapshot, applied_record};
 use super::types::{OnStore, Types, Vote};
 use super::{codec, kind, outbound};
-use crate::acks::Asked;
+use crate::lease::quorum::Asked;
 use crate::replica::Replica;
-use crate::snapshot::{self, RangeSnapshot};
-
-#[cfg(test)]
-mod tests;
+use crate::snapshot;
+use crate::snapshot::RangeSnapshot;
 
 /// By how much [`Quirk::HoldTransfer`] delays a message at most, milliseconds: a few transfers.
 const LATE_MAX_MS: u64 = 4000;

@@ -11,7 +11,7 @@
 //! or by a message of its own if none come for long. In Raft a follower's commit index is a lower bound at all times, so
 //! an old one is as good as a late message.
 //!
-//! *Lazy append*: a member that commits do not need ([`crate::spare`]) gets new entries at the next beat only, with
+//! *Lazy append*: a member that commits do not need ([`crate::replica::deferred_follower`]) gets new entries at the next beat only, with
 //! all that was written until then.
 //!
 //! [`Replica::hurry_followers`]: crate::replica::Replica::hurry_followers
@@ -33,9 +33,9 @@ use super::network::{Network, unreachable};
 use super::streams::StreamId;
 use super::types::{LogId, RaftPayload, Types};
 use super::{codec, kind};
-use crate::acks::Asked;
+use crate::lease::quorum::Asked;
 use crate::options::{APPEND_ENTRIES_MAX, LOG_READ_BYTES_MAX, PIPELINE_MAX};
-use crate::spare::next_beat;
+use crate::replica::deferred_follower::next_beat;
 
 type Answer<A> = Result<StreamAppendResult<Types<A>>, RPCError<Types<A>>>;
 
@@ -362,7 +362,7 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::position::Position;
+    use crate::format::log_id::Position;
     use crate::raft::types;
 
     fn at(index: u64) -> Option<LogId> {

@@ -11,12 +11,13 @@ use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{AsyncRuntime, OptionalSend, RaftSnapshotBuilder};
 
+use super::types;
 use super::types::{
-    self, CommittedLeaderId, LogId, Nothing, OnStore, RaftSnapshotMeta, RaftStoredMembership, Types,
+    CommittedLeaderId, LogId, Nothing, OnStore, RaftSnapshotMeta, RaftStoredMembership, Types,
 };
-use crate::apply::Committed;
+use crate::apply::task::Committed;
+use crate::format::records::AppliedRecord;
 use crate::log::RangeLog;
-use crate::records::AppliedRecord;
 use crate::replica::Replica;
 use crate::snapshot::RangeSnapshot;
 
@@ -145,9 +146,9 @@ mod tests {
     use openraft_rt_tokio::TokioRuntime;
 
     use super::*;
-    use crate::node::tests::{RANGE, follower};
-    use crate::position::Position;
-    use crate::records::Payload;
+    use crate::format::log_id::Position;
+    use crate::format::records::Payload;
+    use crate::store::tests::{RANGE, follower};
 
     /// openraft's task for the state machine outlives its core, and still has entries in its queue. A later
     /// instance has applied them, and what follows them.

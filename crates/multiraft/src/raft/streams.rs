@@ -21,13 +21,12 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use super::codec;
 use super::instance::RaftOf;
-use super::kind;
 use super::types::Types;
-use crate::node::NodeShared;
+use super::{codec, kind};
 use crate::options::INBOUND_STREAM_MAX;
 use crate::replica::Replica;
+use crate::store::NodeShared;
 
 /// Names a stream among all that one replica has ever sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

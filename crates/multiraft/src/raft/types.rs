@@ -13,8 +13,8 @@ use openraft::{
     AnyError, AsyncRuntime, EntryPayload, Membership, RaftTypeConfig, StoredMembership,
 };
 
-use crate::position::{Position, VoteRecord};
-use crate::records::{Members, Payload};
+use crate::format::log_id::{Position, VoteRecord};
+use crate::format::records::{Members, Payload};
 
 /// openraft over an async runtime `A`, which a simulator may replace.
 pub(crate) struct Types<A>(PhantomData<fn() -> A>);
@@ -29,7 +29,7 @@ impl fmt::Display for Commands {
     }
 }
 
-/// Apply answers callers through [`crate::fate`], so openraft carries nothing back.
+/// Apply answers callers through [`crate::replica::pending`], so openraft carries nothing back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Nothing;
 

@@ -3,7 +3,7 @@
 use cribwork_fuzz::{Shape, target};
 
 use super::*;
-use crate::fuzz;
+use crate::format::fuzz;
 
 pub(super) fn encode_head(head: &Head) -> Bytes {
     let mut out = BytesMut::new();

@@ -4,7 +4,7 @@
 
 use super::fuzz::encode_head;
 use super::*;
-use crate::node::tests::{RANGE, follower};
+use crate::store::tests::{RANGE, follower};
 
 /// A part of a snapshot for the replica of [`follower`].
 fn part(number: u32, flags: u8, body: &[u8]) -> Message {

@@ -6,8 +6,8 @@ use openraft_rt_tokio::TokioRuntime;
 
 use super::super::streams::{StreamId, stream_append};
 use super::*;
-use crate::fuzz;
-use crate::records::Payload;
+use crate::format::fuzz;
+use crate::format::records::Payload;
 
 type Rt = TokioRuntime;
 

@@ -4,11 +4,11 @@ use cribwork_types::{Cf, Timestamp, WriteBatch};
 use openraft_rt_tokio::TokioRuntime;
 
 use super::*;
-use crate::keys;
-use crate::node::tests::{RANGE, follower, follower_with};
-use crate::position::Position;
-use crate::records::{AppliedRecord, Payload, encode_entry};
+use crate::format::keys;
+use crate::format::log_id::Position;
+use crate::format::records::{AppliedRecord, Payload, encode_entry};
 use crate::snapshot::{RangeSnapshot, SnapshotData};
+use crate::store::tests::{RANGE, follower, follower_with};
 
 /// The acknowledgements of these entries were lost, and the leader has cut its log since.
 #[tokio::test]

@@ -9,7 +9,7 @@ use futures::FutureExt;
 use openraft_rt_tokio::TokioRuntime;
 
 use super::*;
-use crate::node::tests::{RANGE, follower, say_alive_from_store_1};
+use crate::store::tests::{RANGE, follower, say_alive_from_store_1};
 
 /// What comes at once of asking for votes in term 6.
 fn ask(replica: &Arc<Replica>, asked_to: bool) -> String {

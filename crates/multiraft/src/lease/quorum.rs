@@ -1,0 +1,257 @@
+//! Which members acknowledged this leader, and when what they acknowledged was SENT: what a lease and
+//! a read index rest on.
+//!
+//! openraft keeps such a time too (`last_quorum_acked`), but stamps a request when it makes it, before
+//! it leaves, and lets the late answer to an earlier request count for it. A leader that was paused
+//! would take answers from before its pause for fresh ones.
+//!
+//! Invariant: a time in this table is the runtime clock before the request was handed to the
+//! transport, and the request carried this leader's vote in this term.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cribwork_types::seeded::{Bug, has};
+use cribwork_types::{ReplicaId, Runtime, StoreId};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::lease::support::{Stamp, Support};
+
+/// What an acknowledgement is worth, from when it is asked for.
+#[derive(Clone, Copy)]
+pub(crate) struct Asked {
+    /// Of the vote that the request carries.
+    term: u64,
+    /// Runtime clock before the request is handed to the transport.
+    pub(crate) sent: Duration,
+    /// The support that the member's store gives this one, as far as is known before that.
+    support: Option<(StoreId, Stamp)>,
+}
+
+impl Asked {
+    /// A request under this leader's vote of `term` is about to leave for a member on `store`.
+    pub(crate) fn now(clock: &dyn Runtime, support: &Support, term: u64, store: StoreId) -> Self {
+        let support = support.stamp_of(store).map(|stamp| (store, stamp));
+        Self { term, sent: clock.now(), support }
+    }
+}
+
+#[derive(Default)]
+struct Table {
+    term: u64,
+    acks: Vec<Ack>,
+}
+
+/// What one member has acknowledged.
+struct Ack {
+    member: ReplicaId,
+    newest: Asked,
+    /// How long it takes to answer: a moving average.
+    took: Duration,
+}
+
+/// The acknowledgements of one replica's leadership.
+#[derive(Default)]
+pub(crate) struct Acks {
+    table: Mutex<Table>,
+    news: Notify,
+}
+
+impl Acks {
+    /// `member` accepted what it was asked, which took so long.
+    pub(crate) fn record(&self, member: ReplicaId, asked: Asked, took: Duration) {
+        let Asked { term, sent, support } = asked;
+        {
+            let mut table = self.table.lock();
+            if term < table.term {
+                return;
+            }
+            if term > table.term {
+                *table = Table { term, acks: Vec::new() };
+            }
+            match table.acks.iter_mut().find(|ack| ack.member == member) {
+                Some(ack) => {
+                    ack.took = (ack.took * 7 + took) / 8;
+                    if ack.newest.sent <= sent {
+                        ack.newest = Asked { support: support.or(ack.newest.support), ..asked };
+                    }
+                }
+                None => table.acks.push(Ack { member, newest: asked, took }),
+            }
+        }
+        self.news.notify_waiters();
+    }
+
+    /// How long `member` takes to answer this leader, as a rule.
+    pub(crate) fn took(&self, member: ReplicaId) -> Option<Duration> {
+        self.table.lock().acks.iter().find(|ack| ack.member == member).map(|ack| ack.took)
+    }
+
+    /// Keeps no room for more than it holds.
+    pub(crate) fn shrink(&self) {
+        self.table.lock().acks.shrink_to_fit();
+    }
+
+    /// The latest time such that a majority of each of `voter_sets` accepted something sent then or
+    /// later in `term`. `me` is no vote that has to be asked for. `None` if there is no such time.
+    pub(crate) fn quorum_sent(
+        &self,
+        term: u64,
+        me: ReplicaId,
+        now: Duration,
+        voter_sets: &[BTreeSet<ReplicaId>],
+    ) -> Option<Duration> {
+        let table = self.table.lock();
+        let of = |member: &ReplicaId| match *member == me {
+            true => Some(now),
+            false if table.term != term => None,
+            false => table.acks.iter().find(|ack| ack.member == *member).map(|ack| ack.newest.sent),
+        };
+        let agreed = |voters: &BTreeSet<ReplicaId>| {
+            let mut times: Vec<Duration> = match has(Bug::LeaseOfLearners) && table.term == term {
+                true => table.acks.iter().map(|ack| ack.newest.sent).chain([now]).collect(),
+                false => voters.iter().filter_map(of).collect(),
+            };
+            times.sort_unstable_by(|one, other| other.cmp(one));
+            times.get(voters.len() / 2).copied()
+        };
+        // The oldest of all sets; none if a set has none, or if there is no set.
+        let mut oldest: Option<Duration> = None;
+        for voters in voter_sets {
+            let at = agreed(voters)?;
+            oldest = Some(oldest.map_or(at, |oldest| oldest.min(at)));
+        }
+        oldest
+    }
+
+    /// True if a majority of each of `voter_sets` has acknowledged this leader of `term`, and `holds` of the
+    /// support that this rests on. `me` is one of them: a leader without a vote asks.
+    pub(crate) fn are_supported(
+        &self,
+        term: u64,
+        me: ReplicaId,
+        voter_sets: &[BTreeSet<ReplicaId>],
+        holds: impl Fn(StoreId, Stamp) -> bool,
+    ) -> bool {
+        let table = self.table.lock();
+        let supports =
+            |ack: &Ack| ack.newest.support.is_some_and(|(store, stamp)| holds(store, stamp));
+        let agrees = |voters: &BTreeSet<ReplicaId>| {
+            let others = table.acks.iter().filter(|ack| {
+                let member = ack.member;
+                table.term == term && member != me && voters.contains(&member) && supports(ack)
+            });
+            voters.contains(&me) && 1 + others.count() > voters.len() / 2
+        };
+        !voter_sets.is_empty() && voter_sets.iter().all(agrees)
+    }
+
+    /// Completes at the next acknowledgement after this call.
+    pub(crate) fn next(&self) -> tokio::sync::futures::Notified<'_> {
+        self.news.notified()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lease::support::tests as support;
+
+    fn set(ids: &[u64]) -> BTreeSet<ReplicaId> {
+        ids.iter().copied().map(ReplicaId).collect()
+    }
+
+    fn at(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    fn asked(term: u64, ms: u64) -> Asked {
+        Asked { term, sent: at(ms), support: None }
+    }
+
+    #[test]
+    fn a_majority_counts_by_when_it_was_asked() {
+        let acks = Acks::default();
+        let quorum = |term, sets: &[BTreeSet<ReplicaId>]| {
+            acks.quorum_sent(term, ReplicaId(1), at(100), sets)
+        };
+        let three = [set(&[1, 2, 3])];
+        assert_eq!(quorum(4, &three), None);
+        acks.record(ReplicaId(2), asked(4, 10), at(1));
+        assert_eq!(quorum(4, &three), Some(at(10)), "this member and one other");
+        acks.record(ReplicaId(3), asked(4, 30), at(1));
+        acks.record(ReplicaId(3), asked(4, 20), at(1));
+        assert_eq!(quorum(4, &three), Some(at(30)), "an older answer takes nothing back");
+        let five = [set(&[1, 2, 3, 4, 5])];
+        assert_eq!(quorum(4, &five), Some(at(10)));
+        assert_eq!(quorum(4, &[set(&[1])]), Some(at(100)), "alone it needs nobody");
+        assert_eq!(quorum(4, &[set(&[2, 3, 4])]), Some(at(10)), "a leader that does not vote");
+        assert_eq!(quorum(4, &[set(&[1, 2, 3]), set(&[1, 4, 5])]), None, "each set must agree");
+        assert_eq!(quorum(4, &[set(&[1, 2, 3]), set(&[1, 2, 9])]), Some(at(10)));
+        assert_eq!(quorum(4, &[]), None);
+    }
+
+    #[test]
+    fn terms_do_not_mix() {
+        let acks = Acks::default();
+        let three = [set(&[1, 2, 3])];
+        acks.record(ReplicaId(2), asked(4, 10), at(1));
+        acks.record(ReplicaId(3), asked(6, 20), at(1));
+        acks.record(ReplicaId(2), asked(4, 90), at(1));
+        assert_eq!(acks.quorum_sent(4, ReplicaId(1), at(100), &three), None);
+        assert_eq!(acks.quorum_sent(6, ReplicaId(1), at(100), &three), Some(at(20)));
+    }
+
+    #[test]
+    fn it_is_known_how_long_a_member_takes() {
+        let acks = Acks::default();
+        assert_eq!(acks.took(ReplicaId(2)), None);
+        acks.record(ReplicaId(2), asked(4, 10), at(8));
+        acks.record(ReplicaId(2), asked(4, 20), at(16));
+        assert_eq!(acks.took(ReplicaId(2)), Some(at(9)));
+        acks.record(ReplicaId(3), asked(5, 20), at(2));
+        assert_eq!(acks.took(ReplicaId(2)), None, "a new term knows nothing");
+    }
+
+    #[test]
+    fn an_acknowledgement_rests_on_the_support_that_it_was_asked_for_under() {
+        let (acks, me, member) = (Acks::default(), ReplicaId(1), ReplicaId(2));
+        let (leader, its) = support::store(11);
+        let (other, theirs) = support::store(22);
+        let three = [set(&[1, 2, 3])];
+        let supported = |term| {
+            acks.are_supported(term, me, &three, |store, stamp| {
+                leader.holds(store, stamp, its.now())
+            })
+        };
+        let ask = |term| Asked::now(&*its, &leader, term, StoreId(2));
+        let hear = || {
+            support::hear(&other, &leader, 11);
+            leader.heard(StoreId(2), 22, other.word(StoreId(1)));
+        };
+        acks.record(member, ask(5), at(1));
+        hear();
+        assert!(!supported(5), "nothing was known of support when it was asked");
+        let early = ask(5);
+        its.set(400);
+        theirs.set(400);
+        hear();
+        acks.record(member, early, at(1));
+        assert!(!supported(5), "the member may have voted for another in between");
+        acks.record(member, ask(5), at(1));
+        assert!(supported(5));
+        assert!(!supported(6) && !supported(4), "of another term");
+        its.set(659);
+        assert!(supported(5), "for as long as the store is supported");
+        its.set(660);
+        assert!(!supported(5));
+        hear();
+        assert!(supported(5), "without another acknowledgement");
+        let holds = |_, _| true;
+        assert!(!acks.are_supported(5, me, &[set(&[1, 3, 4])], holds), "each set has to agree");
+        assert!(!acks.are_supported(5, me, &[set(&[2, 3])], holds), "a leader without a vote");
+        assert!(!acks.are_supported(5, me, &[], holds));
+        assert!(acks.are_supported(5, me, &[set(&[1])], holds), "alone it needs nobody");
+    }
+}

@@ -1,0 +1,447 @@
+//! One group's log: entries in the `raft` family behind the node's log writer, with the newest of
+//! them in memory as encoded bytes.
+//!
+//! Invariants:
+//! * entries are contiguous: an append must start right behind the last entry, or it is refused;
+//! * a read returns exactly the contiguous run that was asked for (openraft resends for ever when a
+//!   reader answers with anything else), possibly cut short at a byte limit;
+//! * what is not yet durable is always in the memory cache, so a read never races the log writer;
+//! * after `close`, nothing reaches the writer any more.
+
+mod entry_cache;
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cribwork_engine::{Cursor, Engine, EngineError, LogWrite, LogWriter};
+use cribwork_types::seeded::{Bug, has};
+use cribwork_types::{Cf, RangeId, WriteBatch};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use crate::format::log_id::{Position, VoteRecord};
+use crate::format::{keys, records};
+use crate::options::LOG_READ_BYTES_MAX;
+
+pub(crate) use entry_cache::Tails;
+
+/// Most entries, and bytes of them, that are read into memory when a log is opened. openraft looks for the ends of each
+/// term when an instance is built, one read after the other; of a short log, these need no cursor each.
+const OPENED_TAIL_ENTRIES: usize = 16;
+const OPENED_TAIL_BYTES: usize = 4 << 10;
+
+/// Told the outcome of an append once it is durable.
+pub(crate) type Flushed = Box<dyn FnOnce(Result<(), EngineError>) + Send>;
+
+pub(crate) struct RangeLog {
+    range: RangeId,
+    engine: Arc<dyn Engine>,
+    writer: LogWriter,
+    tails: Arc<Tails>,
+    inner: Arc<Mutex<Inner>>,
+}
+
+#[derive(Default)]
+struct Inner {
+    closed: bool,
+    vote: Option<VoteRecord>,
+    /// The last vote that this log was told to keep and has kept.
+    saved_vote: Option<VoteRecord>,
+    purged: Option<Position>,
+    last: Option<Position>,
+    /// Index up to which entries are durable.
+    durable: Option<u64>,
+    /// Up to where the leader was told, since this log was opened, that entries are durable.
+    acked: Option<Position>,
+    /// How often the end of the log was dropped.
+    truncations: u64,
+    /// The newest entries, contiguous, ending at `last`.
+    tail: VecDeque<(Position, Bytes)>,
+    tail_bytes: usize,
+    /// See [`RangeLog::unpurged_bytes`].
+    unpurged_bytes: u64,
+}
+
+impl Inner {
+    fn next_index(&self) -> u64 {
+        self.last.max(self.purged).map_or(0, |last| last.index + 1)
+    }
+
+    /// Takes in the newest entries, from the one under `cursor` backwards, while they are few and small.
+    fn load_tail(&mut self, cursor: &mut (impl Cursor + ?Sized)) -> io::Result<()> {
+        // What does not continue here is no part of the tail: whoever reads it finds the hole.
+        let mut expected = self.last.map(|last| last.index);
+        let first = self.purged.map_or(0, |purged| purged.index + 1);
+        while let Some(index) = expected.filter(|index| *index >= first)
+            && index_of(cursor.key())? == index
+            && self.tail.len() < OPENED_TAIL_ENTRIES
+            && self.tail_bytes + cursor.value().len() <= OPENED_TAIL_BYTES
+        {
+            let bytes = Bytes::copy_from_slice(cursor.value());
+            let (term, _) = records::decode_entry(bytes.clone()).map_err(io::Error::other)?;
+            self.tail_bytes += bytes.len();
+            self.tail.push_front((Position { term, index }, bytes));
+            // Below lies what was purged, which a cursor would have to step over.
+            if index == first || !cursor.prev().map_err(io::Error::other)? {
+                break;
+            }
+            expected = index.checked_sub(1);
+        }
+        Ok(())
+    }
+
+    /// Drops the oldest cached entries over the limit, but none that is not durable yet.
+    fn evict(&mut self, bytes_max: usize) {
+        while self.tail_bytes > bytes_max {
+            let Some((position, bytes)) = self.tail.front() else {
+                return;
+            };
+            if self.durable.is_none_or(|durable| position.index > durable) {
+                return;
+            }
+            self.tail_bytes -= bytes.len();
+            self.tail.pop_front();
+        }
+    }
+
+    /// Keeps nothing in memory that is durable.
+    fn give_up_tail(&mut self) {
+        self.evict(0);
+        self.tail.shrink_to_fit();
+    }
+}
+
+fn closed() -> io::Error {
+    io::Error::other("this instance of the replica is closed")
+}
+
+fn broken(what: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what)
+}
+
+impl RangeLog {
+    /// Loads vote, purge mark and last position of `range`.
+    pub(crate) fn open(
+        range: RangeId,
+        engine: Arc<dyn Engine>,
+        writer: LogWriter,
+        tails: Arc<Tails>,
+    ) -> io::Result<Arc<Self>> {
+        let inner = Arc::new(Mutex::new(Self::load(range, engine.as_ref())?));
+        Ok(Arc::new(Self { range, engine, writer, tails, inner }))
+    }
+
+    fn load(range: RangeId, engine: &dyn Engine) -> io::Result<Inner> {
+        let snapshot = engine.snapshot();
+        let vote = snapshot.get(Cf::Raft, &keys::vote(range)).map_err(io::Error::other)?;
+        let purged = snapshot.get(Cf::Raft, &keys::purged(range)).map_err(io::Error::other)?;
+        let mut inner = Inner {
+            vote: vote.map(records::decode_vote).transpose().map_err(io::Error::other)?,
+            purged: purged.map(records::decode_position).transpose().map_err(io::Error::other)?,
+            ..Inner::default()
+        };
+        inner.last = inner.purged;
+        let mut cursor = snapshot.cursor(Cf::Raft, &keys::all_entries(range));
+        if cursor.seek_to_last().map_err(io::Error::other)? {
+            let index = index_of(cursor.key())?;
+            let (term, _) = records::decode_entry(Bytes::copy_from_slice(cursor.value()))
+                .map_err(io::Error::other)?;
+            inner.last = inner.last.max(Some(Position { term, index }));
+            if !has(Bug::LogReadWithAHole) {
+                inner.load_tail(&mut *cursor)?;
+            }
+        }
+        inner.durable = inner.last.map(|last| last.index);
+        // Entries of an earlier process count too, or a log of large values would never be trimmed.
+        let first = inner.purged.map_or(0, |purged| purged.index + 1);
+        if inner.next_index() > first + inner.tail.len() as u64 {
+            let stored = keys::entries(range, first, inner.next_index());
+            inner.unpurged_bytes = engine.approximate_size_bytes(Cf::Raft, &stored);
+        }
+        Ok(inner)
+    }
+
+    pub(crate) fn vote(&self) -> Option<VoteRecord> {
+        self.inner.lock().vote
+    }
+
+    /// The last vote that was made durable since this log was opened.
+    pub(crate) fn saved_vote(&self) -> Option<VoteRecord> {
+        self.inner.lock().saved_vote
+    }
+
+    /// Up to where this replica's leader was told, since this log was opened, that everything is durable.
+    pub(crate) fn acked(&self) -> Option<Position> {
+        self.inner.lock().acked
+    }
+
+    /// A snapshot up to `position` is durable.
+    pub(crate) fn note_snapshot(&self, position: Option<Position>) {
+        let mut inner = self.inner.lock();
+        inner.acked = inner.acked.max(position);
+    }
+
+    /// Last purged position and last position.
+    pub(crate) fn bounds(&self) -> (Option<Position>, Option<Position>) {
+        let inner = self.inner.lock();
+        (inner.purged, inner.last.max(inner.purged))
+    }
+
+    /// About how many bytes the log holds: a cut takes all entries for equally long.
+    pub(crate) fn unpurged_bytes(&self) -> u64 {
+        self.inner.lock().unpurged_bytes
+    }
+
+    /// Makes `vote` durable.
+    pub(crate) async fn save_vote(&self, vote: VoteRecord) -> io::Result<()> {
+        {
+            let mut inner = self.inner.lock();
+            if inner.closed {
+                return Err(closed());
+            }
+            inner.vote = Some(vote);
+        }
+        if has(Bug::LostVote) && !vote.committed {
+            self.inner.lock().saved_vote = Some(vote);
+            return Ok(());
+        }
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Raft, keys::vote(self.range), records::encode_vote(vote));
+        let (sender, receiver) = oneshot::channel();
+        let done = Box::new(move |result| {
+            let _ = sender.send(result);
+        });
+        self.submit(batch, !has(Bug::VoteUnsynced), done).await?;
+        receiver.await.map_err(|_| closed())?.map_err(io::Error::other)?;
+        self.inner.lock().saved_vote = Some(vote);
+        Ok(())
+    }
+
+    /// Appends encoded entries and returns once they are queued and readable; `flushed` is told
+    /// when they are durable.
+    pub(crate) async fn append(
+        &self,
+        entries: Vec<(Position, Bytes)>,
+        flushed: Flushed,
+    ) -> io::Result<()> {
+        let Some(last) = entries.last().map(|(position, _)| *position) else {
+            flushed(Ok(()));
+            return Ok(());
+        };
+        let mut batch = WriteBatch::new();
+        {
+            let mut inner = self.inner.lock();
+            if inner.closed {
+                return Err(closed());
+            }
+            for (position, bytes) in entries {
+                if position.index != inner.next_index() {
+                    return Err(broken(format!(
+                        "range {}: append at index {} but the log continues at {}",
+                        self.range,
+                        position.index,
+                        inner.next_index()
+                    )));
+                }
+                batch.put(Cf::Raft, keys::entry(self.range, position.index), bytes.clone());
+                inner.last = Some(position);
+                inner.tail_bytes += bytes.len();
+                inner.unpurged_bytes += bytes.len() as u64;
+                inner.tail.push_back((position, bytes));
+            }
+        }
+        let (range, log, tails) = (self.range, self.inner.clone(), self.tails.clone());
+        let truncations = log.lock().truncations;
+        let done = Box::new(move |result: Result<(), EngineError>| {
+            if result.is_ok() {
+                let mut inner = log.lock();
+                // Not what may have been dropped while it was on its way: others may have its place by now.
+                if inner.truncations == truncations {
+                    inner.durable = inner.durable.max(Some(last.index));
+                    inner.acked = inner.acked.max(Some(last));
+                }
+                inner.evict(tails.each_max);
+                let crowded_out = match inner.closed {
+                    true => Vec::new(),
+                    false => tails.note(range, &log, inner.tail_bytes),
+                };
+                drop(inner);
+                crowded_out.iter().for_each(|log| log.lock().give_up_tail());
+            }
+            flushed(result);
+        });
+        self.submit(batch, true, done).await
+    }
+
+    /// Drops every entry behind `keep`.
+    pub(crate) async fn truncate_after(&self, keep: Option<Position>) -> io::Result<()> {
+        let first = keep.map_or(0, |keep| keep.index + 1);
+        let mut batch = WriteBatch::new();
+        {
+            let mut inner = self.inner.lock();
+            if inner.closed {
+                return Err(closed());
+            }
+            let end = if has(Bug::TruncationForgotten) { first } else { inner.next_index() };
+            for index in first..end {
+                batch.delete(Cf::Raft, keys::entry(self.range, index));
+            }
+            while inner.tail.back().is_some_and(|(position, _)| position.index >= first) {
+                let dropped = inner.tail.pop_back().map_or(0, |(_, bytes)| bytes.len());
+                inner.tail_bytes -= dropped;
+            }
+            inner.last = keep.max(inner.purged);
+            inner.acked = inner.acked.min(inner.last);
+            inner.truncations += 1;
+            inner.durable = inner.durable.min(inner.last.map(|last| last.index));
+        }
+        // Unsynced: a later append is synced behind it in the same log, and until then the dropped
+        // entries were never acknowledged by this replica under the new leader. But written before
+        // this returns: what takes the place of the dropped entries may be applied at once, and a
+        // crash must not leave that behind a log which still ends in them.
+        let (sender, written) = oneshot::channel();
+        let done = Box::new(move |result| {
+            let _ = sender.send(result);
+        });
+        self.submit(batch, false, done).await?;
+        written.await.map_err(|_| closed())?.map_err(io::Error::other)
+    }
+
+    /// Drops every entry up to and including `upto`, whose effects survive a crash without it: they
+    /// were written to the same write-ahead log before this.
+    pub(crate) async fn purge(&self, upto: Position) -> io::Result<()> {
+        let mut batch = WriteBatch::new();
+        {
+            let mut inner = self.inner.lock();
+            if inner.closed {
+                return Err(closed());
+            }
+            let first = inner.purged.map_or(0, |purged| purged.index + 1);
+            let [held, kept] =
+                [first, upto.index + 1].map(|from| inner.next_index().saturating_sub(from));
+            inner.unpurged_bytes = inner.unpurged_bytes / held.max(1) * kept.min(held);
+            let more = if has(Bug::PurgeTooFar) { 8 } else { 0 };
+            batch.delete_range(Cf::Raft, keys::entries(self.range, first, upto.index + 1 + more));
+            inner.purged = inner.purged.max(Some(upto));
+            // By index: what a snapshot replaces may be of a later term.
+            if inner.last.is_none_or(|last| last.index <= upto.index) {
+                inner.last = Some(upto);
+                inner.acked = inner.acked.min(inner.last);
+            }
+            inner.durable = inner.durable.max(Some(upto.index));
+            while inner.tail.front().is_some_and(|(position, _)| position.index <= upto.index) {
+                let dropped = inner.tail.pop_front().map_or(0, |(_, bytes)| bytes.len());
+                inner.tail_bytes -= dropped;
+            }
+        }
+        batch.put(Cf::Raft, keys::purged(self.range), records::encode_position(upto));
+        self.submit(batch, false, Box::new(|_| {})).await
+    }
+
+    /// Makes up for the purge behind a snapshot up to `applied`, which a crash may have undone. openraft does so itself,
+    /// unless the log ends in a later term.
+    pub(crate) async fn catch_up_with(&self, applied: Option<Position>) -> io::Result<()> {
+        match (self.bounds().1, applied) {
+            (Some(last), Some(at)) if last.index < at.index && last.term > at.term => {
+                self.purge(at).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Entries from `start` up to, not including, `end`: at least one if there is any, cut short at
+    /// [`LOG_READ_BYTES_MAX`].
+    pub(crate) fn read(&self, start: u64, end: u64) -> io::Result<Vec<(Position, Bytes)>> {
+        let (cached_from, mut cached) = {
+            let inner = self.inner.lock();
+            if start < inner.purged.map_or(0, |purged| purged.index + 1) {
+                return Err(broken(format!("range {}: entry {start} is purged", self.range)));
+            }
+            let end = end.min(inner.next_index());
+            let from = inner.tail.front().map_or(end, |(position, _)| position.index.min(end));
+            let skip = start.saturating_sub(from) as usize;
+            let take = end.saturating_sub(start.max(from)) as usize;
+            let tail: Vec<_> = inner.tail.iter().skip(skip).take(take).cloned().collect();
+            (from, tail)
+        };
+        let mut entries = match start < cached_from {
+            true if has(Bug::LogReadWithAHole) => return Ok(cached),
+            true => self.read_engine(start, cached_from)?,
+            false => Vec::new(),
+        };
+        let read_all = entries.len() as u64 == cached_from.saturating_sub(start);
+        if read_all {
+            entries.append(&mut cached);
+        }
+        let mut bytes = 0;
+        let fits = entries.iter().position(|(_, entry)| {
+            bytes += entry.len();
+            bytes > LOG_READ_BYTES_MAX
+        });
+        if let Some(count) = fits {
+            entries.truncate(count.max(1));
+        }
+        self.check_contiguous(start, &entries)?;
+        Ok(entries)
+    }
+
+    /// True if that very entry can be read here.
+    pub(crate) fn holds(&self, position: Position) -> bool {
+        let read = self.read(position.index, position.index.saturating_add(1));
+        read.is_ok_and(|entries| entries.first().is_some_and(|(at, _)| *at == position))
+    }
+
+    fn read_engine(&self, start: u64, end: u64) -> io::Result<Vec<(Position, Bytes)>> {
+        let snapshot = self.engine.snapshot();
+        let mut cursor = snapshot.cursor(Cf::Raft, &keys::entries(self.range, start, end));
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        let mut found = cursor.seek_to_first().map_err(io::Error::other)?;
+        while found && bytes <= LOG_READ_BYTES_MAX {
+            let value = Bytes::copy_from_slice(cursor.value());
+            bytes += value.len();
+            let index = index_of(cursor.key())?;
+            let (term, _) = records::decode_entry(value.clone()).map_err(io::Error::other)?;
+            entries.push((Position { term, index }, value));
+            found = cursor.next().map_err(io::Error::other)?;
+        }
+        Ok(entries)
+    }
+
+    fn check_contiguous(&self, start: u64, entries: &[(Position, Bytes)]) -> io::Result<()> {
+        let whole =
+            entries.iter().zip(start..).all(|((position, _), index)| position.index == index);
+        match whole {
+            true => Ok(()),
+            false => {
+                Err(broken(format!("range {}: the log has a hole behind {start}", self.range)))
+            }
+        }
+    }
+
+    /// True if nothing reaches the writer any more.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.inner.lock().closed
+    }
+
+    /// Refuses everything from now on.
+    pub(crate) fn close(&self) {
+        let mut inner = self.inner.lock();
+        inner.closed = true;
+        // Under the lock: an append that is still on its way is not noted afterwards.
+        self.tails.forget(self.range);
+    }
+
+    async fn submit(&self, batch: WriteBatch, sync: bool, done: Flushed) -> io::Result<()> {
+        self.writer.append(LogWrite { batch, sync, done }).await.map_err(io::Error::other)
+    }
+}
+
+fn index_of(key: &[u8]) -> io::Result<u64> {
+    keys::index_of(key).map_err(io::Error::other)
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

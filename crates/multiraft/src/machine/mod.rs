@@ -1,0 +1,6 @@
+//! The `machine` layer.
+
+pub(crate) mod checksum;
+pub(crate) mod coalesce;
+pub(crate) mod effect;
+pub(crate) mod overlay;

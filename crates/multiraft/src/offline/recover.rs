@@ -1,0 +1,537 @@
+//! Going on after most members of ranges were lost for good, from what stopped stores hold.
+//!
+//! ```text
+//!  stores that are left --> which replica goes on, for each range --> the rest of its log is applied
+//!                                       |                                        |
+//!                 the others are forgotten, keys of which nothing is left        v
+//!                 begin anew, without data                        it is the only member from now on
+//! ```
+//!
+//! A range of which enough is left to elect a leader is not touched, unless it was about to be merged or split.
+//!
+//! What was acknowledged may be in the log and not be known to be committed, so all of the log counts. Applying it
+//! before anything else is changed ends what had begun: a split has made both sides, with members of which most are
+//! lost, so that the right one goes on like any other range; and a merge has taken place. One that has only been
+//! prepared is forgotten, and both ranges go on.
+//!
+//! The replica keeps its id and its data. Its log is cut behind a new entry, in a much later term, which makes it the
+//! only member. Whoever was one before is told that it is gone, should it come back; what keeps lost nodes away
+//! altogether is that the stores get another cluster id, which is the caller's part.
+//!
+//! Nothing is written here: what comes out is a batch for each store.
+
+mod choice;
+mod coverage;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cribwork_engine::EngineSnapshot;
+use cribwork_types::{
+    Cf, KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole,
+    StoreId, Timestamp, WriteBatch, key,
+};
+
+use self::choice::{Choice, GoesOn, Survivor, choose};
+use self::coverage::tile;
+use crate::apply::destroy;
+use crate::error::RaftError;
+use crate::format::command::{Body, decode_payload};
+use crate::format::initial_state::{Seed, put_record};
+use crate::format::log_id::{Position, VoteRecord};
+use crate::format::records::{Members, Payload, ReplicaRecord};
+use crate::format::{keys, records};
+use crate::machine::checksum::all_records;
+use crate::offline::compare::{Held, Outcome, Replica, StoreView};
+use crate::snapshot::parts;
+
+/// By how much the term of a range and both parts of its epoch rise. The lost members may have changed it since, and
+/// elected leaders: whoever has heard of that must take what comes now for newer.
+const SKIPPED: u64 = 1000;
+
+/// What stopped stores hold, and which replicas go on.
+pub struct Recovery<'a> {
+    held: Vec<Held<'a>>,
+    /// Of the same stores.
+    snapshots: Vec<&'a dyn EngineSnapshot>,
+    ranges: BTreeMap<RangeId, Decided>,
+}
+
+struct Decided {
+    survivors: Vec<Survivor>,
+    choice: Choice,
+}
+
+impl Decided {
+    fn best(&self) -> &Survivor {
+        &self.survivors[self.choice.best]
+    }
+}
+
+/// The highest ids that are named on some stores; 0 for none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HighestIds {
+    /// Of stores.
+    pub store: StoreId,
+    /// Of ranges.
+    pub range: RangeId,
+    /// Of replicas.
+    pub replica: ReplicaId,
+}
+
+impl HighestIds {
+    fn note(&mut self, range: RangeId, replica: ReplicaId, store: StoreId) {
+        self.range = self.range.max(range);
+        self.replica = self.replica.max(replica);
+        self.store = self.store.max(store);
+    }
+
+    fn note_all(&mut self, range: &RangeDescriptor) {
+        range.replicas.iter().for_each(|it| self.note(range.id, it.id, it.store));
+    }
+}
+
+/// From where on ids are free for ranges that begin anew.
+#[derive(Clone, Copy, Debug)]
+pub struct FreeIds {
+    /// Of ranges.
+    pub range: RangeId,
+    /// Of replicas.
+    pub replica: ReplicaId,
+}
+
+/// What there is to do.
+#[derive(Debug, Default)]
+pub struct RecoveryPlan {
+    /// All ranges as they are from then on, by id. Range 0 is the placement group.
+    pub ranges: Vec<RecoveredRange>,
+    /// What to write to each store, each in one batch.
+    pub writes: BTreeMap<StoreId, WriteBatch>,
+}
+
+/// One range.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecoveredRange {
+    /// As it is from then on.
+    pub descriptor: RangeDescriptor,
+    /// How it goes on.
+    pub goes_on: Continuation,
+    /// What may be lost of it.
+    pub loss: Loss,
+    /// The replicas that were found, each with term and index of its last entry.
+    pub found: Vec<(StoreId, u64, u64)>,
+}
+
+/// How a range goes on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Continuation {
+    /// With all the replicas that are left.
+    Unchanged,
+    /// With one of them.
+    Alone,
+    /// With a new one, because none is left.
+    Empty,
+}
+
+impl Continuation {
+    /// The word shown to people and scripts.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Continuation::Unchanged => "unchanged",
+            Continuation::Alone => "alone",
+            Continuation::Empty => "empty",
+        }
+    }
+}
+
+/// What may be lost of a range, of what was acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// Nothing: a majority of its replicas is left.
+    Nothing,
+    /// The replica led, as far as it knows. What a later leader has taken is lost, if there was one.
+    IfDeposed,
+    /// The replica followed: what the others had agreed on behind its last entry is lost.
+    Newest,
+    /// The same, and it was away for a while: the range has changed since, as placement knows.
+    Outdated,
+    /// All of it.
+    Everything,
+}
+
+impl Loss {
+    /// The word shown to people and scripts.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Loss::Nothing => "nothing",
+            Loss::IfDeposed => "if_deposed",
+            Loss::Newest => "newest",
+            Loss::Outdated => "outdated",
+            Loss::Everything => "everything",
+        }
+    }
+}
+
+impl<'a> Recovery<'a> {
+    /// Looks at all `stores` that are left, and chooses.
+    ///
+    /// # Errors
+    /// [`RaftError::Engine`] or [`RaftError::Codec`] if a store cannot be read or a record in it is damaged;
+    /// [`RaftError::Refused`] if a snapshot is half installed, or a log has a hole.
+    pub fn new(stores: &[StoreView<'a>]) -> Result<Self, RaftError> {
+        let (held, snapshots) = (Vec::new(), Vec::new());
+        let mut recovery = Self { held, snapshots, ranges: BTreeMap::new() };
+        for view in stores {
+            check_installations(view)?;
+            let mut held = Held::new(view.store, view.snapshot)?;
+            held.keeps_removed = true;
+            recovery.held.push(held);
+            recovery.snapshots.push(view.snapshot);
+        }
+        loop {
+            let all = recovery.held.iter().flat_map(|held| held.replicas.keys());
+            let new = all.filter(|range| !recovery.ranges.contains_key(range));
+            let new: BTreeSet<RangeId> = new.copied().collect();
+            if new.is_empty() {
+                return Ok(recovery);
+            }
+            // To apply the rest of a log may make more: the right sides of splits.
+            new.into_iter().try_for_each(|range| recovery.decide(range))?;
+        }
+    }
+
+    fn decide(&mut self, range: RangeId) -> Result<(), RaftError> {
+        let mut survivors = Vec::new();
+        for held in &self.held {
+            if let Some(replica) = held.replicas.get(&range) {
+                survivors.push(survivor(held, replica)?);
+            }
+        }
+        // The tables of placement are about to be changed, which has to be in one place.
+        let Some(choice) = choose(&survivors, range == RangeId::PLACEMENT) else { return Ok(()) };
+        let decided = Decided { survivors, choice };
+        let best = decided.best();
+        if decided.choice.goes_on != GoesOn::Whole
+            && let Some(held) = self.held.iter_mut().find(|held| held.store == best.store)
+        {
+            apply_rest(held, range, best.end)?;
+        }
+        self.ranges.insert(range, decided);
+        Ok(())
+    }
+
+    /// The replica with which a range goes on, and its store; `None` if another range has absorbed it.
+    fn best(&self, range: RangeId) -> Option<(&Held<'a>, &Replica)> {
+        let store = self.ranges.get(&range)?.best().store;
+        let held = self.held.iter().find(|held| held.store == store)?;
+        Some((held, held.replicas.get(&range)?))
+    }
+
+    /// The rows of placement's tables, by key; none if no replica of its group is left.
+    ///
+    /// # Errors
+    /// [`RaftError::Engine`] if they cannot be read.
+    pub fn placement_rows(&self) -> Result<Vec<(Bytes, Bytes)>, RaftError> {
+        let mut all = Vec::new();
+        if let Some((held, _)) = self.best(RangeId::PLACEMENT) {
+            let mut rows = held.view.rows(Cf::Meta, &KeyRange::all());
+            while let Some((key, value)) = rows.next()? {
+                all.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+            }
+        }
+        Ok(all)
+    }
+
+    /// The highest ids that any of these stores names, be it of what it was rid of: they are never given out again.
+    ///
+    /// # Errors
+    /// As [`Recovery::new`].
+    pub fn highest_ids(&self) -> Result<HighestIds, RaftError> {
+        let mut highest = HighestIds::default();
+        for (held, snapshot) in self.held.iter().zip(&self.snapshots) {
+            held.replicas.values().for_each(|it| highest.note_all(&it.state.descriptor));
+            for record in all_records(*snapshot)? {
+                highest.note(record.descriptor.id, record.id, held.store);
+                highest.note_all(&record.descriptor);
+            }
+            for (range, replica) in destroy::tombstones(*snapshot)? {
+                highest.note(range, replica, held.store);
+            }
+        }
+        for (range, decided) in &self.ranges {
+            let members = decided.survivors.iter().flat_map(|it| &it.members.stores);
+            members.for_each(|(id, store)| highest.note(*range, *id, *store));
+        }
+        Ok(highest)
+    }
+
+    /// Says what to write. `known` are the epochs of ranges that placement knows; ids from `free` on were never used.
+    ///
+    /// # Errors
+    /// [`RaftError::Refused`] if the replicas that are left are of different times, so that two ranges hold the same
+    /// keys; else as [`Recovery::new`].
+    pub fn plan(
+        &self,
+        known: &BTreeMap<RangeId, RangeEpoch>,
+        free: FreeIds,
+    ) -> Result<RecoveryPlan, RaftError> {
+        let ranges = self.ranges.keys().filter(|range| **range != RangeId::PLACEMENT);
+        let now: Vec<Arc<RangeDescriptor>> = ranges
+            .filter_map(|range| Some(self.best(*range)?.1.state.descriptor.clone()))
+            .collect();
+        let tiles = tile(now.iter().map(Arc::as_ref));
+        let tiles = tiles.map_err(|[older, newer]| self.of_different_times(older, newer))?;
+        let mut plan = RecoveryPlan::default();
+        for held in &self.held {
+            plan.writes.insert(held.store, held.view.changes());
+        }
+        for (range, decided) in &self.ranges {
+            let best = self.best(*range).filter(|_| !tiles.absorbed.contains(range));
+            self.forget_others(*range, decided, best.is_some(), &mut plan);
+            if let Some((_, replica)) = best {
+                let known = known.get(range);
+                let goes_on = go_on(decided, replica, known, &mut plan.writes);
+                plan.ranges.push(goes_on);
+            }
+        }
+        self.forget_without_data(&mut plan)?;
+        let version = now.iter().map(|it| it.epoch.version).max().unwrap_or_default();
+        self.begin_anew(tiles.gaps, version + SKIPPED, free, &mut plan);
+        plan.ranges.sort_by_key(|it| it.descriptor.id);
+        Ok(plan)
+    }
+
+    fn of_different_times(&self, older: RangeId, newer: RangeId) -> RaftError {
+        let store = |range| self.best(range).map_or(StoreId(0), |(held, _)| held.store);
+        let (old, new) = (store(older), store(newer));
+        let why = format!(
+            "store {old} has the newest replica that is left, and still holds keys that range {newer} \
+             on store {new} got later: leave out store {old}"
+        );
+        RaftError::Refused { range: older, why }
+    }
+
+    /// Has stores forget the replicas of a range that do not go on, as if they had been removed.
+    fn forget_others(
+        &self,
+        range: RangeId,
+        decided: &Decided,
+        goes_on: bool,
+        plan: &mut RecoveryPlan,
+    ) {
+        for held in &self.held {
+            let Some(replica) = held.replicas.get(&range) else { continue };
+            let stays = match decided.choice.goes_on {
+                GoesOn::Whole => !decided.choice.removed.contains(&held.store),
+                GoesOn::Alone { .. } => held.store == decided.best().store,
+            };
+            if goes_on && stays {
+                continue;
+            }
+            let batch = plan.writes.entry(held.store).or_default();
+            for (cf, span) in parts(&replica.state.descriptor) {
+                batch.delete_range(cf, span);
+            }
+            destroy::bury(batch, range, replica.record.id);
+        }
+    }
+
+    /// The same of those that wait for a snapshot which nobody will send.
+    fn forget_without_data(&self, plan: &mut RecoveryPlan) -> Result<(), RaftError> {
+        for (held, snapshot) in self.held.iter().zip(&self.snapshots) {
+            for record in all_records(*snapshot)?.into_iter().filter(|it| !it.initialised) {
+                let range = record.descriptor.id;
+                let decided = self.ranges.get(&range);
+                let is_whole = decided.is_some_and(|it| it.choice.goes_on == GoesOn::Whole);
+                if !is_whole && !held.replicas.contains_key(&range) {
+                    let batch = plan.writes.entry(held.store).or_default();
+                    destroy::bury(batch, range, record.id);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes ranges without data where nothing is left, and placement's group if that is gone.
+    fn begin_anew(
+        &self,
+        gaps: Vec<KeyRange>,
+        version: u64,
+        free: FreeIds,
+        plan: &mut RecoveryPlan,
+    ) {
+        let Some(store) = self.held.iter().map(|held| held.store).min() else { return };
+        let ids = (free.range.get()..).map(RangeId);
+        let mut new: Vec<(RangeId, KeyRange)> = ids.zip(gaps).collect();
+        if !self.ranges.contains_key(&RangeId::PLACEMENT) {
+            let nothing = Bytes::from(key::encode(b""));
+            new.push((RangeId::PLACEMENT, KeyRange::new(nothing.clone(), nothing)));
+        }
+        for ((id, span), replica) in new.into_iter().zip((free.replica.get()..).map(ReplicaId)) {
+            let only = ReplicaDescriptor { id: replica, store, role: ReplicaRole::Voter };
+            let epoch = RangeEpoch { version, ..RangeEpoch::INITIAL };
+            let descriptor = RangeDescriptor { id, span, epoch, replicas: vec![only] };
+            let batch = plan.writes.entry(store).or_default();
+            for (cf, span) in parts(&descriptor) {
+                batch.delete_range(cf, span);
+            }
+            let seed = Seed {
+                record: ReplicaRecord {
+                    id: replica,
+                    initialised: true,
+                    descriptor: descriptor.clone(),
+                },
+                leader: replica,
+                term: 1,
+                keep_vote: false,
+                safe_point: Timestamp::ZERO,
+            };
+            seed.write(batch);
+            let (goes_on, loss) = (Continuation::Empty, Loss::Everything);
+            plan.ranges.push(RecoveredRange { descriptor, goes_on, loss, found: Vec::new() });
+        }
+    }
+}
+
+/// A snapshot that is half installed would take the place of what is written now, at the next start of its node.
+fn check_installations(view: &StoreView<'_>) -> Result<(), RaftError> {
+    let mut cursor = view.snapshot.cursor(Cf::State, &keys::all_installations());
+    if !cursor.seek_to_first()? {
+        return Ok(());
+    }
+    let range = keys::state_range(cursor.key()).unwrap_or_default();
+    let store = view.store;
+    let why = format!(
+        "store {store} stopped while it installed a snapshot: start its node, which ends that, and stop \
+         it again"
+    );
+    Err(RaftError::Refused { range, why })
+}
+
+/// True for what changes more than the data of one range.
+fn changes_ranges(body: &Body) -> bool {
+    match body {
+        Body::Split(_)
+        | Body::Freeze { .. }
+        | Body::Pin { .. }
+        | Body::Absorb { .. }
+        | Body::Abandon { .. } => true,
+        Body::Write(_)
+        | Body::Barrier
+        | Body::Fingerprint
+        | Body::SafePoint(_)
+        | Body::DeleteStale(_) => false,
+    }
+}
+
+/// What a replica's vote and log tell.
+fn survivor(held: &Held<'_>, replica: &Replica) -> Result<Survivor, RaftError> {
+    let (range, applied) = (replica.record.descriptor.id, &replica.state.applied);
+    let end = applied.position.unwrap_or_default();
+    let mut survivor = Survivor {
+        store: held.store,
+        id: replica.record.id,
+        end,
+        term: end.term,
+        led: false,
+        members: applied.members.as_ref().clone(),
+        descriptor: replica.state.descriptor.clone(),
+        is_changing: applied.merging.is_some(),
+    };
+    let unapplied = keys::entries(range, replica.next_index(), u64::MAX);
+    let mut rows = held.view.rows(Cf::Raft, &unapplied);
+    while let Some((key, value)) = rows.next()? {
+        let (term, payload) = records::decode_entry(Bytes::copy_from_slice(value))?;
+        survivor.end = Position { term, index: keys::index_of(key)? };
+        survivor.term = term;
+        match payload {
+            Payload::Blank => {}
+            Payload::Members(members) => survivor.members = members,
+            Payload::Commands(bytes) => {
+                let (_, commands) = decode_payload(bytes)?;
+                survivor.is_changing |= commands.iter().any(|it| changes_ranges(&it.body));
+            }
+        }
+    }
+    if let Some(vote) = held.view.get(Cf::Raft, &keys::vote(range))? {
+        let vote = records::decode_vote(vote)?;
+        survivor.led = vote.committed && vote.candidate == survivor.id;
+        survivor.term = survivor.term.max(vote.term);
+    }
+    Ok(survivor)
+}
+
+/// Applies the rest of a replica's log, which ends with the entry at `end`.
+fn apply_rest(held: &mut Held<'_>, range: RangeId, end: Position) -> Result<(), RaftError> {
+    let next = held.replicas.get(&range).map_or(0, Replica::next_index);
+    if next > end.index {
+        return Ok(());
+    }
+    let refused = |why: String| RaftError::Refused { range, why };
+    let entries = held.entries(range, next, end)?;
+    let hole = || refused(format!("its log on store {} has a hole", held.store));
+    let entries = entries.ok_or_else(hole)?;
+    held.replay(range, entries)?;
+    match held.replicas.get(&range).and_then(|it| it.strayed.as_ref()) {
+        Some(Outcome::Different(why) | Outcome::NotCompared(why)) => Err(refused(why.clone())),
+        Some(Outcome::Equal) | None => Ok(()),
+    }
+}
+
+/// What becomes of a range of which replicas are left.
+fn go_on(
+    decided: &Decided,
+    replica: &Replica,
+    known: Option<&RangeEpoch>,
+    writes: &mut BTreeMap<StoreId, WriteBatch>,
+) -> RecoveredRange {
+    let (best, now) = (decided.best(), &replica.state.descriptor);
+    let is_outdated = known.is_some_and(|known| now.epoch.is_behind(known));
+    let loss = match decided.choice.goes_on {
+        GoesOn::Whole | GoesOn::Alone { is_complete: true } => Loss::Nothing,
+        GoesOn::Alone { .. } if is_outdated => Loss::Outdated,
+        GoesOn::Alone { .. } if best.led => Loss::IfDeposed,
+        GoesOn::Alone { .. } => Loss::Newest,
+    };
+    let (descriptor, goes_on) = match decided.choice.goes_on {
+        GoesOn::Whole => (now.as_ref().clone(), Continuation::Unchanged),
+        GoesOn::Alone { .. } => {
+            let batch = writes.entry(best.store).or_default();
+            (make_only_member(replica, best, batch), Continuation::Alone)
+        }
+    };
+    let found = decided.survivors.iter().map(|it| (it.store, it.end.term, it.end.index)).collect();
+    RecoveredRange { descriptor, goes_on, loss, found }
+}
+
+/// Makes a replica that has applied all of its log the only member of its range; gives the range as it is then.
+fn make_only_member(
+    replica: &Replica,
+    survivor: &Survivor,
+    batch: &mut WriteBatch,
+) -> RangeDescriptor {
+    let Survivor { store, id, end, term, .. } = *survivor;
+    let at = Position { term: term + SKIPPED, index: end.index + 1 };
+    let mut state = replica.state.clone();
+    state.applied.merging = None;
+    let only = Members { voter_sets: vec![[id].into()], stores: [(id, store)].into() };
+    state.members(at, only);
+    state.advance(at);
+    let mut descriptor = state.descriptor.as_ref().clone();
+    descriptor.epoch.conf_ver += SKIPPED;
+    descriptor.epoch.version += SKIPPED;
+    let range = descriptor.id;
+    // As behind a snapshot: the state is all there is, and whoever joins gets it.
+    batch.delete_range(Cf::Raft, keys::all_entries(range));
+    batch.put(Cf::Raft, keys::purged(range), records::encode_position(at));
+    let vote = VoteRecord { term: at.term, candidate: id, committed: true };
+    batch.put(Cf::Raft, keys::vote(range), records::encode_vote(vote));
+    batch.put(Cf::State, keys::applied(range), state.applied.encode());
+    let record = ReplicaRecord { id, initialised: true, descriptor };
+    put_record(batch, &record);
+    record.descriptor
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,218 @@
+//! Members that a commit does not need.
+//!
+//! An entry is committed when a majority has synced it. Each member that gets it costs a message, a write to its log and an
+//! answer, so a leader that sends to all at once pays for more than it waits for. Here it sends at once to as many as it
+//! needs; the others are *spare* and get what gathers within [`lazy_append`] in one message, those of all ranges
+//! together. (Leaving out who is not needed is called thrifty: Moraru, Andersen, Kaminsky, "There Is More Consensus in
+//! Egalitarian Parliaments", SOSP 2013. There, who was left out never hears of it from the leader.)
+//!
+//! Nothing rests on this for safety: what is committed is counted as ever. If a member that is needed stops answering, a
+//! commit waits for the next message to the spare one, and from then on that one is ahead, and spare no longer. Nor is
+//! it while those before it are slower, or the leader's own disk is behind.
+//!
+//! Those are needed whose stores come next after the leader's. So the ranges of a wave ([`crate::context::group_commit`]) wait for the same
+//! store where they can, and share one frame and one fsync there. They also stand for election first if the leader dies,
+//! because they have the longest logs.
+//!
+//! [`lazy_append`]: crate::MultiRaftOptions::lazy_append
+
+use std::time::Duration;
+
+use cribwork_types::{RangeId, ReplicaId, StoreId};
+
+use crate::replica::Replica;
+
+/// By how much a member may be slower than another and serve for it all the same.
+const SLOWER_MAX: Duration = Duration::from_millis(5);
+
+/// The place of `store` among `others`, itself among them, counted in a ring of store ids from the `leader`'s on.
+pub(crate) fn place_after(
+    leader: StoreId,
+    store: StoreId,
+    others: impl Iterator<Item = StoreId>,
+) -> u64 {
+    let distance = |store: StoreId| store.get().wrapping_sub(leader.get());
+    others.filter(|other| distance(*other) < distance(store)).count() as u64
+}
+
+/// The place of `store` in the order in which `candidates`, itself among them, may succeed the leader of `range` if their
+/// logs are equal. It is rotated by range, so that the ranges of one leader spread over the others.
+pub(crate) fn place(
+    range: RangeId,
+    store: StoreId,
+    candidates: impl Iterator<Item = StoreId>,
+) -> u64 {
+    let (mut count, mut before) = (0, 0);
+    for candidate in candidates {
+        count += 1;
+        before += u64::from(candidate < store);
+    }
+    let count = count.max(1);
+    (before + count - range.get() % count) % count
+}
+
+/// A live voter other than the leader.
+#[derive(Clone, Copy)]
+struct Follower {
+    id: ReplicaId,
+    /// See [`place_after`].
+    place: u64,
+    /// The last entry that it is known to share with the leader, if that is known.
+    matched: Option<u64>,
+    /// How long it takes to answer, as a rule.
+    took: Duration,
+}
+
+impl Follower {
+    /// True if a commit gains nothing from `other` once this one has the entry.
+    fn serves_for(&self, other: &Self) -> bool {
+        self.place < other.place
+            && self.matched.is_some()
+            && self.matched >= other.matched
+            && self.took <= other.took * 2 + SLOWER_MAX
+    }
+}
+
+/// True if `member` is none of those whom a leader with these `followers`, of `voters` in all, waits for.
+fn is_spare(member: ReplicaId, followers: &[Follower], voters: usize) -> bool {
+    let Some(it) = followers.iter().find(|follower| follower.id == member) else { return false };
+    followers.iter().filter(|other| other.serves_for(it)).count() >= voters / 2
+}
+
+impl Replica {
+    /// True if `member` may get new entries of this leader later than others.
+    pub(crate) fn spares(&self, member: ReplicaId) -> bool {
+        let descriptor = self.descriptor();
+        if descriptor.is_joint() || self.hurries_followers() {
+            return false;
+        }
+        let is_live = |store| self.shared().liveness.is_live(store);
+        let others = || {
+            let others = descriptor.voters().filter(|voter| voter.id != self.replica_id());
+            others.filter(|voter| is_live(voter.store))
+        };
+        let home = self.shared().options.store;
+        let place_of = |store| place_after(home, store, others().map(|it| it.store));
+        let voters = descriptor.voters().count();
+        // Too few come before the first ones to serve for them, whatever anybody holds.
+        let is_first = |store| place_of(store) < voters as u64 / 2;
+        if others().find(|it| it.id == member).is_none_or(|it| is_first(it.store)) {
+            return false;
+        }
+        let Some(live) = self.live() else { return false };
+        // A leader whose own disk is behind is no part of the majority.
+        if live.raft.matched(self.replica_id()) < live.raft.matched(member) {
+            return false;
+        }
+        let followers: Vec<Follower> = others()
+            .map(|voter| Follower {
+                id: voter.id,
+                place: place_of(voter.store),
+                matched: live.raft.matched(voter.id),
+                took: self.acks.took(voter.id).unwrap_or(Duration::MAX / 4),
+            })
+            .collect();
+        is_spare(member, &followers, voters)
+    }
+}
+
+/// When the next beat is after `now`: multiples of `period`, so that what waits for one leaves together.
+pub(crate) fn next_beat(now: Duration, period: Duration) -> Duration {
+    let period_ns = period.as_nanos().max(1);
+    let next = (now.as_nanos() / period_ns + 1) * period_ns;
+    Duration::from_nanos(u64::try_from(next).unwrap_or(u64::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn followers(matched: &[Option<u64>]) -> Vec<Follower> {
+        let follower = |(place, matched): (usize, &Option<u64>)| Follower {
+            id: ReplicaId(place as u64),
+            place: place as u64,
+            matched: *matched,
+            took: Duration::from_millis(3),
+        };
+        matched.iter().enumerate().map(follower).collect()
+    }
+
+    fn spare(matched: &[Option<u64>]) -> Vec<u64> {
+        let followers = followers(matched);
+        let ids = followers.iter().map(|follower| follower.id);
+        ids.filter(|id| is_spare(*id, &followers, matched.len() + 1)).map(ReplicaId::get).collect()
+    }
+
+    const NOBODY: [u64; 0] = [];
+
+    #[test]
+    fn whoever_a_commit_does_not_need_is_spare() {
+        assert_eq!(spare(&[Some(9), Some(9)]), [1]);
+        assert_eq!(spare(&[Some(9), Some(7)]), [1]);
+        assert_eq!(spare(&[Some(9); 4]), [2, 3], "two of four others make a majority of five");
+        assert_eq!(spare(&[Some(9)]), NOBODY, "one of two others");
+        assert_eq!(spare(&[Some(9); 3]), [2], "a majority of four needs two others");
+        assert!(
+            !is_spare(ReplicaId(5), &followers(&[Some(9); 2]), 3),
+            "a learner is being waited for"
+        );
+    }
+
+    #[test]
+    fn the_dead_do_not_make_others_spare() {
+        assert!(!is_spare(ReplicaId(1), &followers(&[Some(9); 2]), 5), "two of five are dead");
+    }
+
+    #[test]
+    fn whoever_is_quicker_is_needed() {
+        let mut pair = followers(&[Some(9); 2]);
+        let mut spares = |took| {
+            pair[0].took = Duration::from_millis(took);
+            is_spare(ReplicaId(1), &pair, 3)
+        };
+        assert!(spares(11));
+        assert!(!spares(12));
+    }
+
+    #[test]
+    fn whoever_is_ahead_of_those_before_it_is_needed() {
+        assert_eq!(spare(&[Some(8), Some(9)]), NOBODY);
+        assert_eq!(spare(&[None, Some(9)]), NOBODY);
+        assert_eq!(spare(&[None, None]), NOBODY, "a new leader knows nothing yet");
+        assert_eq!(spare(&[Some(9), None]), [1]);
+        assert_eq!(
+            spare(&[Some(9), Some(3), Some(9), Some(9)]),
+            [3],
+            "the third serves for the second"
+        );
+    }
+
+    #[test]
+    fn each_store_needs_the_next_one() {
+        let places = |leader, others: [u64; 2]| {
+            let others = others.map(StoreId);
+            others.map(|store| place_after(StoreId(leader), store, others.into_iter()))
+        };
+        assert_eq!(places(1, [4, 6]), [0, 1]);
+        assert_eq!(places(4, [1, 6]), [1, 0]);
+        assert_eq!(places(6, [1, 4]), [0, 1]);
+    }
+
+    #[test]
+    fn ranges_take_turns() {
+        let stores = [1, 4, 6].map(StoreId);
+        let places = |range| stores.map(|store| place(RangeId(range), store, stores.into_iter()));
+        assert_eq!(places(3), [0, 1, 2]);
+        assert_eq!(places(4), [2, 0, 1]);
+        assert_eq!(places(5), [1, 2, 0]);
+    }
+
+    #[test]
+    fn beats_are_common_to_all_who_wait() {
+        let ms = Duration::from_millis;
+        assert_eq!(next_beat(ms(41), ms(20)), ms(60));
+        assert_eq!(next_beat(ms(59), ms(20)), ms(60));
+        assert_eq!(next_beat(ms(60), ms(20)), ms(80));
+        assert!(next_beat(ms(60), Duration::ZERO) > ms(60));
+    }
+}

@@ -1,0 +1,266 @@
+//! Elections among cold replicas, which build no Raft instance (docs/decisions/0032).
+//!
+//! When a node dies, or all start, thousands of ranges that nobody uses need a leader. An instance on each member
+//! costs many times what the election itself does: a comparison of two positions, and a vote on each disk. So the
+//! plain case is decided here, by Raft's rules and with the messages that openraft sends. Either side may have an
+//! instance, and the other cannot tell. What is not plain is left to openraft: logs that differ, entries that are not
+//! applied, a term that is taken, members that are changing.
+//!
+//! Invariants:
+//! * the stored vote is read and written only while there is no instance, and none can be built;
+//! * a vote is given only in a term above the stored one, to a log that ends where this one does, and is durable
+//!   before anybody hears of it;
+//! * the winner has applied its whole log, and so all that was ever committed: it may evaluate at once. It reads only
+//!   once an entry of its own term is applied, which its first instance appends ([`crate::replica::read`]).
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use cribwork_transport::{Class, Message};
+use cribwork_types::quirk::{Quirk, hold_up};
+use cribwork_types::seeded::{Bug, has};
+use cribwork_types::{BoxFuture, ReplicaDescriptor, StoreId};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::sync::MutexGuard;
+
+use crate::format::log_id::{Position, VoteRecord};
+use crate::log::RangeLog;
+use crate::raft::{Ballot, Candidacy, kind};
+use crate::replica::Replica;
+
+/// What a cold replica has on its disk. Nobody else changes it while this is held.
+struct Stored<'r> {
+    log: Arc<RangeLog>,
+    vote: VoteRecord,
+    /// Where the log ends; applied.
+    last: Position,
+    _no_builder: MutexGuard<'r, ()>,
+}
+
+/// Why a campaign without an instance has made no leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NotElected {
+    /// No majority wants this candidate now. An instance would fare no better.
+    Refused,
+    /// The case is not plain.
+    NeedsInstance,
+}
+
+impl From<io::Error> for NotElected {
+    /// Who builds the instance meets the error again, and reports it.
+    fn from(_: io::Error) -> Self {
+        Self::NeedsInstance
+    }
+}
+
+/// One round of requests to the other voters.
+struct Canvass {
+    candidacy: Candidacy,
+    answers: FuturesUnordered<BoxFuture<(StoreId, Option<Ballot>)>>,
+    /// So many others make a majority with the candidate.
+    needed: usize,
+}
+
+impl Canvass {
+    /// The store of the next voter that agrees; none once all have answered, or had their time.
+    async fn next_yes(&mut self) -> Result<Option<StoreId>, NotElected> {
+        while let Some((store, ballot)) = self.answers.next().await {
+            let Some(ballot) = ballot else { continue };
+            let is_taken = !ballot.granted && ballot.vote.term >= self.candidacy.vote.term;
+            if is_taken || (ballot.last != self.candidacy.last && !has(Bug::ColdVoteBlind)) {
+                return Err(NotElected::NeedsInstance);
+            }
+            if ballot.granted {
+                return Ok(Some(store));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The stores of the first voters that make a majority with the candidate.
+    async fn majority(&mut self) -> Result<Vec<StoreId>, NotElected> {
+        let mut agreed = Vec::new();
+        while agreed.len() < self.needed {
+            agreed.push(self.next_yes().await?.ok_or(NotElected::Refused)?);
+        }
+        Ok(agreed)
+    }
+}
+
+impl Replica {
+    /// None unless this is a cold follower with nothing under way that has applied its whole log, so that its
+    /// descriptor names the newest members that the log knows of.
+    fn stored<'r>(&self, no_builder: MutexGuard<'r, ()>) -> Option<Stored<'r>> {
+        let follows_cold = self.live().is_none() && !self.is_elected();
+        if !follows_cold || !self.is_quiet() || self.shared().is_stopping() {
+            return None;
+        }
+        let log = self.open_log().ok()?;
+        let (vote, last) = (log.vote()?, log.bounds().1?);
+        let is_applied = self.applied.lock().position == Some(last) || has(Bug::ColdUnapplied);
+        is_applied.then_some(Stored { log, vote, last, _no_builder: no_builder })
+    }
+
+    /// As [`Replica::stored`], for who wants to lead.
+    async fn candidate(&self) -> Result<Stored<'_>, NotElected> {
+        let no_builder = self.building.lock().await;
+        // It may have been elected since the driver looked.
+        if self.is_elected() {
+            return Err(NotElected::Refused);
+        }
+        let is_member = self.descriptor().replica(self.replica_id()).is_some();
+        self.stored(no_builder).filter(|_| is_member).ok_or(NotElected::NeedsInstance)
+    }
+
+    /// The same, if nothing has changed since a candidate looked last. Candidates let go while they wait
+    /// for answers: others may want a vote, or an instance.
+    async fn still_stored(
+        &self,
+        vote: VoteRecord,
+        last: Position,
+    ) -> Result<Stored<'_>, NotElected> {
+        let stored = self.candidate().await?;
+        match (stored.vote, stored.last) == (vote, last) {
+            true => Ok(stored),
+            false => Err(NotElected::Refused),
+        }
+    }
+
+    /// Gives `vote` to a candidate on `store`, durably. False if this replica is bound to a leader.
+    async fn cast(
+        self: &Arc<Self>,
+        stored: &Stored<'_>,
+        vote: VoteRecord,
+        store: StoreId,
+    ) -> io::Result<bool> {
+        if !self.bond.part(&self.shared().support, vote.term, store, false) {
+            return Ok(false);
+        }
+        stored.log.save_vote(vote).await?;
+        *self.cold_vote.lock() = Some(vote);
+        self.vote_changed(vote);
+        Ok(true)
+    }
+
+    /// Answers a request for a vote or a pre-vote, without an instance if there is none and the case is plain.
+    pub(crate) fn deliver_vote(self: &Arc<Self>, from: StoreId, request: Message) {
+        if self.live().is_some() {
+            return self.deliver(from, request);
+        }
+        let replica = self.clone();
+        self.shared().runtime.spawn(Box::pin(async move {
+            match replica.vote_cold(from, &request).await {
+                Some(ballot) => replica.shared().answer(from, &request, ballot.encode()),
+                None => replica.deliver(from, request),
+            }
+        }));
+    }
+
+    async fn vote_cold(self: &Arc<Self>, from: StoreId, request: &Message) -> Option<Ballot> {
+        let asked = Candidacy::decode(request.payload.clone()).ok().filter(|it| !it.transfer)?;
+        // Nobody waits here: there is a bound on messages that wait for an instance, and none on tasks.
+        let stored = self.stored(self.building.try_lock().ok()?)?;
+        let ballot = |vote, granted| Some(Ballot { vote, granted, last: Some(stored.last) });
+        if !self.may_grant(from, request.from, false) {
+            return ballot(stored.vote, false);
+        }
+        let is_level = asked.last == Some(stored.last) || has(Bug::ColdVoteBlind);
+        if !is_level || asked.vote.term <= stored.vote.term || asked.vote.committed {
+            return None;
+        }
+        if request.kind == kind::PRE_VOTE {
+            return ballot(stored.vote, true);
+        }
+        match self.cast(&stored, asked.vote, from).await.ok()? {
+            true => ballot(asked.vote, true),
+            false => ballot(stored.vote, false),
+        }
+    }
+
+    /// Stands for election without an instance: a pre-vote, a vote, and the news to those who gave theirs.
+    pub(crate) async fn campaign_cold(self: &Arc<Self>) -> Result<(), NotElected> {
+        let stored = self.candidate().await?;
+        let (before, last, voters) = (stored.vote, stored.last, self.other_voters());
+        drop(stored);
+        // It may have been told of a leader whose election it had no part in.
+        let term = before.term.max(self.leader().term).saturating_add(1);
+        let vote = VoteRecord { term, candidate: self.replica_id(), committed: false };
+        let candidacy = Candidacy { vote, last: Some(last), transfer: false };
+        self.canvass(kind::PRE_VOTE, candidacy, &voters).majority().await?;
+        hold_up(Quirk::HeldCampaign, &*self.shared().runtime).await;
+
+        let (stored, home) = (self.still_stored(before, last).await?, self.shared().options.store);
+        if !self.may_grant(home, vote.candidate, false) || !self.cast(&stored, vote, home).await? {
+            return Err(NotElected::Refused);
+        }
+        drop(stored);
+        let mut canvass = self.canvass(kind::VOTE, candidacy, &voters);
+        let mut agreed = canvass.majority().await?;
+        self.take_office(self.still_stored(vote, last).await?).await?;
+
+        // Each after its answer: a vote that is saved later would make it forget the news.
+        agreed.iter().for_each(|store| self.tell_of_leadership(*store, term));
+        while let Ok(Some(store)) = canvass.next_yes().await.inspect_err(|_| self.wake()) {
+            self.tell_of_leadership(store, term);
+            agreed.push(store);
+        }
+        let stores = voters.iter().map(|voter| voter.store);
+        let _no_builder = self.building.lock().await;
+        if self.live().is_none() {
+            *self.absent.lock() = stores.filter(|store| !agreed.contains(store)).collect();
+        }
+        Ok(())
+    }
+
+    fn other_voters(&self) -> Vec<ReplicaDescriptor> {
+        self.descriptor().voters().filter(|voter| voter.id != self.replica_id()).collect()
+    }
+
+    /// Asks those of the `others` that are alive.
+    fn canvass(&self, kind: u8, candidacy: Candidacy, others: &[ReplicaDescriptor]) -> Canvass {
+        let (range, from) = (self.range_id(), self.replica_id());
+        let ask = |voter: &ReplicaDescriptor| -> BoxFuture<_> {
+            let (shared, store, payload) = (self.shared().clone(), voter.store, candidacy.encode());
+            let request = Message { range, from, to: voter.id, kind, call: 0, payload };
+            Box::pin(async move {
+                let limit = shared.options.vote_timeout();
+                let answer = shared.call(store, Class::Control, request, limit).await;
+                (store, answer.ok().and_then(|bytes| Ballot::decode(bytes).ok()))
+            })
+        };
+        let alive = others.iter().filter(|voter| self.shared().liveness.is_live(voter.store));
+        Canvass { candidacy, answers: alive.map(ask).collect(), needed: others.len().div_ceil(2) }
+    }
+
+    /// A majority has given the vote that is stored.
+    async fn take_office(&self, stored: Stored<'_>) -> Result<(), NotElected> {
+        let (shared, term) = (self.shared(), stored.vote.term);
+        // openraft resumes as a leader under a committed vote only.
+        stored.log.save_vote(VoteRecord { committed: true, ..stored.vote }).await?;
+        if !self.lead_from_cold(term) {
+            return Err(NotElected::Refused);
+        }
+        shared.metrics.elected_cold.inc();
+        shared.leaders_changed.store(true, Ordering::Release);
+        self.changed.notify_waiters();
+        shared.observer.leader_changed(self.range_id(), self.leader().leader, term, true);
+        Ok(())
+    }
+
+    /// Wakes a leader that was elected cold if a member is alive that has neither voted for it nor asked who leads. That
+    /// one may lack entries, or take itself for the leader still; an instance sends to it until it is in line. True if
+    /// there was such a member.
+    pub(crate) fn wake_for_absent(self: &Arc<Self>) -> bool {
+        let is_live = |store: &StoreId| self.shared().liveness.is_live(*store);
+        let is_back = self.absent.lock().iter().any(is_live);
+        if is_back {
+            self.wake();
+        }
+        is_back
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,83 @@
+//! Which votes a cold replica gives, and which requests it leaves to an instance.
+
+use cribwork_engine::{Engine, MemoryEngine};
+use cribwork_types::{Cf, RangeDescriptor, ReplicaId, Timestamp, WriteBatch};
+
+use super::*;
+use crate::format::initial_state::Seed;
+use crate::format::keys;
+use crate::format::records::{Payload, ReplicaRecord, encode_entry};
+use crate::log::tests::OneThread;
+use crate::store::tests::{RANGE, member, open_on};
+
+const END: Position = Position { term: 5, index: 0 };
+
+/// Store 2 of a new range on three, in term 5.
+fn disk() -> Arc<MemoryEngine> {
+    let replicas = (1..=3).map(|number| member(number, number)).collect();
+    let descriptor = RangeDescriptor { id: RANGE, replicas, ..RangeDescriptor::default() };
+    let record = ReplicaRecord { id: ReplicaId(2), initialised: true, descriptor };
+    let (leader, safe_point) = (ReplicaId(1), Timestamp::ZERO);
+    let (engine, mut batch) = (MemoryEngine::new(), WriteBatch::new());
+    Seed { record, leader, term: END.term, keep_vote: false, safe_point }.write(&mut batch);
+    engine.write(&batch).unwrap();
+    engine.sync().unwrap();
+    engine
+}
+
+fn voter(engine: Arc<MemoryEngine>, age_ms: u64) -> Arc<Replica> {
+    let clock = Arc::<OneThread>::default();
+    let multi = open_on(clock.clone(), engine, StoreId(2));
+    clock.now_ms.store(age_ms, Ordering::Relaxed);
+    multi.replica(RANGE).unwrap()
+}
+
+/// Whether it is granted; none if an instance has to say.
+async fn ask(voter: &Arc<Replica>, kind: u8, who: u64, term: u64, last: Position) -> Option<bool> {
+    let (from, to) = (ReplicaId(who), voter.replica_id());
+    let vote = VoteRecord { term, candidate: from, committed: false };
+    let payload = Candidacy { vote, last: Some(last), transfer: false }.encode();
+    let request = Message { range: RANGE, from, to, kind, call: 1, payload };
+    voter.vote_cold(StoreId(who), &request).await.map(|ballot| ballot.granted)
+}
+
+#[tokio::test]
+async fn one_vote_in_a_term_also_after_a_power_cut() {
+    let engine = disk();
+    let replica = voter(engine.clone(), 1000);
+    assert_eq!(ask(&replica, kind::PRE_VOTE, 1, 6, END).await, Some(true));
+    assert_eq!(ask(&replica, kind::VOTE, 3, 6, END).await, Some(true), "a pre-vote binds nobody");
+    let restarted = voter(engine.crash_keeping(0), 1000);
+    assert_eq!(ask(&restarted, kind::VOTE, 1, 6, END).await, None);
+    assert_eq!(ask(&restarted, kind::VOTE, 1, 7, END).await, Some(true));
+}
+
+#[tokio::test]
+async fn a_promise_of_an_earlier_life_is_kept() {
+    assert_eq!(ask(&voter(disk(), 100), kind::VOTE, 3, 6, END).await, Some(false));
+}
+
+#[tokio::test]
+async fn a_log_that_differs_is_left_to_an_instance() {
+    for last in [Position { term: 4, index: 9 }, Position { index: 1, ..END }] {
+        assert_eq!(ask(&voter(disk(), 1000), kind::VOTE, 3, 6, last).await, None);
+    }
+}
+
+/// The entry may change the members, or be a write that a leader has to know.
+#[tokio::test]
+async fn who_has_not_applied_its_log_needs_an_instance() {
+    let (engine, mut batch) = (disk(), WriteBatch::new());
+    batch.put(Cf::Raft, keys::entry(RANGE, 1), encode_entry(END.term, &Payload::Blank));
+    engine.write(&batch).unwrap();
+    let replica = voter(engine, 1000);
+    assert_eq!(ask(&replica, kind::VOTE, 3, 6, Position { index: 1, ..END }).await, None);
+    assert_eq!(replica.campaign_cold().await, Err(NotElected::NeedsInstance));
+}
+
+#[tokio::test]
+async fn who_is_alone_stays_cold_and_raises_no_term() {
+    let replica = voter(disk(), 1000);
+    assert_eq!(replica.campaign_cold().await, Err(NotElected::Refused));
+    assert_eq!((replica.live().is_none(), replica.leader().term), (true, END.term));
+}

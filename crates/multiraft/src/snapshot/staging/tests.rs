@@ -1,0 +1,248 @@
+//! An installation that the power cuts short anywhere.
+
+#![allow(clippy::unwrap_used, reason = "tests unwrap")]
+
+use std::sync::atomic::AtomicU64;
+
+use cribwork_engine::{DiskSpace, EngineError, EngineSnapshot, MemoryEngine};
+use cribwork_fuzz::{Shape, target};
+use cribwork_types::{ReplicaDescriptor, ReplicaId, ReplicaRole, StoreId};
+
+use super::*;
+use crate::format::fuzz;
+use crate::format::log_id::Position;
+use crate::format::records::Members;
+use crate::snapshot::parts;
+use crate::store::tests::open;
+
+pub(crate) const RANGE: RangeId = RangeId(4);
+const STAGED: u64 = 9;
+/// Of each row: two of them make a piece.
+const VALUE_BYTES: usize = SNAPSHOT_PIECE_BYTES * 2 / 3;
+const ROWS: u64 = 5;
+
+fn record() -> ReplicaRecord {
+    let (id, store, role) = (ReplicaId(41), StoreId(1), ReplicaRole::Voter);
+    let replicas = vec![ReplicaDescriptor { id, store, role }];
+    let span = KeyRange::new("b", "y");
+    let descriptor = RangeDescriptor { id: RANGE, span, replicas, ..RangeDescriptor::default() };
+    ReplicaRecord { id, initialised: true, descriptor }
+}
+
+fn applied(index: u64) -> AppliedRecord {
+    let members = Members::of(&record().descriptor).into();
+    AppliedRecord { position: Some(Position { term: 1, index }), members, ..Default::default() }
+}
+
+/// A replica with an old row, beside a neighbour's.
+fn before() -> Arc<MemoryEngine> {
+    let engine = MemoryEngine::new();
+    let mut batch = WriteBatch::new();
+    batch.put(Cf::Raw, "a neighbour's", "v");
+    batch.put(Cf::Raw, "old", "v");
+    put_record(&mut batch, &record());
+    batch.put(Cf::State, keys::applied(RANGE), applied(3).encode());
+    engine.write(&batch).unwrap();
+    engine.sync().unwrap();
+    engine
+}
+
+/// Rows come in, a write each, and then take the place of what was there.
+fn install(engine: &MemoryEngine) {
+    for number in 0..ROWS {
+        let (mut row, mut body) = (WriteBatch::new(), BytesMut::new());
+        row.put(Cf::Raw, format!("new {number}"), vec![b'v'; VALUE_BYTES]);
+        row.encode_into(&mut body);
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Raft, keys::staged(STAGED, number), body.freeze());
+        engine.write(&batch).unwrap();
+    }
+    let installation = Installation { staged: STAGED, record: record(), applied: applied(90) };
+    let mut batch = WriteBatch::new();
+    for (cf, span) in parts(&record().descriptor) {
+        batch.delete_range(cf, span);
+    }
+    installation.begin(&mut batch, &record().descriptor);
+    engine.write(&batch).unwrap();
+    let mut left = Some(keys::staged_rows(STAGED));
+    while let Some(span) = left {
+        left = move_piece(engine, &span).unwrap();
+    }
+    let mut batch = WriteBatch::new();
+    installation.end(&mut batch);
+    engine.write(&batch).unwrap();
+}
+
+/// Keys of user data, and how far the range is applied.
+fn held(engine: &MemoryEngine) -> (Vec<String>, Option<u64>) {
+    let snapshot = engine.snapshot();
+    let mut cursor = snapshot.cursor(Cf::Raw, &KeyRange::all());
+    let (mut names, mut found) = (Vec::new(), cursor.seek_to_first().unwrap());
+    while found {
+        names.push(String::from_utf8(cursor.key().to_vec()).unwrap());
+        found = cursor.next().unwrap();
+    }
+    let at = snapshot.get(Cf::State, &keys::applied(RANGE)).unwrap().unwrap();
+    (names, AppliedRecord::decode(at).unwrap().position.map(|at| at.index))
+}
+
+fn is_clean(engine: &MemoryEngine) -> bool {
+    let snapshot = engine.snapshot();
+    let is_empty = |cf, span: KeyRange| !snapshot.cursor(cf, &span).seek_to_first().unwrap();
+    is_empty(Cf::Raft, keys::all_staged()) && is_empty(Cf::State, keys::all_installations())
+}
+
+#[test]
+fn a_start_finds_what_was_there_or_all_of_the_snapshot() {
+    let old = (vec!["a neighbour's".to_owned(), "old".to_owned()], Some(3));
+    let rows = (0..ROWS).map(|number| format!("new {number}"));
+    let new = (std::iter::once("a neighbour's".to_owned()).chain(rows).collect(), Some(90));
+    // The rows, two batches around the pieces, and a few more that change nothing.
+    for kept in 0..ROWS as usize + 8 {
+        let engine = before();
+        install(&engine);
+        let engine = engine.crash_keeping(kept);
+        resume(&*engine).unwrap();
+        let expected = if kept > ROWS as usize { &new } else { &old };
+        assert_eq!(held(&engine), *expected, "with {kept} batches");
+        assert!(is_clean(&engine), "with {kept} batches");
+        let stored = engine.get(Cf::State, &keys::replica(RANGE)).unwrap().unwrap();
+        assert_eq!(ReplicaRecord::decode(stored).unwrap(), record(), "with {kept} batches");
+    }
+}
+
+/// The power goes again while the next start ends the installation.
+#[test]
+fn a_start_that_dies_is_followed_by_another() {
+    for kept in 0..6 {
+        let engine = before();
+        install(&engine);
+        let engine = engine.crash_keeping(ROWS as usize + 1);
+        resume(&*engine).unwrap();
+        let engine = engine.crash_keeping(kept);
+        resume(&*engine).unwrap();
+        assert_eq!(held(&engine).0.len() as u64, ROWS + 1, "with {kept} batches");
+        assert!(is_clean(&engine), "with {kept} batches");
+    }
+}
+
+/// A store that died in the middle of an installation.
+fn interrupted() -> Arc<MemoryEngine> {
+    let engine = before();
+    install(&engine);
+    engine.crash_keeping(ROWS as usize + 1)
+}
+
+/// The same, and a row is damaged.
+pub(crate) fn damaged() -> Arc<MemoryEngine> {
+    let engine = interrupted();
+    let mut batch = WriteBatch::new();
+    batch.put(Cf::Raft, keys::staged(STAGED, 3), "");
+    // Of snapshots that had not come as far.
+    for other in [STAGED - 1, STAGED + 1] {
+        batch.put(Cf::Raft, keys::staged(other, 0), "");
+    }
+    engine.write(&batch).unwrap();
+    engine
+}
+
+#[test]
+fn what_cannot_be_ended_is_kept_and_nothing_else() {
+    let engine = damaged();
+    for _ in 0..2 {
+        let damaged = resume(&*engine).unwrap().damaged;
+        assert_eq!(damaged.iter().map(Installation::range).collect::<Vec<_>>(), [RANGE]);
+        let is_there =
+            |id, number| engine.get(Cf::Raft, &keys::staged(id, number)).unwrap().is_some();
+        assert!(is_there(STAGED, 3) && is_there(STAGED, 4));
+        assert!(!is_there(STAGED - 1, 0) && !is_there(STAGED + 1, 0));
+        assert!(engine.get(Cf::State, &keys::installation(RANGE)).unwrap().is_some());
+    }
+}
+
+/// A store on a disk of which so much is left.
+struct Disk {
+    engine: Arc<MemoryEngine>,
+    available_bytes: AtomicU64,
+}
+
+impl Engine for Disk {
+    fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
+        self.engine.write(batch)
+    }
+
+    fn sync(&self) -> Result<(), EngineError> {
+        self.engine.sync()
+    }
+
+    fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.engine.get(cf, key)
+    }
+
+    fn snapshot(&self) -> Arc<dyn EngineSnapshot> {
+        self.engine.snapshot()
+    }
+
+    fn approximate_size_bytes(&self, cf: Cf, range: &KeyRange) -> u64 {
+        self.engine.approximate_size_bytes(cf, range)
+    }
+
+    fn used_bytes(&self) -> u64 {
+        self.engine.used_bytes()
+    }
+
+    fn disk_space(&self) -> DiskSpace {
+        let available_bytes = self.available_bytes.load(Ordering::Relaxed);
+        DiskSpace { capacity_bytes: 100 << 30, available_bytes }
+    }
+
+    fn flush(&self) -> Result<(), EngineError> {
+        self.engine.flush()
+    }
+}
+
+/// Every task gets more turns than it takes to end an installation.
+async fn all_get_on() {
+    for _ in 0..1000 {
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Others have filled the disk since it began. To go on would stop the node, and so would each start.
+#[tokio::test]
+async fn an_installation_goes_on_only_while_there_is_room() {
+    let (engine, available_bytes) = (interrupted(), AtomicU64::new(1 << 20));
+    let disk = Arc::new(Disk { engine: engine.clone(), available_bytes });
+    let multi = open(disk.clone(), StoreId(1));
+    let replica = multi.replica(RANGE).unwrap();
+    let waiting = || multi.shared.metrics.installations_waiting.get();
+    all_get_on().await;
+    assert_eq!((waiting(), held(&engine).0.len()), (1, 1), "only the neighbour's");
+    assert!(replica.instance().await.is_err(), "out of service");
+
+    // There is room for it now, but somebody else is faster.
+    disk.available_bytes.store(1 << 30, Ordering::Relaxed);
+    multi.set_room(Room::Spent);
+    all_get_on().await;
+    assert_eq!((waiting(), held(&engine).0.len()), (1, 1));
+
+    multi.set_room(Room::Reserve);
+    all_get_on().await;
+    assert_eq!((waiting(), held(&engine).0.len() as u64), (0, ROWS + 1));
+    assert!(is_clean(&engine) && replica.is_initialised());
+    assert_eq!(replica.applied_index(), 90);
+    assert!(!multi.shared.is_installing(RANGE));
+}
+
+#[test]
+fn installations() {
+    let seed = Installation { staged: 7, record: record(), applied: applied(2) }.encode();
+    assert!(Installation::decode(seed.clone()).is_ok());
+    target("installations").seed(seed).repair(fuzz::seal).run(|bytes| {
+        let decoded = Installation::decode(Bytes::copy_from_slice(bytes));
+        if let Ok(installation) = &decoded {
+            assert_eq!(installation.encode(), bytes, "an installation has one encoding");
+        }
+        Shape::decoded(&decoded, |it| it.record.descriptor.replicas.len())
+    });
+}

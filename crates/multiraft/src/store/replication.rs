@@ -1,0 +1,36 @@
+//! How far the followers of this store's leaders have come. Read-only, for health checks.
+
+use cribwork_types::{RangeId, StoreId};
+
+use crate::store::MultiRaft;
+
+/// The progress of one range, as its leader sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replication {
+    /// The range.
+    pub range: RangeId,
+    /// The leader's term.
+    pub term: u64,
+    /// Index of the last entry that the leader has applied.
+    pub applied: u64,
+    /// The store of each other voter, and the last index that it has acknowledged in this term; 0 for none.
+    pub voters: Vec<(StoreId, u64)>,
+}
+
+impl MultiRaft {
+    /// The progress of every range that has a live leader on this store, by range id.
+    ///
+    /// Cold replicas are neither visited nor woken. A leader goes cold only when all members have its whole log.
+    pub fn replication(&self) -> Vec<Replication> {
+        let leaders = self.shared.live_replicas().into_iter().filter(|replica| replica.leads());
+        let progress = leaders.filter_map(|replica| {
+            let (live, descriptor) = (replica.live()?, replica.descriptor());
+            let applied = replica.applied_index();
+            let others = descriptor.voters().filter(|voter| voter.id != replica.replica_id());
+            let voters = others.map(|it| (it.store, live.raft.matched(it.id).unwrap_or(0)));
+            let (range, term) = (replica.range_id(), replica.leader().term);
+            Some(Replication { range, term, applied, voters: voters.collect() })
+        });
+        progress.collect()
+    }
+}

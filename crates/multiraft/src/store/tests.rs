@@ -1,0 +1,240 @@
+//! What a node makes of what it finds on its disk.
+
+#![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests unwrap")]
+
+use bytes::{BufMut, Bytes, BytesMut};
+use cribwork_engine::{LogWriterMetrics, LogWriterOptions, MemoryEngine};
+use cribwork_types::{KeyRange, ReplicaRole, key};
+use prometheus_client::registry::Registry;
+
+use super::*;
+use crate::apply::task::Committed;
+use crate::format::command::{Body, Command, Evaluated, ProposalId, SplitCommand, encode_payload};
+use crate::format::initial_state::put_record;
+use crate::format::log_id::{Position, VoteRecord};
+use crate::format::records::{Payload, encode_vote};
+use crate::log::tests::OneThread;
+use crate::observer::NoObserver;
+use crate::raft::{WriteError, kind};
+use crate::replica::pending::Fate;
+
+pub(crate) fn open(engine: Arc<dyn Engine>, store: StoreId) -> MultiRaft {
+    open_on(Arc::default(), engine, store)
+}
+
+pub(crate) fn open_on(
+    runtime: Arc<OneThread>,
+    engine: Arc<dyn Engine>,
+    store: StoreId,
+) -> MultiRaft {
+    let writer = LogWriter::start(
+        engine.clone(),
+        runtime.clone(),
+        LogWriterOptions::default(),
+        LogWriterMetrics::register(&mut Registry::default()),
+        Arc::new(|error| panic!("{error}")),
+    );
+    let metrics = MultiRaftMetrics::register(&mut Registry::default());
+    let parts = NodeParts { engine, writer, runtime, observer: Arc::new(NoObserver), metrics };
+    MultiRaft::open(MultiRaftOptions::new(store), parts).unwrap()
+}
+
+pub(crate) const RANGE: RangeId = RangeId(7);
+
+pub(crate) fn member(id: u64, store: u64) -> ReplicaDescriptor {
+    ReplicaDescriptor { id: ReplicaId(id), store: StoreId(store), role: ReplicaRole::Voter }
+}
+
+/// Store 2 of a range on two stores, which has stored the vote that made replica 71 on store 1 leader of
+/// term 5.
+pub(crate) fn follower(initialised: bool) -> MultiRaft {
+    follower_with(initialised, WriteBatch::new())
+}
+
+/// The same, which finds `batch` on its disk too.
+pub(crate) fn follower_with(initialised: bool, mut batch: WriteBatch) -> MultiRaft {
+    let replicas = vec![member(71, 1), member(72, 2)];
+    let descriptor = RangeDescriptor { id: RANGE, replicas, ..RangeDescriptor::default() };
+    let engine = MemoryEngine::new();
+    put_record(&mut batch, &ReplicaRecord { id: ReplicaId(72), initialised, descriptor });
+    let vote = VoteRecord { term: 5, candidate: ReplicaId(71), committed: true };
+    batch.put(Cf::Raft, keys::vote(RANGE), encode_vote(vote));
+    engine.write(&batch).unwrap();
+    open(engine, StoreId(2))
+}
+
+fn led_by(multi: &MultiRaft) -> (u64, Option<ReplicaId>) {
+    let view = multi.replica(RANGE).unwrap().leader();
+    (view.term, view.leader.map(|it| it.id))
+}
+
+/// A message of store 1.
+fn tell(multi: &MultiRaft, kind: u8, payload: Bytes) {
+    let (range, nobody) = (RangeId::PLACEMENT, ReplicaId(0));
+    let message = Message { range, from: nobody, to: nobody, kind, call: 0, payload };
+    Inbound { shared: multi.shared.clone() }.on_message(StoreId(1), message);
+}
+
+/// Store 1 says what it says to show that it lives.
+pub(crate) fn say_alive_from_store_1(multi: &MultiRaft) {
+    tell(multi, kind::LIVENESS, multi.shared.say_alive(StoreId(1)));
+}
+
+/// Store 1 is alive, and has said that its replica leads in term 7.
+fn led_in_term_7() -> MultiRaft {
+    let multi = follower(true);
+    assert!(!multi.replica(RANGE).unwrap().has_live_leader(), "not heard of yet");
+    say_alive_from_store_1(&multi);
+    tell(&multi, kind::LEADS, claim(71, 7));
+    assert_eq!(led_by(&multi), (7, Some(ReplicaId(71))));
+    assert!(multi.replica(RANGE).unwrap().has_live_leader());
+    multi
+}
+
+fn claim(leader: u64, term: u64) -> Bytes {
+    let mut out = BytesMut::new();
+    out.put_u8(1);
+    [RANGE.get(), leader, term].iter().for_each(|number| out.put_u64(*number));
+    out.freeze()
+}
+
+/// A snapshot is preceded by its leader's vote. If the power goes in between, the vote is all there is, and
+/// the leader does not repeat it: it sees one that has it already.
+#[tokio::test]
+async fn a_replica_without_data_remembers_whom_it_follows() {
+    assert_eq!(led_by(&follower(false)), (5, Some(ReplicaId(71))));
+}
+
+/// A later start may still end the installation: it must find the keys free, and the replica not forgotten.
+#[tokio::test]
+async fn a_range_that_is_half_installed_is_out_of_service_and_nothing_else_is() {
+    let multi = open(staging::tests::damaged(), StoreId(1));
+    let (range, shared) = (staging::tests::RANGE, &multi.shared);
+    let replica = multi.replica(range).unwrap();
+    assert!(replica.instance().await.is_err());
+    let of = |span| RangeDescriptor { id: RangeId(5), span, ..RangeDescriptor::default() };
+    assert!(shared.check_overlap(&of(KeyRange::new("a", "c"))).is_err());
+    assert!(shared.check_overlap(&of(KeyRange::new("a", "b"))).is_ok());
+    assert!(destroy::destroy(shared, &replica).is_err());
+    assert!(multi.replica(range).is_some());
+    assert!(shared.next_number() > 9, "other snapshots are staged elsewhere");
+    // Nobody waits for it.
+    multi.shutdown().await;
+}
+
+/// Else whoever has proposed it would wait in vain when a node stops, and not know that it is durable.
+#[tokio::test]
+async fn what_is_committed_is_applied_before_its_instance_is_closed() {
+    let multi = follower(true);
+    let replica = multi.replica(RANGE).unwrap();
+    let live = replica.instance().await.unwrap();
+    // So that closing does not wait for that, and the apply task gets no turn by it.
+    live.raft.shutdown().await;
+    let (id, term) = (ProposalId { nonce: multi.shared.nonce, number: 1 }, 5);
+    let (caller, mut fate) = oneshot::channel();
+    replica.fates.register(id.number, term, vec![caller]);
+    let evaluated = Evaluated { term, epoch: replica.descriptor().epoch };
+    let command = Command { evaluated, body: Body::Barrier }.encode();
+    let payload = Payload::Commands(encode_payload(id, &[command]));
+    let entry = Committed { position: Position { term, index: 1 }, payload };
+    let applied = replica.apply(live.log.clone(), vec![entry]);
+    let (applied, closed) = futures::future::join(applied, replica.finish_instance(&live)).await;
+    applied.and(closed).unwrap();
+    assert!(matches!(fate.try_recv(), Ok(Fate::Applied(_))));
+}
+
+/// Store 2 has voted for the right side's replica 81 before it comes to the split: as a replica without data, or as
+/// one of which nothing but the vote is left. The split says that 81 leads in term 5, and must not hide the vote.
+#[tokio::test]
+async fn a_split_keeps_a_vote_that_was_given_before() {
+    let (right, term) = (RangeId(8), 5);
+    let of = |id, first, second| {
+        let replicas = vec![member(first, 1), member(second, 2)];
+        RangeDescriptor { id, replicas, ..RangeDescriptor::default() }
+    };
+    let vote = encode_vote(VoteRecord { term: 9, candidate: ReplicaId(81), committed: false });
+    for has_replica in [true, false] {
+        let (engine, mut batch) = (MemoryEngine::new(), WriteBatch::new());
+        let (id, descriptor) = (ReplicaId(72), of(RANGE, 71, 72));
+        let record = ReplicaRecord { id, initialised: true, descriptor };
+        let (leader, safe_point) = (ReplicaId(71), Timestamp::ZERO);
+        Seed { record, leader, term, keep_vote: false, safe_point }.write(&mut batch);
+        if has_replica {
+            let (id, descriptor) = (ReplicaId(82), of(right, 81, 82));
+            put_record(&mut batch, &ReplicaRecord { id, initialised: false, descriptor });
+        }
+        batch.put(Cf::Raft, keys::vote(right), vote.clone());
+        engine.write(&batch).unwrap();
+
+        let multi = open(engine, StoreId(2));
+        let left = multi.replica(RANGE).unwrap();
+        let split = SplitCommand {
+            key: key::encode(b"m").into(),
+            right,
+            replicas: vec![(StoreId(1), ReplicaId(81)), (StoreId(2), ReplicaId(82))],
+            leader: StoreId(1),
+        };
+        let evaluated = Evaluated { term, epoch: left.descriptor().epoch };
+        let command = Command { evaluated, body: Body::Split(split) }.encode();
+        let id = ProposalId { nonce: 0, number: 1 };
+        let payload = Payload::Commands(encode_payload(id, &[command]));
+        let entry = Committed { position: Position { term, index: 1 }, payload };
+        let log = left.instance().await.unwrap().log.clone();
+        left.apply(log, vec![entry]).await.unwrap();
+        assert_eq!(left.descriptor().epoch.version, evaluated.epoch.version + 1, "it is split");
+        assert_eq!(multi.replica(right).unwrap().is_initialised(), !has_replica);
+        let kept = multi.shared.engine.get(Cf::Raft, &keys::vote(right)).unwrap();
+        assert_eq!(kept, Some(vote.clone()));
+    }
+}
+
+/// What waited behind it was proposed to nobody, so its callers may try elsewhere at once.
+#[tokio::test]
+async fn an_instance_that_has_stopped_takes_no_proposal() {
+    let live = follower(true).replica(RANGE).unwrap().instance().await.unwrap();
+    live.raft.shutdown().await;
+    let refused = live.raft.write(5, Bytes::new()).await;
+    assert!(matches!(refused, Err(WriteError::NotLeader)), "{refused:?}");
+}
+
+/// The simulator's seeds 57 and 163: a vote for a candidate of an earlier term came after the leader's store
+/// had told of a later one.
+#[tokio::test]
+async fn a_late_vote_hides_no_newer_leader() {
+    let multi = led_in_term_7();
+    let late = VoteRecord { term: 6, candidate: ReplicaId(72), committed: false };
+    multi.replica(RANGE).unwrap().vote_changed(late);
+    assert_eq!(led_by(&multi), (7, Some(ReplicaId(71))));
+    multi.replica(RANGE).unwrap().vote_changed(VoteRecord { term: 8, ..late });
+    assert_eq!(led_by(&multi), (8, None));
+}
+
+/// Else nobody would be elected with the vote of a member that was away while its leader was deposed.
+#[tokio::test]
+async fn who_leads_no_more_says_so() {
+    let multi = led_in_term_7();
+    tell(&multi, kind::LEADS, claim(0, 7));
+    assert!(multi.replica(RANGE).unwrap().has_live_leader(), "it has nothing newer to tell");
+    tell(&multi, kind::LEADS, claim(0, 8));
+    assert!(!multi.replica(RANGE).unwrap().has_live_leader());
+    assert_eq!(led_by(&multi), (7, None));
+}
+
+/// A follower with a slow disk may answer an append after its leader's store was restarted. Simulator, seed
+/// 186: the new life took it for the answer to a question of its own, about another range, which had the same
+/// number.
+#[tokio::test]
+async fn an_answer_to_an_earlier_life_finds_nobody() {
+    let store_1 = || open(MemoryEngine::new(), StoreId(1));
+    let (asked, _) = store_1().shared.calls.open(StoreId(2), Duration::ZERO);
+    let multi = store_1();
+    let mut asked_now: Vec<_> =
+        (0..1000).map(|_| multi.shared.calls.open(StoreId(2), Duration::ZERO)).collect();
+    let (range, payload) = (RangeId::PLACEMENT, Bytes::from_static(b"late"));
+    let (from, to) = (ReplicaId(0), ReplicaId(0));
+    let late = Message { range, from, to, kind: kind::APPEND_RESULT, call: asked, payload };
+    Inbound { shared: multi.shared.clone() }.on_message(StoreId(2), late);
+    for (_, answer) in &mut asked_now {
+        assert_eq!(answer.try_recv(), Err(oneshot::error::TryRecvError::Empty));
+    }
+}
