@@ -5,7 +5,7 @@
 //! the same moment in the life of the range, whenever each store gets to it, and are equal unless replicas
 //! differ. (TiKV's consistency check and CockroachDB's work the same way.)
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -15,13 +15,11 @@ use cribwork_types::{Cf, RangeDescriptor, RangeId, ReplicaId, RuntimeExt};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::apply::Applier;
 use crate::error::RaftError;
-use crate::format::command::{Body, Command};
+use crate::format::keys::parts;
 use crate::machine::checksum::RowSum;
 use crate::replica::Replica;
-use crate::replica::pending::Fate;
-use crate::snapshot::parts;
-use crate::store::{MultiRaft, NodeShared};
 
 /// Fingerprints that a node keeps; older ones are forgotten.
 const KEPT_MAX: usize = 1024;
@@ -57,8 +55,6 @@ pub(crate) struct Verifier {
     kept: Mutex<VecDeque<((RangeId, u64), Slot)>>,
     running: AtomicUsize,
     changed: Notify,
-    /// See [`MultiRaft::set_differing`].
-    differing: Mutex<BTreeSet<(RangeId, ReplicaId)>>,
 }
 
 impl Verifier {
@@ -86,7 +82,35 @@ impl Verifier {
     }
 }
 
-impl NodeShared {
+impl Applier {
+    /// Waits at most `limit` for the checksum of the local replica of `range` at `index`.
+    pub(crate) async fn checksum_at(
+        &self,
+        range: RangeId,
+        index: u64,
+        limit: Duration,
+    ) -> Result<FamilySums, RaftError> {
+        let context = &self.context;
+        let refused = |why: &str| Err(RaftError::Refused { range, why: why.to_owned() });
+        let deadline = context.runtime.now() + limit;
+        loop {
+            let changed = self.verifier.changed.notified();
+            let missing = RaftError::RangeNotFound { range, store: context.options.store };
+            let applied = self.registry.replica(range).ok_or(missing)?.applied_index();
+            match self.verifier.get(range, index) {
+                Some(Slot::Done(sums)) => return Ok(sums),
+                Some(Slot::Failed(why)) => return refused(&why),
+                None if applied >= index => return refused("it took no fingerprint at that entry"),
+                _ if context.runtime.now() >= deadline => {
+                    return refused("its fingerprint is not ready in time");
+                }
+                _ => {}
+            }
+            // Whoever gets past the entry by a snapshot tells nobody.
+            let _ = context.runtime.timeout(LOOK_PAUSE, changed).await;
+        }
+    }
+
     /// Sums up, in the background, what the store holds of a range now. Called by the apply task, with
     /// everything up to `index` written and nothing behind it.
     pub(crate) fn take_fingerprint(self: &Arc<Self>, replica: &Arc<Replica>, index: u64) {
@@ -96,16 +120,16 @@ impl NodeShared {
             let why = "too many fingerprints are being taken".to_owned();
             return self.verifier.settle(range, index, Slot::Failed(why));
         }
-        let (shared, snapshot) = (self.clone(), self.engine.snapshot());
+        let (applier, snapshot) = (self.clone(), self.context.engine.snapshot());
         let (descriptor, id) = (replica.descriptor(), replica.replica_id());
-        self.runtime.spawn(Box::pin(async move {
+        self.context.runtime.spawn(Box::pin(async move {
             let slot = match sums(&*snapshot, &descriptor).await {
                 Ok(sums) => Slot::Done(FamilySums { replica: id, sums }),
                 Err(error) => Slot::Failed(error.to_string()),
             };
             drop(snapshot);
-            shared.verifier.running.fetch_sub(1, Ordering::AcqRel);
-            shared.verifier.settle(range, index, slot);
+            applier.verifier.running.fetch_sub(1, Ordering::AcqRel);
+            applier.verifier.settle(range, index, slot);
         }));
     }
 }
@@ -131,73 +155,4 @@ async fn sums(
         all.push((cf, sum.value()));
     }
     Ok(all)
-}
-
-impl Replica {
-    /// Has every replica of this range take its fingerprint behind one entry, which this leader proposes;
-    /// the entry's index. [`MultiRaft::fingerprint_at`] gives what came of it on each store.
-    ///
-    /// # Errors
-    /// As [`Replica::propose`].
-    pub async fn ask_for_fingerprints(self: &Arc<Self>) -> Result<u64, RaftError> {
-        let evaluated = self.token().await?.evaluated();
-        let command = Command { evaluated, body: Body::Fingerprint };
-        match self.propose_command(command).await? {
-            Fate::Applied(applied) => Ok(applied.index),
-            fate => Err(self.failure(fate)),
-        }
-    }
-
-    /// True if this replica is known to hold something else than the others of its range: nobody should read from
-    /// it while another one leads.
-    pub fn differs(&self) -> bool {
-        let differing = self.shared().verifier.differing.lock();
-        !differing.is_empty() && differing.contains(&(self.range_id(), self.replica_id()))
-    }
-}
-
-impl MultiRaft {
-    /// Which replicas of all stores are known to differ from the others of their ranges.
-    pub fn set_differing(&self, replicas: BTreeSet<(RangeId, ReplicaId)>) {
-        let mut known = self.shared.verifier.differing.lock();
-        for (range, replica) in replicas.difference(&known) {
-            if self.replica(*range).is_some_and(|here| here.replica_id() == *replica) {
-                tracing::error!(%range, "the replica here differs from the others: it serves no reads");
-            }
-        }
-        *known = replicas;
-    }
-
-    /// What this store's replica of `range` held behind the entry at `index`, which asked for it. Waits
-    /// until that is known, at most for `limit`.
-    ///
-    /// # Errors
-    /// [`RaftError::RangeNotFound`]; [`RaftError::Refused`] with the reason if there is none: the replica
-    /// got past the entry by a snapshot or in an earlier life, is too far behind, or could not read.
-    pub async fn fingerprint_at(
-        &self,
-        range: RangeId,
-        index: u64,
-        limit: Duration,
-    ) -> Result<FamilySums, RaftError> {
-        let shared = &self.shared;
-        let refused = |why: &str| Err(RaftError::Refused { range, why: why.to_owned() });
-        let deadline = shared.runtime.now() + limit;
-        loop {
-            let changed = shared.verifier.changed.notified();
-            let missing = RaftError::RangeNotFound { range, store: shared.options.store };
-            let applied = self.replica(range).ok_or(missing)?.applied_index();
-            match shared.verifier.get(range, index) {
-                Some(Slot::Done(sums)) => return Ok(sums),
-                Some(Slot::Failed(why)) => return refused(&why),
-                None if applied >= index => return refused("it took no fingerprint at that entry"),
-                _ if shared.runtime.now() >= deadline => {
-                    return refused("its fingerprint is not ready in time");
-                }
-                _ => {}
-            }
-            // Whoever gets past the entry by a snapshot tells nobody.
-            let _ = shared.runtime.timeout(LOOK_PAUSE, changed).await;
-        }
-    }
 }

@@ -8,75 +8,29 @@
 //! * a command takes effect only under the epoch and the leader it was evaluated under.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use cribwork_engine::Engine;
 use cribwork_types::quirk::{Quirk, strikes};
 use cribwork_types::seeded::{Bug, has};
-use cribwork_types::{Cf, Mutation, RangeDescriptor, RangeId, ReplicaId, StoreId, WriteBatch};
-use tokio::sync::{mpsc, oneshot};
+use cribwork_types::{Cf, Mutation, RangeDescriptor, RangeId, WriteBatch};
+use tokio::sync::mpsc;
 
-use crate::apply::destroy;
+use crate::apply::{Applier, Committed, Done, Job, destroy, install, merge};
 use crate::error::RaftError;
 use crate::format::command::{Command, decode_payload};
 use crate::format::initial_state::{Beginning, Seed, put_record};
+use crate::format::keys::parts;
 use crate::format::log_id::Position;
 use crate::format::records::{AppliedRecord, Payload, ReplicaRecord};
-use crate::format::{conditional_delete, keys};
-use crate::log::RangeLog;
+use crate::format::{conditional_delete, keys, tombstone};
 use crate::machine::coalesce::drop_overwritten;
 use crate::machine::effect::{Effect, RangeState, SplitEffect};
+use crate::machine::outcome::{Applied, Fate};
 use crate::options::APPLY_ROUND_BYTES_MAX;
-use crate::replica::pending::{Applied, Fate};
-use crate::replica::{Replica, merge};
-use crate::snapshot;
-use crate::snapshot::RangeSnapshot;
-use crate::snapshot::staging::Installation;
-use crate::store::NodeShared;
+use crate::replica::Replica;
 
 /// Mutations that a round has room for from the start.
 const ROUND_MUTATIONS: usize = 64;
-
-/// One committed entry.
-pub(crate) struct Committed {
-    pub(crate) position: Position,
-    pub(crate) payload: Payload,
-}
-
-pub(crate) type Done = oneshot::Sender<Result<(), RaftError>>;
-
-pub(crate) enum Job {
-    Entries {
-        replica: Arc<Replica>,
-        /// Of the instance that hands them over.
-        log: Arc<RangeLog>,
-        entries: Vec<Committed>,
-        done: Done,
-    },
-    Install {
-        replica: Arc<Replica>,
-        /// Of the instance that hands it over.
-        log: Arc<RangeLog>,
-        applied: AppliedRecord,
-        snapshot: Box<RangeSnapshot>,
-        done: Done,
-    },
-    /// The data of a large snapshot is in place.
-    Installed { replica: Arc<Replica>, installation: Installation, done: Done },
-    /// A range was introduced that this store should hold a replica of, named by its id.
-    Introduced {
-        descriptor: RangeDescriptor,
-        id: ReplicaId,
-        /// Who introduced it.
-        by: (StoreId, ReplicaId),
-    },
-    /// The replica is no member any more, and its instance is closed.
-    Destroy { replica: Arc<Replica>, done: Done },
-    /// The node stops: nothing comes after this.
-    Stop,
-    /// Everything queued earlier is applied.
-    Barrier { done: Done },
-}
 
 /// What a round will publish once its batch is written.
 struct Prepared {
@@ -105,7 +59,7 @@ struct Child {
 }
 
 /// Runs until the queue closes.
-pub(crate) async fn run(shared: Arc<NodeShared>, mut jobs: mpsc::Receiver<Job>) {
+pub(crate) async fn run(applier: Arc<Applier>, mut jobs: mpsc::Receiver<Job>) {
     let mut round = Vec::new();
     while let Some(first) = jobs.recv().await {
         // One turn for the other groups to hand over theirs: fewer, larger writes.
@@ -120,7 +74,7 @@ pub(crate) async fn run(shared: Arc<NodeShared>, mut jobs: mpsc::Receiver<Job>) 
             round.push(job);
         }
         let stop = round.iter().any(|job| matches!(job, Job::Stop));
-        apply_round(&shared, round.drain(..));
+        apply_round(&applier, round.drain(..));
         if stop {
             return;
         }
@@ -142,7 +96,7 @@ fn commands_bytes(entries: &[Committed]) -> usize {
     entries.iter().map(bytes).sum()
 }
 
-fn apply_round(shared: &Arc<NodeShared>, round: impl Iterator<Item = Job>) {
+fn apply_round(applier: &Arc<Applier>, round: impl Iterator<Item = Job>) {
     let mut batch = WriteBatch { mutations: Vec::with_capacity(ROUND_MUTATIONS) };
     let (mut prepared, mut barriers) = (Vec::with_capacity(round.size_hint().0), Vec::new());
     for job in round {
@@ -157,31 +111,31 @@ fn apply_round(shared: &Arc<NodeShared>, round: impl Iterator<Item = Job>) {
                 let _ = done.send(Err(RaftError::Fatal { range: replica.range_id(), why }));
             }
             Job::Entries { replica, entries, done, .. } => {
-                apply_entries(shared, &replica, entries, done, &mut batch, &mut prepared);
+                apply_entries(applier, &replica, entries, done, &mut batch, &mut prepared);
             }
             Job::Barrier { done } => barriers.push(done),
             Job::Stop => {}
-            Job::Introduced { descriptor, id, by } => {
+            Job::Introduced { host, descriptor, id, by } => {
                 // What came before it may make this very range.
-                let _ = write(shared, std::mem::take(&mut batch), std::mem::take(&mut prepared));
-                shared.make_uninitialised(&descriptor, id, by);
+                let _ = write(applier, std::mem::take(&mut batch), std::mem::take(&mut prepared));
+                applier.make_uninitialised(&host, &descriptor, id, by);
             }
             Job::Destroy { replica, done } => {
-                let _ = write(shared, std::mem::take(&mut batch), std::mem::take(&mut prepared));
-                let _ = done.send(destroy::destroy(shared, &replica));
+                let _ = write(applier, std::mem::take(&mut batch), std::mem::take(&mut prepared));
+                let _ = done.send(destroy::destroy(applier, &replica));
             }
             Job::Install { replica, applied, snapshot, done, .. } => {
                 // A snapshot replaces state: what came before it is written first.
-                let _ = write(shared, std::mem::take(&mut batch), std::mem::take(&mut prepared));
-                snapshot::install(shared, &replica, applied, *snapshot, done);
+                let _ = write(applier, std::mem::take(&mut batch), std::mem::take(&mut prepared));
+                install::install(applier, &replica, applied, *snapshot, done);
             }
             Job::Installed { replica, installation, done } => {
-                let _ = write(shared, std::mem::take(&mut batch), std::mem::take(&mut prepared));
-                let _ = done.send(snapshot::end_installation(shared, &replica, installation));
+                let _ = write(applier, std::mem::take(&mut batch), std::mem::take(&mut prepared));
+                let _ = done.send(install::end_installation(applier, &replica, installation));
             }
         }
     }
-    let _ = write(shared, batch, prepared);
+    let _ = write(applier, batch, prepared);
     for done in barriers {
         let _ = done.send(Ok(()));
     }
@@ -191,14 +145,14 @@ fn apply_round(shared: &Arc<NodeShared>, round: impl Iterator<Item = Job>) {
 /// that entry has before it, and nothing more; so does one that ends another range, of which nothing may
 /// be written behind it.
 fn apply_entries(
-    shared: &Arc<NodeShared>,
+    applier: &Arc<Applier>,
     replica: &Arc<Replica>,
     mut entries: Vec<Committed>,
     done: Done,
     batch: &mut WriteBatch,
     prepared: &mut Vec<Prepared>,
 ) {
-    if replica.absorbed_by.lock().is_some() {
+    if replica.applied().absorbed_by().is_some() {
         // Its range was absorbed by its neighbour, and its instance is about to be closed.
         let _ = done.send(Ok(()));
         return;
@@ -206,10 +160,10 @@ fn apply_entries(
     if has(Bug::ApplyOutOfOrder) {
         entries.reverse();
     }
-    replica.written.fetch_add(commands_bytes(&entries) as u64, Ordering::Relaxed);
+    replica.activity().note_written(commands_bytes(&entries));
     let (mut entries, mut done) = (entries.into_iter(), Some(done));
     while done.is_some() {
-        let mut ready = match prepare(shared, replica.clone(), &mut entries, batch) {
+        let mut ready = match prepare(applier, replica.clone(), &mut entries, batch) {
             Ok(ready) => ready,
             Err(error) => {
                 done.map(|done| done.send(Err(error)));
@@ -222,31 +176,31 @@ fn apply_entries(
         let (asked, absorbs) = (ready.fingerprint, ready.absorbed.is_some());
         prepared.push(ready);
         if let Some(index) = asked {
-            shared.verifier.expect(replica.range_id(), index);
+            applier.verifier.expect(replica.range_id(), index);
         }
         if (asked.is_some() || absorbs)
-            && let Err(error) = write(shared, std::mem::take(batch), std::mem::take(prepared))
+            && let Err(error) = write(applier, std::mem::take(batch), std::mem::take(prepared))
         {
             done.map(|done| done.send(Err(error)));
             return;
         }
         if let Some(index) = asked {
-            shared.take_fingerprint(replica, index);
+            applier.take_fingerprint(replica, index);
         }
     }
 }
 
 /// Writes a round and tells everybody of it; the error went to those who wait for the round already.
 fn write(
-    shared: &Arc<NodeShared>,
+    applier: &Arc<Applier>,
     batch: WriteBatch,
     prepared: Vec<Prepared>,
 ) -> Result<(), RaftError> {
     if prepared.is_empty() {
         return Ok(());
     }
-    shared.metrics.apply_rounds.inc();
-    if let Err(error) = shared.engine.write(&batch) {
+    applier.context.metrics.apply_rounds.inc();
+    if let Err(error) = applier.context.engine.write(&batch) {
         tracing::error!(%error, "cannot apply: this node stops serving");
         let failed = RaftError::Engine(error.to_string());
         for ready in prepared {
@@ -255,25 +209,25 @@ fn write(
         return Err(failed);
     }
     for ready in prepared {
-        publish(shared, ready);
+        publish(applier, ready);
     }
     Ok(())
 }
 
 /// Shows the world what was written: first state, then callers.
-fn publish(shared: &Arc<NodeShared>, ready: Prepared) {
+fn publish(applier: &Arc<Applier>, ready: Prepared) {
     let Prepared { replica, applied, descriptor, children, fates, term, entries, .. } = ready;
     let (absorbed, done) = (ready.absorbed, ready.done);
-    shared.metrics.applied_entries.inc_by(entries);
+    applier.context.metrics.applied_entries.inc_by(entries);
     if let Some(descriptor) = descriptor {
         let before = replica.descriptor();
         let target = replica.range_id();
-        absorbed.iter().for_each(|source| merge::let_go(shared, source, target));
+        absorbed.iter().for_each(|source| merge::let_go(applier, source, target));
         // The placement group covers no keys, and the map takes in nothing without.
-        shared.map.write().insert(descriptor.clone());
+        applier.registry.route(descriptor.clone());
         replica.publish(applied, Some(descriptor));
-        shared.observer.range_changed(replica.descriptor());
-        replica.members_changed(&before);
+        applier.context.observer.range_changed(replica.descriptor());
+        applier.members_changed(&replica, &before);
         if let Some(source) = absorbed {
             // What was proposed behind the freeze and has no fate yet had no effect: nothing has, there.
             let now = replica.descriptor().as_ref().clone();
@@ -293,18 +247,18 @@ fn publish(shared: &Arc<NodeShared>, ready: Prepared) {
             (false, Some(life)) => Beginning::Follow(Some(life)),
             (false, None) => Beginning::Wait,
         };
-        shared.add_replica(&seed, applied, begin);
+        applier.registry.add_replica(replica.host(), &seed, applied, begin);
     }
     for (number, fates) in fates {
-        replica.fates.decide(number, fates);
+        replica.proposals().pending().decide(number, fates);
     }
-    replica.fates.supersede(term);
+    replica.proposals().pending().supersede(term);
     done.map(|done| done.send(Ok(())));
 }
 
 /// State of one replica while a run of its entries is worked through.
 struct Working<'a> {
-    shared: &'a NodeShared,
+    applier: &'a Applier,
     replica: &'a Arc<Replica>,
     state: RangeState,
     changed: bool,
@@ -316,13 +270,13 @@ struct Working<'a> {
 
 /// Works entries into `batch`, up to one that asks for a fingerprint or absorbs another range.
 fn prepare(
-    shared: &NodeShared,
+    applier: &Applier,
     replica: Arc<Replica>,
     entries: &mut impl Iterator<Item = Committed>,
     batch: &mut WriteBatch,
 ) -> Result<Prepared, RaftError> {
     let mut working = Working {
-        shared,
+        applier,
         replica: &replica,
         state: RangeState { descriptor: replica.descriptor(), applied: replica.applied_record() },
         changed: false,
@@ -348,12 +302,12 @@ fn prepare(
     if count > 1 {
         drop_overwritten(&mut batch.mutations, mark);
     }
-    replica.note_safe_point(&working.state.applied);
+    replica.applied().raise_safe_point(working.state.applied.safe_point);
     let range = replica.range_id();
     if has(Bug::AppliedApart) {
         let mut apart = WriteBatch::new();
         apart.put(Cf::State, keys::applied(range), working.state.applied.encode());
-        let _ = shared.engine.write(&apart);
+        let _ = applier.context.engine.write(&apart);
     } else {
         batch.put(Cf::State, keys::applied(range), working.state.applied.encode());
     }
@@ -393,7 +347,7 @@ impl Working<'_> {
             }
             Payload::Commands(bytes) => {
                 let (id, commands) = decode_payload(bytes)?;
-                let ours = id.nonce == self.shared.nonce;
+                let ours = id.nonce == self.applier.context.nonce;
                 let mut fates = Vec::new();
                 for command in commands {
                     let fate = self.command(entry.position, command, batch)?;
@@ -417,7 +371,7 @@ impl Working<'_> {
         batch: &mut WriteBatch,
     ) -> Result<Fate, RaftError> {
         if has(Bug::UnknownSkipped)
-            && self.shared.options.store.get() == 1
+            && self.applier.context.options.store.get() == 1
             && command.feature().is_some()
         {
             return Ok(Fate::Refused("this build does not know it"));
@@ -431,22 +385,22 @@ impl Working<'_> {
                     "{} applies a write outside of its bounds",
                     self.state.descriptor.id
                 );
-                self.replica.note_deletions(&write);
+                self.replica.activity().note_deletions(&write);
                 batch.append(write);
             }
             Ok(Effect::Split(split)) => return self.split(*split, batch),
             Ok(Effect::DeleteStale(rows)) => {
-                let engine = &self.shared.engine;
+                let engine = &self.applier.context.engine;
                 let gone =
                     conditional_delete::unchanged(&rows, batch, |cf, key| engine.get(cf, key))?;
-                self.replica.note_deletions(&gone);
+                self.replica.activity().note_deletions(&gone);
                 batch.append(gone);
             }
             Ok(Effect::Fingerprint) => self.fingerprint = Some(position.index),
             Ok(Effect::Changed) => self.changed = true,
             Ok(Effect::Absorbed(right)) => {
                 let target = self.state.descriptor.id;
-                self.absorbed = merge::bury_absorbed(self.shared, target, &right, batch)?;
+                self.absorbed = merge::bury_absorbed(self.applier, target, &right, batch)?;
                 if let Some(source) = &self.absorbed {
                     self.state.raise_safe_point(source.applied_record().safe_point);
                 }
@@ -491,28 +445,28 @@ impl Working<'_> {
         let right = split.right.id;
         // Nobody else holds the right side's keys here: what covers them is the parent.
         let let_go = |batch: &mut WriteBatch| {
-            for (cf, span) in snapshot::parts(&split.right) {
+            for (cf, span) in parts(&split.right) {
                 batch.delete_range(cf, span);
             }
         };
-        if let Some(existing) = self.shared.replica(right) {
+        if let Some(existing) = self.applier.registry.replica(right) {
             if !existing.is_initialised() {
                 let_go(batch);
             }
             return Ok(None);
         }
-        let keep_vote = has_vote(self.shared.engine.as_ref(), right)?;
-        let Some(seed) = split.seed(self.shared.options.store, keep_vote) else {
+        let keep_vote = has_vote(self.applier.context.engine.as_ref(), right)?;
+        let Some(seed) = split.seed(self.applier.context.options.store, keep_vote) else {
             return Ok(None);
         };
-        let buried = destroy::tombstone(self.shared.engine.as_ref(), right)?;
+        let buried = tombstone::read(self.applier.context.engine.as_ref(), right)?;
         if buried.is_some_and(|gone| gone >= seed.record.id) {
             // This member was removed before this store got to its beginning.
             let_go(batch);
             return Ok(None);
         }
         let applied = seed.write(batch);
-        let leads = seed.record.id == seed.leader && self.replica.is_elected();
+        let leads = seed.record.id == seed.leader && self.replica.leadership().is_elected();
         Ok(Some(Child { seed, applied, leads_in: leads.then_some(split.term) }))
     }
 }

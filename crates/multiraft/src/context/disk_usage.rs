@@ -12,12 +12,8 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
-use cribwork_types::{RangeId, StoreId};
+use cribwork_types::StoreId;
 use parking_lot::RwLock;
-
-use crate::error::RaftError;
-use crate::replica::Replica;
-use crate::store::MultiRaft;
 
 /// How much a store may still write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,7 +48,15 @@ impl Rooms {
         }
     }
 
-    fn set_own(&self, store: StoreId, room: Room) {
+    pub(crate) fn any_full(&self) -> bool {
+        self.any_full.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_full(&self, store: StoreId) -> bool {
+        self.full.read().contains(&store)
+    }
+
+    pub(crate) fn set_own(&self, store: StoreId, room: Room) {
         self.own.store(room as u8, Ordering::Relaxed);
         let mut full = self.full.write();
         match room {
@@ -63,7 +67,7 @@ impl Rooms {
     }
 
     /// Of itself, a store knows best.
-    fn set_others(&self, store: StoreId, others: BTreeSet<StoreId>) {
+    pub(crate) fn set_others(&self, store: StoreId, others: BTreeSet<StoreId>) {
         let mut full = self.full.write();
         let own = full.contains(&store);
         *full = others;
@@ -72,69 +76,6 @@ impl Rooms {
             false => full.remove(&store),
         };
         self.any_full.store(!full.is_empty(), Ordering::Relaxed);
-    }
-}
-
-impl MultiRaft {
-    /// How much this store may still write, from now on.
-    pub fn set_room(&self, room: Room) {
-        self.shared.rooms.set_own(self.shared.options.store, room);
-    }
-
-    /// Which stores have full disks, as placement says.
-    pub fn set_full_stores(&self, full: BTreeSet<StoreId>) {
-        self.shared.rooms.set_others(self.shared.options.store, full);
-    }
-
-    /// Whether the leader of `range`, which is this store, may take new data; `from_reserve` if it may use
-    /// the reserve for that.
-    ///
-    /// # Errors
-    /// [`RaftError::DiskFull`] if it may not.
-    pub fn check_room(&self, range: RangeId, from_reserve: bool) -> Result<(), RaftError> {
-        if !self.shared.rooms.any_full.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        self.replica(range).map_or(Ok(()), |replica| replica.check_room(from_reserve))
-    }
-}
-
-impl Replica {
-    fn check_room(&self, from_reserve: bool) -> Result<(), RaftError> {
-        let rooms = &self.shared().rooms;
-        let here = rooms.own() < Room::Spent;
-        if here && (from_reserve || self.majority(|store| !rooms.full.read().contains(&store))) {
-            return Ok(());
-        }
-        // What lacks a majority anyway is for others to say.
-        if here && !self.majority(|_| true) {
-            return Ok(());
-        }
-        let mut stores: Vec<StoreId> =
-            self.applied.lock().members.stores.values().copied().collect();
-        stores.retain(|store| rooms.full.read().contains(store));
-        Err(RaftError::DiskFull { range: self.range_id(), stores })
-    }
-
-    /// True if this store has to keep what room it has, and the range goes on without it.
-    pub(crate) fn takes_nothing(&self) -> bool {
-        let (rooms, own) = (&self.shared().rooms, self.shared().options.store);
-        let has_room = |store: StoreId| store != own && !rooms.full.read().contains(&store);
-        rooms.own() == Room::Spent
-            && self.range_id() != RangeId::PLACEMENT
-            && self.majority(has_room)
-    }
-
-    /// True if a majority of the voters, of both sets if there are two, are on stores that answer and of
-    /// which `holds`.
-    fn majority(&self, holds: impl Fn(StoreId) -> bool) -> bool {
-        let applied = self.applied.lock();
-        let (members, liveness) = (&applied.members, &self.shared().liveness);
-        members.voter_sets.iter().all(|voters| {
-            let stores = voters.iter().filter_map(|voter| members.stores.get(voter));
-            let count = stores.filter(|store| liveness.is_live(**store) && holds(**store)).count();
-            count > voters.len() / 2
-        })
     }
 }
 

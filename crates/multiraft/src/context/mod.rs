@@ -1,8 +1,219 @@
-//! The `context` layer.
+//! x
 
 pub(crate) mod disk_usage;
 pub(crate) mod election_limiter;
 pub(crate) mod group_commit;
+pub(crate) mod parts;
 pub(crate) mod pending_rpcs;
+pub(crate) mod quiesce_policy;
+pub(crate) mod range_sets;
 pub(crate) mod rate_limiter;
 pub(crate) mod scan;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cribwork_engine::{Engine, LogWriter};
+use cribwork_transport::{Class, Message};
+use cribwork_types::seeded::{Bug, has};
+use cribwork_types::{Feature, FeatureLevel, RangeId, ReplicaId, Runtime, StoreId};
+use parking_lot::Mutex;
+
+use crate::context::disk_usage::Rooms;
+use crate::context::election_limiter::Elections;
+use crate::context::group_commit::Waves;
+use crate::context::parts::{NodeParts, Sender};
+use crate::context::pending_rpcs::Calls;
+use crate::context::quiesce_policy::ColdPolicy;
+use crate::context::range_sets::{InconsistentReplicas, Installations};
+use crate::lease::liveness::Liveness;
+use crate::lease::support::Support;
+use crate::log::Tails;
+use crate::metrics::MultiRaftMetrics;
+use crate::observer::Observer;
+use crate::options::{MultiRaftOptions, TAIL_CACHES_BYTES_MAX};
+
+/// The services that all replicas of a store share.
+pub(crate) struct StoreContext {
+    pub(crate) options: MultiRaftOptions,
+    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) writer: LogWriter,
+    pub(crate) tails: Arc<Tails>,
+    pub(crate) runtime: Arc<dyn Runtime>,
+    pub(crate) observer: Arc<dyn Observer>,
+    pub(crate) metrics: MultiRaftMetrics,
+    pub(crate) liveness: Liveness,
+    pub(crate) support: Support,
+    pub(crate) quiesce: ColdPolicy,
+    pub(crate) calls: Calls,
+    pub(crate) waves: Arc<Waves>,
+    pub(crate) elections: Elections,
+    pub(crate) rooms: Rooms,
+    pub(crate) installations: Installations,
+    pub(crate) inconsistent: InconsistentReplicas,
+    /// A random number that identifies this run of the process in proposals and liveness heartbeats.
+    pub(crate) nonce: u64,
+    /// True if the known leader of some range has changed since the ticker last checked.
+    leaders_changed: AtomicBool,
+    /// The last read of any range, in milliseconds of the runtime clock.
+    last_read_ms: AtomicU64,
+    /// The [`FeatureLevel`] that all stores are known to support.
+    features: AtomicU32,
+    /// The ranges whose replicas have a Raft instance.
+    active: Mutex<BTreeSet<RangeId>>,
+    /// Stores that hold members of local ranges, or have sent a liveness heartbeat.
+    peers: Mutex<BTreeSet<StoreId>>,
+    sender: OnceLock<Arc<dyn Sender>>,
+    next_number: AtomicU64,
+    started_at: Duration,
+    stopping: AtomicBool,
+}
+
+impl StoreContext {
+    pub(crate) fn new(options: MultiRaftOptions, parts: NodeParts) -> Arc<Self> {
+        let nonce = parts.runtime.random_u64();
+        let clock = || parts.runtime.clone();
+        Arc::new(Self {
+            liveness: Liveness::new(options.store, nonce, options.liveness_timeout, clock()),
+            support: Support::new(nonce, options.lease, options.safe_lease(), clock()),
+            waves: Waves::new(clock()),
+            elections: Elections::new(options.elections_max),
+            tails: Arc::new(Tails::new(options.tail_cache_bytes_max, TAIL_CACHES_BYTES_MAX)),
+            started_at: parts.runtime.now(),
+            options,
+            engine: parts.engine,
+            writer: parts.writer,
+            runtime: parts.runtime,
+            observer: parts.observer,
+            metrics: parts.metrics,
+            quiesce: ColdPolicy::default(),
+            calls: Calls::new(nonce),
+            rooms: Rooms::default(),
+            installations: Installations::default(),
+            inconsistent: InconsistentReplicas::default(),
+            nonce,
+            leaders_changed: AtomicBool::new(true),
+            last_read_ms: AtomicU64::new(0),
+            features: AtomicU32::new(0),
+            active: Mutex::default(),
+            peers: Mutex::default(),
+            sender: OnceLock::new(),
+            next_number: AtomicU64::new(1),
+            stopping: AtomicBool::new(false),
+        })
+    }
+
+    /// The runtime clock in milliseconds.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.runtime.now().as_millis() as u64
+    }
+
+    /// Connects the store to its peers. Returns false if it is already connected.
+    pub(crate) fn connect(&self, sender: Arc<dyn Sender>) -> bool {
+        self.sender.set(sender).is_ok()
+    }
+
+    /// Stops the ticker and prevents new Raft instances.
+    pub(crate) fn stop(&self) {
+        self.stopping.store(true, Ordering::Release);
+    }
+
+    /// Makes [`Self::next_number`] return only numbers above `number`.
+    pub(crate) fn skip_numbers_through(&self, number: u64) {
+        self.next_number.fetch_max(number + 1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn raise_features(&self, level: FeatureLevel) {
+        self.features.fetch_max(level.0, Ordering::Relaxed);
+    }
+
+    /// Makes the next tick scan all replicas for missing leaders.
+    pub(crate) fn note_leader_change(&self) {
+        self.leaders_changed.store(true, Ordering::Release);
+    }
+
+    /// Returns whether a leader has changed since the last call.
+    pub(crate) fn take_leader_change(&self) -> bool {
+        self.leaders_changed.swap(false, Ordering::AcqRel)
+    }
+
+    pub(crate) fn note_read(&self, now_ms: u64) {
+        self.last_read_ms.store(now_ms, Ordering::Relaxed);
+    }
+
+    /// Records that the replica of `range` has a Raft instance.
+    pub(crate) fn note_active(&self, range: RangeId) {
+        self.active.lock().insert(range);
+        self.metrics.live_replicas.inc();
+    }
+
+    /// Records that the Raft instance of `range` is closed.
+    pub(crate) fn note_inactive(&self, range: RangeId) {
+        self.active.lock().remove(&range);
+        self.metrics.live_replicas.dec();
+    }
+
+    /// Maps the ranges that have a Raft instance, in id order, while the set is locked.
+    pub(crate) fn map_active<T>(&self, find: impl FnMut(RangeId) -> Option<T>) -> Vec<T> {
+        self.active.lock().iter().copied().filter_map(find).collect()
+    }
+}
+
+impl StoreContext {
+    /// False if the message could not be queued.
+    pub(crate) fn send(&self, to: StoreId, class: Class, message: Message) -> bool {
+        self.sender.get().is_some_and(|sender| sender.send(to, class, message).is_ok())
+    }
+
+    /// The liveness message for `peer`.
+    pub(crate) fn say_alive(&self, peer: StoreId) -> Bytes {
+        self.liveness.ping(self.support.word(peer))
+    }
+
+    pub(crate) fn next_number(&self) -> u64 {
+        self.next_number.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Acquire)
+    }
+
+    /// Promises made before the process started are forgotten, so for one lease it makes none.
+    pub(crate) fn within_first_lease(&self) -> bool {
+        let age = self.runtime.now().saturating_sub(self.started_at);
+        age < self.options.lease && !has(Bug::PromiseForgotten)
+    }
+
+    /// True if every store of the cluster can read what `feature` writes.
+    pub(crate) fn has(&self, feature: Feature) -> bool {
+        FeatureLevel(self.features.load(Ordering::Relaxed)).has(feature)
+    }
+
+    /// Whether there may be leases to renew.
+    pub(crate) fn served_reads_lately(&self) -> bool {
+        let at = self.last_read_ms.load(Ordering::Relaxed);
+        let now = self.runtime.now().as_millis() as u64;
+        at != 0 && now.saturating_sub(at) <= self.options.read_activity.as_millis() as u64
+    }
+
+    pub(crate) fn peers(&self) -> Vec<StoreId> {
+        self.peers.lock().iter().copied().collect()
+    }
+
+    pub(crate) fn note_peer(&self, store: StoreId) {
+        if store != self.options.store {
+            self.peers.lock().insert(store);
+        }
+    }
+}
+
+impl StoreContext {
+    pub(crate) fn send_leads(&self, to: StoreId, kind: u8, payload: Bytes) {
+        let (range, nobody) = (RangeId::PLACEMENT, ReplicaId(0));
+        let message = Message { range, from: nobody, to: nobody, kind, call: 0, payload };
+        self.send(to, Class::Control, message);
+    }
+}

@@ -9,7 +9,7 @@ use cribwork_types::{RuntimeExt, StoreId};
 use dashmap::DashMap;
 use tokio::sync::oneshot;
 
-use crate::store::NodeShared;
+use crate::context::StoreContext;
 
 /// How long a call may stay unanswered before the driver's sweep gives it up. One deadline for all,
 /// so that a call costs no timer.
@@ -80,7 +80,7 @@ impl Calls {
     }
 }
 
-impl NodeShared {
+impl StoreContext {
     /// Sends `request` under a new number and waits for its answer, at most for `limit`. The error says why none came.
     pub(crate) async fn call(
         &self,

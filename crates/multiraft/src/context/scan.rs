@@ -4,10 +4,7 @@
 //! them every second. That would be most of what an idle node does. So a replica says quickly that it does not lead,
 //! and looks that nobody waits for become rarer the more replicas there are.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-use crate::replica::Replica;
 
 /// So many replicas are looked at in no time.
 const FEW: usize = 1000;
@@ -18,18 +15,6 @@ const RARER_MAX: usize = 10;
 /// finds: `period` for up to 2,000, and up to ten times as long for more.
 pub fn unhurried(period: Duration, replicas: usize) -> Duration {
     period * (replicas / FEW).clamp(1, RARER_MAX) as u32
-}
-
-impl Replica {
-    /// [`LeaderView::is_self`](crate::LeaderView::is_self) alone. Most replicas follow, and say so without a lock.
-    pub fn leads(&self) -> bool {
-        let serving = self.serving_term.load(Ordering::Acquire);
-        if serving == 0 {
-            return false;
-        }
-        let seen = self.seen.lock();
-        seen.leader == Some(self.replica_id()) && seen.term == serving
-    }
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use crate::format::records::{AppliedRecord, Members, MergeSide, Merging, Payload
 use crate::lease::liveness::Liveness;
 use crate::lease::support::Support;
 use crate::machine::effect::{Effect, RangeState};
-use crate::replica::pending::Fate;
+use crate::machine::outcome::Fate;
 
 /// Puts the checksum of a sealed record right.
 pub(crate) fn seal(bytes: &mut [u8]) {

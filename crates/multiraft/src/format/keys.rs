@@ -1,7 +1,7 @@
 //! Keys of the `raft` and `state` column families. Ids and indexes are big-endian, so that a group's
 //! entries are contiguous and in order.
 
-use cribwork_types::{CodecError, KeyRange, RangeId};
+use cribwork_types::{Cf, CodecError, KeyRange, RangeDescriptor, RangeId};
 
 const ENTRY: u8 = 1;
 const VOTE: u8 = 2;
@@ -126,4 +126,13 @@ pub(crate) fn state_range(key: &[u8]) -> Option<RangeId> {
 /// `state`: how far a range is applied, with the membership as of then.
 pub(crate) fn applied(range: RangeId) -> Vec<u8> {
     state_key(APPLIED, range)
+}
+
+/// What belongs to a range: its span in each data family, or the whole `meta` family for the
+/// placement group.
+pub(crate) fn parts(descriptor: &RangeDescriptor) -> Vec<(Cf, KeyRange)> {
+    match descriptor.id {
+        RangeId::PLACEMENT => vec![(Cf::Meta, KeyRange::all())],
+        _ => Cf::DATA.iter().map(|cf| (*cf, descriptor.span.clone())).collect(),
+    }
 }

@@ -10,9 +10,9 @@ use cribwork_types::{Cf, RangeDescriptor, RangeId, ReplicaId};
 
 use crate::error::RaftError;
 use crate::format::keys;
+use crate::format::keys::parts;
 use crate::format::records::{AppliedRecord, ReplicaRecord};
 use crate::machine::overlay::Overlay;
-use crate::snapshot::parts;
 
 /// A running sum over rows, which come in order.
 #[derive(Default)]

@@ -14,9 +14,9 @@ use crate::format::command::{Body, Command, SplitCommand};
 use crate::format::conditional_delete::StaleRow;
 use crate::format::initial_state::Seed;
 use crate::format::log_id::Position;
+use crate::format::membership::with_members;
 use crate::format::records::{AppliedRecord, Members, MergeSide, Merging, ReplicaRecord};
-use crate::replica::conf_change::with_members;
-use crate::replica::pending::Fate;
+use crate::machine::outcome::Fate;
 
 /// A range as of its last applied entry.
 #[derive(Clone, Debug)]

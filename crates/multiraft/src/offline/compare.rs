@@ -14,17 +14,16 @@ use bytes::Bytes;
 use cribwork_engine::EngineSnapshot;
 use cribwork_types::{Cf, RangeId, StoreId, WriteBatch};
 
-use crate::apply::destroy;
 use crate::error::RaftError;
 use crate::format::command::decode_payload;
 use crate::format::initial_state::put_record;
+use crate::format::keys::parts;
 use crate::format::log_id::Position;
 use crate::format::records::{Payload, ReplicaRecord, decode_entry};
-use crate::format::{conditional_delete, keys};
+use crate::format::{conditional_delete, keys, tombstone};
 use crate::machine::checksum::{Fingerprint, all_records, applied, fingerprint};
 use crate::machine::effect::{Effect, RangeState};
 use crate::machine::overlay::{Overlay, Row};
-use crate::snapshot::parts;
 
 /// A stopped store.
 pub struct StoreView<'a> {
@@ -226,7 +225,7 @@ impl<'a> Held<'a> {
                                 match gone.filter(|it| it.state.applied.is_frozen()) {
                                     Some(gone) => {
                                         state.raise_safe_point(gone.state.applied.safe_point);
-                                        destroy::bury(&mut batch, right.id, gone.record.id);
+                                        tombstone::bury(&mut batch, right.id, gone.record.id);
                                     }
                                     None => {
                                         strayed = Some(self.without(right.id)?);

@@ -11,10 +11,10 @@ use cribwork_types::{Cf, RangeId, ReplicaDescriptor};
 use crate::error::RaftError;
 use crate::format::command::{Body, decode_payload};
 use crate::format::log_id::Position;
+use crate::format::membership::role;
 use crate::format::records::{AppliedRecord, Payload, ReplicaRecord};
 use crate::format::{keys, records};
 use crate::machine::checksum::all_records;
-use crate::replica::conf_change::role;
 
 /// One entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

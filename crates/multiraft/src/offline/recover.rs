@@ -35,16 +35,15 @@ use cribwork_types::{
 
 use self::choice::{Choice, GoesOn, Survivor, choose};
 use self::coverage::tile;
-use crate::apply::destroy;
 use crate::error::RaftError;
 use crate::format::command::{Body, decode_payload};
 use crate::format::initial_state::{Seed, put_record};
+use crate::format::keys::parts;
 use crate::format::log_id::{Position, VoteRecord};
 use crate::format::records::{Members, Payload, ReplicaRecord};
-use crate::format::{keys, records};
+use crate::format::{keys, records, tombstone};
 use crate::machine::checksum::all_records;
 use crate::offline::compare::{Held, Outcome, Replica, StoreView};
-use crate::snapshot::parts;
 
 /// By how much the term of a range and both parts of its epoch rise. The lost members may have changed it since, and
 /// elected leaders: whoever has heard of that must take what comes now for newer.
@@ -255,7 +254,7 @@ impl<'a> Recovery<'a> {
                 highest.note(record.descriptor.id, record.id, held.store);
                 highest.note_all(&record.descriptor);
             }
-            for (range, replica) in destroy::tombstones(*snapshot)? {
+            for (range, replica) in tombstone::tombstones(*snapshot)? {
                 highest.note(range, replica, held.store);
             }
         }
@@ -333,7 +332,7 @@ impl<'a> Recovery<'a> {
             for (cf, span) in parts(&replica.state.descriptor) {
                 batch.delete_range(cf, span);
             }
-            destroy::bury(batch, range, replica.record.id);
+            tombstone::bury(batch, range, replica.record.id);
         }
     }
 
@@ -346,7 +345,7 @@ impl<'a> Recovery<'a> {
                 let is_whole = decided.is_some_and(|it| it.choice.goes_on == GoesOn::Whole);
                 if !is_whole && !held.replicas.contains_key(&range) {
                     let batch = plan.writes.entry(held.store).or_default();
-                    destroy::bury(batch, range, record.id);
+                    tombstone::bury(batch, range, record.id);
                 }
             }
         }

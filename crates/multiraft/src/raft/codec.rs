@@ -16,23 +16,11 @@ use openraft::raft::{
 use super::types;
 use super::types::Types;
 use crate::format::log_id::{Position, VoteRecord};
+use crate::format::message::{Ballot, Candidacy, open, start};
 use crate::format::records;
 
-const VERSION: u8 = 1;
 /// An empty entry: index, length, version, checksum, term and kind.
 const ENTRY_BYTES_MIN: usize = 26;
-
-fn start(size: usize) -> BytesMut {
-    let mut out = BytesMut::with_capacity(size + 1);
-    out.put_u8(VERSION);
-    out
-}
-
-fn open(what: &'static str, bytes: Bytes) -> Result<Reader, CodecError> {
-    let mut reader = Reader::new(what, bytes);
-    reader.version(VERSION)?;
-    Ok(reader)
-}
 
 fn put_log_id(log_id: Option<&types::LogId>, out: &mut BytesMut) {
     Position::encode_option_into(log_id.map(types::position), out);
@@ -162,63 +150,6 @@ pub(super) fn decode_append_result<A: AsyncRuntime>(
     reader.finish()?;
     // A conflict is an acceptance too: of the leader, if not of the entries.
     Ok(Appended { result, promised: matches!(kind, 0 | 1) })
-}
-
-/// A request for a vote or a pre-vote: `vote, last, transfer u8`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Candidacy {
-    /// The vote that is asked for.
-    pub(crate) vote: VoteRecord,
-    /// Where the candidate's log ends.
-    pub(crate) last: Option<Position>,
-    /// The leader wants this election, to hand over.
-    pub(crate) transfer: bool,
-}
-
-impl Candidacy {
-    pub(crate) fn encode(self) -> Bytes {
-        let mut out = start(40);
-        self.vote.encode_into(&mut out);
-        Position::encode_option_into(self.last, &mut out);
-        out.put_u8(self.transfer as u8);
-        out.freeze()
-    }
-
-    pub(crate) fn decode(bytes: Bytes) -> Result<Self, CodecError> {
-        let mut reader = open("vote request", bytes)?;
-        let vote = VoteRecord::decode(&mut reader)?;
-        let (last, transfer) = (Position::decode_option(&mut reader)?, reader.flag()?);
-        reader.finish()?;
-        Ok(Self { vote, last, transfer })
-    }
-}
-
-/// The answer to a [`Candidacy`]: `vote, granted u8, last`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Ballot {
-    /// The vote that the voter has stored now.
-    pub(crate) vote: VoteRecord,
-    pub(crate) granted: bool,
-    /// Where the voter's log ends.
-    pub(crate) last: Option<Position>,
-}
-
-impl Ballot {
-    pub(crate) fn encode(self) -> Bytes {
-        let mut out = start(40);
-        self.vote.encode_into(&mut out);
-        out.put_u8(self.granted as u8);
-        Position::encode_option_into(self.last, &mut out);
-        out.freeze()
-    }
-
-    pub(crate) fn decode(bytes: Bytes) -> Result<Self, CodecError> {
-        let mut reader = open("vote response", bytes)?;
-        let (vote, granted) = (VoteRecord::decode(&mut reader)?, reader.flag()?);
-        let last = Position::decode_option(&mut reader)?;
-        reader.finish()?;
-        Ok(Self { vote, granted, last })
-    }
 }
 
 pub(super) fn encode_vote_request<A: AsyncRuntime>(request: &VoteRequest<Types<A>>) -> Bytes {

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,24 +23,30 @@ use super::network::NetworkFactory;
 use super::state_machine::{RaftSnapshot, StateMachine, stored_membership};
 use super::streams::{InboundStreams, acknowledgement};
 use super::types::{Commands, CommittedLeaderId, OnStore, Types};
-use super::{
-    ChangeError, Instance, InstanceFactory, MembersChange, WriteError, codec, kind, types,
-};
+use super::{codec, types};
 use crate::error::RaftError;
+use crate::format::kind;
 use crate::format::log_id::VoteRecord;
 use crate::log::RangeLog;
 use crate::options::{APPEND_ENTRIES_MAX, MultiRaftOptions};
+use crate::raft::Services;
 use crate::replica::Replica;
-use crate::snapshot::{Complete, Taken};
+use crate::replica::instance::{ChangeError, Instance, InstanceFactory, MembersChange, WriteError};
+use crate::replica::state::activity::Event;
+use crate::snapshot::SnapshotManager;
+use crate::snapshot::receive::{Complete, Taken};
 
 pub(super) type RaftOf<A> = Raft<Types<A>, StateMachine<A>>;
 
 /// Builds instances over openraft with async runtime `A`.
-pub(crate) struct OpenraftFactory<A>(PhantomData<fn() -> A>);
+pub(crate) struct OpenraftFactory<A> {
+    services: Services,
+    runtime: PhantomData<fn() -> A>,
+}
 
 impl<A> OpenraftFactory<A> {
-    pub(crate) fn new() -> Self {
-        Self(PhantomData)
+    pub(crate) fn new(services: Services) -> Self {
+        Self { services, runtime: PhantomData }
     }
 }
 
@@ -74,20 +79,21 @@ fn config(options: &MultiRaftOptions, restore: bool) -> Result<Config, String> {
 }
 
 async fn open<A: AsyncRuntime>(
+    services: &Services,
     replica: &Arc<Replica>,
     log: &Arc<RangeLog>,
     restore: bool,
 ) -> Result<RaftOf<A>, RaftError> {
     let fatal = |why: String| RaftError::Fatal { range: replica.range_id(), why };
-    let config = config(&replica.shared().options, restore).map_err(fatal)?;
+    let config = config(&replica.context().options, restore).map_err(fatal)?;
     let applied = replica.applied_record().position;
     log.catch_up_with(applied).await.map_err(|error| fatal(error.to_string()))?;
     RaftOf::<A>::new(
         replica.replica_id().get(),
         Arc::new(config),
-        NetworkFactory::<A>::new(replica.clone()),
+        NetworkFactory::<A>::new(services.snapshots.clone(), replica.clone()),
         LogStore::<A>::new(log.clone()),
-        StateMachine::<A>::new(replica.clone(), log.clone()),
+        StateMachine::<A>::new(services.applier.clone(), replica.clone(), log.clone()),
     )
     .await
     .map_err(|error| fatal(error.to_string()))
@@ -104,10 +110,16 @@ where
         log: Arc<RangeLog>,
         restore: bool,
     ) -> BoxFuture<Result<Arc<dyn Instance>, RaftError>> {
+        let services = self.services.clone();
         Box::pin(async move {
-            let raft = open::<A>(&replica, &log, restore).await?;
-            let instance =
-                Arc::new(Live { raft, replica, log, streams: InboundStreams::<A>::new() });
+            let raft = open::<A>(&services, &replica, &log, restore).await?;
+            let instance = Arc::new(Live {
+                snapshots: services.snapshots,
+                raft,
+                replica,
+                log,
+                streams: InboundStreams::<A>::new(),
+            });
             instance.watch_votes(restore);
             Ok(instance as Arc<dyn Instance>)
         })
@@ -115,6 +127,7 @@ where
 }
 
 struct Live<A: AsyncRuntime> {
+    snapshots: Arc<SnapshotManager>,
     raft: RaftOf<A>,
     replica: Arc<Replica>,
     log: Arc<RangeLog>,
@@ -133,7 +146,7 @@ where
         let replica = Arc::downgrade(&self.replica);
         let log = self.log.clone();
         let found = if restore { None } else { log.vote() };
-        self.replica.shared().runtime.spawn(Box::pin(async move {
+        self.replica.context().runtime.spawn(Box::pin(async move {
             loop {
                 if let Some(replica) = replica.upgrade()
                     && let Some(vote) = log.vote()
@@ -158,15 +171,15 @@ where
         let (raft, replica) = (self.raft.clone(), self.replica.clone());
         let payload = message.payload.clone();
         let work = run(raft, payload);
-        replica.shared().runtime.clone().spawn(Box::pin(async move {
+        replica.context().runtime.clone().spawn(Box::pin(async move {
             let Some(payload) = work.await else { return };
-            replica.shared().answer(from, &message, payload);
+            replica.context().answer(from, &message, payload);
         }));
     }
 
     fn deliver_vote(&self, from: StoreId, message: Message, pre_vote: bool) {
         let Ok(mut request) = codec::decode_vote_request::<A>(message.payload.clone()) else {
-            self.replica.shared().metrics.malformed_messages.inc();
+            self.replica.context().metrics.malformed_messages.inc();
             return;
         };
         request.leadership_transfer |= has(Bug::PromiseBroken);
@@ -174,7 +187,7 @@ where
         // openraft would keep the promise in the round before the vote.
         if !may_grant || (pre_vote && has(Bug::PromiseBroken)) {
             let response = self.vote_response(may_grant);
-            self.replica.shared().answer(
+            self.replica.context().answer(
                 from,
                 &message,
                 codec::encode_vote_response::<A>(&response),
@@ -184,8 +197,7 @@ where
         let behind = request.last_log_id < self.log.bounds().1.map(types::log_id);
         if pre_vote && behind {
             // Somebody is in a hurry whom this one cannot elect, and may succeed where that one does not.
-            let replica = &self.replica;
-            replica.last_wait_ms.store(replica.now_ms().max(1), Ordering::Relaxed);
+            self.replica.note(Event::LeaderWait);
         }
         let replica = self.replica.clone();
         self.respond(from, message, move |raft, _| async move {
@@ -204,11 +216,11 @@ where
     /// nothing, so that the sender starts over at once.
     fn deliver_snapshot(&self, from: StoreId, message: Message) {
         let replica = self.replica.clone();
-        let complete = match replica.shared().incoming.take(from, &message, &replica) {
+        let complete = match self.snapshots.take(from, &message, &replica) {
             Ok(Taken::Part) => return,
             Ok(Taken::Accepted) => {
                 let yes = Bytes::from_static(&[1]);
-                return replica.shared().answer(from, &message, yes);
+                return replica.context().answer(from, &message, yes);
             }
             Ok(Taken::Whole(complete)) => *complete,
             Ok(Taken::Asked(written)) => {
@@ -223,10 +235,10 @@ where
                 return self.respond(from, message, move |_, _| work);
             }
             Err(why) => {
-                let (range, metrics) = (message.range, &replica.shared().metrics);
+                let (range, metrics) = (message.range, &replica.context().metrics);
                 tracing::warn!(%range, store = %from, why, "snapshot refused");
                 metrics.snapshots_refused.inc();
-                return replica.shared().refuse(from, &message);
+                return replica.context().refuse(from, &message);
             }
         };
         // No message comes before the answer, and an instance that goes cold takes no snapshot.
@@ -255,8 +267,9 @@ async fn give_vote<A: AsyncRuntime>(
 ) -> Option<Bytes> {
     let (term, asked) = (request.vote.leader_id.term, request.leadership_transfer);
     let response = raft.vote(request).await.ok()?;
-    let support = &replica.shared().support;
-    let may_leave = !response.vote_granted || replica.bond.part(support, term, candidate, asked);
+    let support = &replica.context().support;
+    let may_leave =
+        !response.vote_granted || replica.leadership().bond().part(support, term, candidate, asked);
     may_leave.then(|| codec::encode_vote_response::<A>(&response))
 }
 
@@ -428,7 +441,7 @@ where
             }
             kind::SNAPSHOT => self.deliver_snapshot(from, message),
             _ => {
-                self.replica.shared().metrics.malformed_messages.inc();
+                self.replica.context().metrics.malformed_messages.inc();
             }
         }
     }

@@ -64,9 +64,9 @@ impl<A: AsyncRuntime> Network<A> {
 
     /// The landmark's index, if it lies `beyond` that entry and the member says that it holds it.
     async fn held_landmark(&self, vote: types::Vote, beyond: u64) -> Option<u64> {
-        let shared = self.replica.shared();
+        let context = self.replica.context();
         let index = self.replica.applied_index().saturating_sub(LANDMARK_DISTANCE);
-        if index <= beyond || !shared.liveness.is_live(self.store) {
+        if index <= beyond || !context.liveness.is_live(self.store) {
             return None;
         }
         let log = self.replica.live()?.log.clone();
@@ -78,7 +78,7 @@ impl<A: AsyncRuntime> Network<A> {
         let prev_log_id = Some(types::log_id(landmark));
         let question =
             AppendEntriesRequest { vote, prev_log_id, entries: vec![], leader_commit: None };
-        let answer = self.single_append(question, shared.options.heartbeat_timeout()).await;
+        let answer = self.single_append(question, context.options.heartbeat_timeout()).await;
         matches!(answer, Ok(Ok(held)) if held == prev_log_id).then_some(index)
     }
 }

@@ -30,11 +30,11 @@ use super::codec::Appended;
 use super::match_probe::Shortcut;
 use super::state_machine::{RaftSnapshot, applied_record};
 use super::types::{OnStore, Types, Vote};
-use super::{codec, kind, outbound};
+use super::{codec, outbound};
+use crate::format::kind;
 use crate::lease::quorum::Asked;
 use crate::replica::Replica;
-use crate::snapshot;
-use crate::snapshot::RangeSnapshot;
+use crate::snapshot::{RangeSnapshot, SnapshotManager, send};
 
 /// By how much [`Quirk::HoldTransfer`] delays a message at most, milliseconds: a few transfers.
 const LATE_MAX_MS: u64 = 4000;
@@ -44,17 +44,19 @@ pub(super) fn unreachable<A: AsyncRuntime>(why: &str) -> RPCError<Types<A>> {
 }
 
 pub(super) struct NetworkFactory<A> {
+    snapshots: Arc<SnapshotManager>,
     replica: Arc<Replica>,
     runtime: PhantomData<fn() -> A>,
 }
 
 impl<A> NetworkFactory<A> {
-    pub(super) fn new(replica: Arc<Replica>) -> Self {
-        Self { replica, runtime: PhantomData }
+    pub(super) fn new(snapshots: Arc<SnapshotManager>, replica: Arc<Replica>) -> Self {
+        Self { snapshots, replica, runtime: PhantomData }
     }
 
     fn client(&self, target: u64, node: &OnStore, heartbeat: bool) -> Network<A> {
         Network {
+            snapshots: self.snapshots.clone(),
             replica: self.replica.clone(),
             target: ReplicaId(target),
             store: node.0,
@@ -79,6 +81,7 @@ impl<A: AsyncRuntime> RaftNetworkFactory<Types<A>> for NetworkFactory<A> {
 
 /// A client of one member.
 pub(super) struct Network<A> {
+    snapshots: Arc<SnapshotManager>,
     pub(super) replica: Arc<Replica>,
     pub(super) target: ReplicaId,
     pub(super) store: StoreId,
@@ -102,16 +105,16 @@ impl<A: AsyncRuntime> Network<A> {
         limit: Duration,
     ) -> Result<Bytes, RPCError<Types<A>>> {
         let request = self.message(kind, 0, payload);
-        self.replica.shared().call(self.store, class, request, limit).await.map_err(unreachable)
+        self.replica.context().call(self.store, class, request, limit).await.map_err(unreachable)
     }
 
     /// Sends what nobody waits for, some seconds from now at most.
     fn send_late(&self, message: Message) {
-        let (shared, store) = (self.replica.shared().clone(), self.store);
-        let late = Duration::from_millis(shared.runtime.random_u64() % LATE_MAX_MS);
-        shared.runtime.clone().spawn(Box::pin(async move {
-            shared.runtime.sleep(late).await;
-            shared.send(store, Class::Control, message);
+        let (context, store) = (self.replica.context().clone(), self.store);
+        let late = Duration::from_millis(context.runtime.random_u64() % LATE_MAX_MS);
+        context.runtime.clone().spawn(Box::pin(async move {
+            context.runtime.sleep(late).await;
+            context.send(store, Class::Control, message);
         }));
     }
 
@@ -131,20 +134,20 @@ impl<A: AsyncRuntime> Network<A> {
 
     /// Something is about to be sent under this leader's vote of `term`.
     pub(super) fn asking(&self, term: u64) -> Asked {
-        let shared = self.replica.shared();
-        Asked::now(&*shared.runtime, &shared.support, term, self.store)
+        let context = self.replica.context();
+        Asked::now(&*context.runtime, &context.support, term, self.store)
     }
 
     /// The member answered what it was asked.
     pub(super) fn answered(&self, asked: Asked, answer: &Appended<A>) {
         let mut asked = asked;
-        let now = self.replica.shared().runtime.now();
+        let now = self.replica.context().runtime.now();
         let took = now.saturating_sub(asked.sent);
         if has(Bug::LeaseFromReceipt) {
             asked.sent = now;
         }
         if answer.promised {
-            self.replica.acks.record(self.target, asked, took);
+            self.replica.leadership().acks().record(self.target, asked, took);
         }
     }
 
@@ -207,11 +210,14 @@ impl<A: AsyncRuntime> RaftNetworkV2<Types<A>> for Network<A> {
         option: RPCOption,
     ) -> Result<VoteResponse<Types<A>>, RPCError<Types<A>>> {
         let (replica, term) = (&self.replica, request.vote.leader_id.term);
-        let (shared, asked) = (replica.shared(), request.leadership_transfer);
+        let (context, asked) = (replica.context(), request.leadership_transfer);
         // A candidate votes for itself, which must break no bond either. Nobody hears of that vote before.
-        let free = replica.bond.part(&shared.support, term, shared.options.store, asked);
+        let free =
+            replica.leadership().bond().part(&context.support, term, context.options.store, asked);
         if !free {
-            if let Some((leader, _)) = replica.bond.bars(&shared.support, shared.options.store) {
+            if let Some((leader, _)) =
+                replica.leadership().bond().bars(&context.support, context.options.store)
+            {
                 replica.ask_whether_leads(leader);
             }
             return Err(unreachable("this member is bound to a leader"));
@@ -237,7 +243,8 @@ impl<A: AsyncRuntime> RaftNetworkV2<Types<A>> for Network<A> {
         let mut cancel = std::pin::pin!(cancel);
         let applied = applied_record(&snapshot.meta);
         let header = codec::encode_vote(&vote);
-        let sending = snapshot::send(
+        let sending = send::send(
+            &self.snapshots,
             &self.replica,
             self.target,
             self.store,

@@ -29,10 +29,11 @@ use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tokio::sync::oneshot;
 
+use super::codec;
 use super::network::{Network, unreachable};
 use super::streams::StreamId;
 use super::types::{LogId, RaftPayload, Types};
-use super::{codec, kind};
+use crate::format::kind;
 use crate::lease::quorum::Asked;
 use crate::options::{APPEND_ENTRIES_MAX, LOG_READ_BYTES_MAX, PIPELINE_MAX};
 use crate::replica::deferred_follower::next_beat;
@@ -154,10 +155,10 @@ where
     A: AsyncRuntime,
     S: Stream<Item = AppendEntriesRequest<Types<A>>> + Send + Unpin + 'static,
 {
-    let shared = network.replica.shared();
+    let context = network.replica.context();
     let pipeline = Pipeline {
         network,
-        id: StreamId { life: shared.nonce, number: shared.next_number() },
+        id: StreamId { life: context.nonce, number: context.next_number() },
         input,
         input_ended: false,
         sent_any: false,
@@ -253,7 +254,7 @@ where
     fn take(&mut self, request: AppendEntriesRequest<Types<A>>) -> bool {
         let replica = &self.network.replica;
         let from = request.prev_log_id.as_ref().map_or(0, |prev| prev.index);
-        if replica.log_must_shrink(from) {
+        if replica.retention().is_below_floor(from) {
             return false;
         }
         let may_park = (1..=PARKED_ENTRIES_MAX).contains(&request.entries.len())
@@ -261,9 +262,9 @@ where
         if !self.sent_any || !may_park || !replica.spares(self.network.target) {
             return self.forward(request);
         }
-        let shared = replica.shared();
-        let beat = next_beat(shared.runtime.now(), shared.options.lazy_append);
-        let pause = shared.runtime.sleep(beat.saturating_sub(shared.runtime.now()));
+        let context = replica.context();
+        let beat = next_beat(context.runtime.now(), context.options.lazy_append);
+        let pause = context.runtime.sleep(beat.saturating_sub(context.runtime.now()));
         // The request tells as much as what was held back.
         self.held = None;
         self.parked = Some(Held { request, until: beat, pause });
@@ -284,7 +285,7 @@ where
     /// Sends a request, or holds it back if it carries nothing but a commit index.
     fn forward(&mut self, mut request: AppendEntriesRequest<Types<A>>) -> bool {
         let replica = &self.network.replica;
-        let (options, now) = (&replica.shared().options, replica.shared().runtime.now());
+        let (options, now) = (&replica.context().options, replica.context().runtime.now());
         let lazy = match replica.hurries_followers() {
             true => Duration::ZERO,
             false => options.lazy_apply,
@@ -313,7 +314,7 @@ where
 
     /// Keeps a request without entries in place of an older one.
     fn hold(&mut self, request: AppendEntriesRequest<Types<A>>, until: Duration) {
-        let runtime = &self.network.replica.shared().runtime;
+        let runtime = &self.network.replica.context().runtime;
         let pause = match self.held.take() {
             Some(held) if held.until == until => held.pause,
             _ => runtime.sleep(until.saturating_sub(runtime.now())),
@@ -326,13 +327,13 @@ where
     }
 
     fn send(&mut self, request: &AppendEntriesRequest<Types<A>>) -> bool {
-        let shared = self.network.replica.shared();
+        let context = self.network.replica.context();
         let payload = self.id.prefix(&codec::encode_append(request));
         let asked = self.network.asking(request.vote.leader_id.term);
-        let (call, answer) = shared.calls.open(self.network.store, asked.sent);
+        let (call, answer) = context.calls.open(self.network.store, asked.sent);
         let message = self.network.message(kind::APPEND, call, payload);
-        if !shared.send(self.network.store, Class::Data, message) {
-            shared.calls.drop_call(call);
+        if !context.send(self.network.store, Class::Data, message) {
+            context.calls.drop_call(call);
             return false;
         }
         self.sent_any = true;

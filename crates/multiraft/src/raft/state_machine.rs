@@ -15,7 +15,7 @@ use super::types;
 use super::types::{
     CommittedLeaderId, LogId, Nothing, OnStore, RaftSnapshotMeta, RaftStoredMembership, Types,
 };
-use crate::apply::task::Committed;
+use crate::apply::{Applier, Committed};
 use crate::format::records::AppliedRecord;
 use crate::log::RangeLog;
 use crate::replica::Replica;
@@ -25,6 +25,7 @@ use crate::snapshot::RangeSnapshot;
 pub(super) type RaftSnapshot = Snapshot<CommittedLeaderId, u64, OnStore, Box<RangeSnapshot>>;
 
 pub(super) struct StateMachine<A> {
+    applier: Arc<Applier>,
     replica: Arc<Replica>,
     /// Of the same instance.
     log: Arc<RangeLog>,
@@ -32,13 +33,14 @@ pub(super) struct StateMachine<A> {
 }
 
 impl<A> StateMachine<A> {
-    pub(super) fn new(replica: Arc<Replica>, log: Arc<RangeLog>) -> Self {
-        Self { replica, log, runtime: PhantomData }
+    pub(super) fn new(applier: Arc<Applier>, replica: Arc<Replica>, log: Arc<RangeLog>) -> Self {
+        Self { applier, replica, log, runtime: PhantomData }
     }
 
     /// The newest snapshot is always "now": it costs a metadata read, so it is made when asked for.
     fn snapshot(&self) -> io::Result<Option<RaftSnapshot>> {
-        let Some((applied, data)) = self.replica.take_snapshot().map_err(io::Error::other)? else {
+        let Some((applied, data)) = RangeSnapshot::take(&self.replica).map_err(io::Error::other)?
+        else {
             return Ok(None);
         };
         Ok(Some(Snapshot { meta: meta(&applied), snapshot: Box::new(data) }))
@@ -102,8 +104,8 @@ impl<A: AsyncRuntime> RaftStateMachine<Types<A>> for StateMachine<A> {
             });
             responders.extend(responder);
         }
-        hold_up(Quirk::HeldApply, &*self.replica.shared().runtime).await;
-        match self.replica.apply(self.log.clone(), committed).await {
+        hold_up(Quirk::HeldApply, &*self.replica.context().runtime).await;
+        match self.applier.apply(&self.replica, self.log.clone(), committed).await {
             // openraft's core has stopped, and only its queue is emptied. The next instance applies them, which
             // tells whoever has proposed them.
             Err(_) if self.log.is_closed() => return Ok(()),
@@ -116,7 +118,7 @@ impl<A: AsyncRuntime> RaftStateMachine<Types<A>> for StateMachine<A> {
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
-        Self::new(self.replica.clone(), self.log.clone())
+        Self::new(self.applier.clone(), self.replica.clone(), self.log.clone())
     }
 
     async fn install_snapshot(
@@ -128,7 +130,8 @@ impl<A: AsyncRuntime> RaftStateMachine<Types<A>> for StateMachine<A> {
             // openraft does not wait for its state machine when it stops, and the next instance may be there.
             return Err(io::Error::other("this instance of the replica is closed"));
         }
-        let installed = self.replica.install(self.log.clone(), applied_record(meta), *snapshot);
+        let installed =
+            self.applier.install(&self.replica, self.log.clone(), applied_record(meta), *snapshot);
         installed.await.map_err(io::Error::other)
     }
 
@@ -157,15 +160,20 @@ mod tests {
         let multi = follower(true);
         let replica = multi.replica(RANGE).unwrap();
         let open = || {
-            let shared = replica.shared();
-            let (engine, writer) = (shared.engine.clone(), shared.writer.clone());
-            RangeLog::open(RANGE, engine, writer, shared.tails.clone()).unwrap()
+            let context = replica.context();
+            let (engine, writer) = (context.engine.clone(), context.writer.clone());
+            RangeLog::open(RANGE, engine, writer, context.tails.clone()).unwrap()
         };
         let (old, new) = (open(), open());
-        let machine =
-            |log: &Arc<RangeLog>| StateMachine::<TokioRuntime>::new(replica.clone(), log.clone());
+        let machine = |log: &Arc<RangeLog>| {
+            StateMachine::<TokioRuntime>::new(
+                multi.node.applier.clone(),
+                replica.clone(),
+                log.clone(),
+            )
+        };
         let entry = |index| Ok((types::entry(Position { term: 5, index }, Payload::Blank), None));
-        let applied = || replica.shared().metrics.applied_entries.get();
+        let applied = || replica.context().metrics.applied_entries.get();
         machine(&old).apply(stream::iter([entry(1)])).await.unwrap();
         assert_eq!((replica.applied_index(), applied()), (1, 1));
         old.close();

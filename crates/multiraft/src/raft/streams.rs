@@ -21,12 +21,13 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
+use super::codec;
 use super::instance::RaftOf;
 use super::types::Types;
-use super::{codec, kind};
+use crate::context::StoreContext;
+use crate::format::kind;
 use crate::options::INBOUND_STREAM_MAX;
 use crate::replica::Replica;
-use crate::store::NodeShared;
 
 /// Names a stream among all that one replica has ever sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,14 +116,14 @@ impl Route {
         Self { store, range: message.range, from: message.to, to: message.from }
     }
 
-    fn answer(self, shared: &NodeShared, call: u64, payload: Bytes) {
+    fn answer(self, context: &StoreContext, call: u64, payload: Bytes) {
         let Self { store, range, from, to } = self;
         let message = Message { range, from, to, kind: kind::APPEND_RESULT, call, payload };
-        shared.send(store, Class::Data, message);
+        context.send(store, Class::Data, message);
     }
 
-    fn refuse(self, shared: &NodeShared, call: u64) {
-        self.answer(shared, call, Bytes::new());
+    fn refuse(self, context: &StoreContext, call: u64) {
+        self.answer(context, call, Bytes::new());
     }
 }
 
@@ -142,13 +143,13 @@ where
         store: StoreId,
         message: Message,
     ) {
-        let shared = replica.shared();
+        let context = replica.context();
         let (route, call) = (Route::back(store, &message), message.call);
         let decoded = StreamId::split(message.payload)
             .and_then(|(id, append)| Some((id, codec::decode_append(append).ok()?)));
         let Some((id, request)) = decoded else {
-            shared.metrics.malformed_messages.inc();
-            return route.refuse(shared, call);
+            context.metrics.malformed_messages.inc();
+            return route.refuse(context, call);
         };
         let mut streams = self.streams.lock();
         if streams.get(&message.from).is_none_or(|current| id.replaces(current.id)) {
@@ -161,7 +162,7 @@ where
             .get(&message.from)
             .is_some_and(|stream| stream.id == id && stream.push(call, request));
         if !taken {
-            route.refuse(shared, call);
+            route.refuse(context, call);
         }
     }
 
@@ -186,17 +187,17 @@ fn serve<A: AsyncRuntime>(
         Some((request, requests))
     });
     let output = raft.stream_append(input);
-    let shared = replica.shared().clone();
-    shared.runtime.clone().spawn(Box::pin(async move {
+    let context = replica.context().clone();
+    context.runtime.clone().spawn(Box::pin(async move {
         let mut output = std::pin::pin!(output);
         while let Some(Ok(result)) = output.next().await {
             let Some((call, term)) = unanswered.lock().calls.pop_front() else {
                 break;
             };
-            hold_up(Quirk::HeldAck, &*shared.runtime).await;
+            hold_up(Quirk::HeldAck, &*context.runtime).await;
             let answer = acknowledgement::<A>(&replica, route.store, term, &result);
-            hold_up(Quirk::HeldAck, &*shared.runtime).await;
-            route.answer(&shared, call, answer.unwrap_or_default());
+            hold_up(Quirk::HeldAck, &*context.runtime).await;
+            route.answer(&context, call, answer.unwrap_or_default());
         }
         let left = {
             let mut unanswered = unanswered.lock();
@@ -204,7 +205,7 @@ fn serve<A: AsyncRuntime>(
             std::mem::take(&mut unanswered.calls)
         };
         for (call, _) in left {
-            route.refuse(&shared, call);
+            route.refuse(&context, call);
         }
     }));
 }
@@ -218,7 +219,8 @@ pub(super) fn acknowledgement<A: AsyncRuntime>(
     result: &StreamAppendResult<Types<A>>,
 ) -> Option<Bytes> {
     let refused = matches!(result, Err(StreamAppendError::HigherVote(_)));
-    let may_answer = refused || replica.bond.acknowledge(&replica.shared().support, term, store);
+    let may_answer =
+        refused || replica.leadership().bond().acknowledge(&replica.context().support, term, store);
     may_answer.then(|| codec::encode_append_result::<A>(result))
 }
 

@@ -14,9 +14,9 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use cribwork_transport::{Class, Message};
 use cribwork_types::quirk::{Quirk, strikes};
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{
@@ -24,9 +24,10 @@ use cribwork_types::{
 };
 
 use crate::error::RaftError;
-use crate::format::records::Members;
-use crate::raft::{ChangeError, MembersChange, WriteError};
-use crate::replica::{LiveInstance, Replica};
+use crate::format::kind;
+
+use crate::replica::Replica;
+use crate::replica::instance::{ChangeError, LiveInstance, MembersChange, WriteError};
 
 /// How long a change waits for a learner's log before it says that the learner is behind.
 const CATCH_UP_PATIENCE: Duration = Duration::from_secs(5);
@@ -59,34 +60,6 @@ pub enum ReplicaChange {
     },
 }
 
-/// The role of a member in `members`.
-pub(crate) fn role(members: &Members, id: ReplicaId) -> ReplicaRole {
-    let in_set = |at: usize| members.voter_sets.get(at).is_some_and(|set| set.contains(&id));
-    let last = members.voter_sets.len().saturating_sub(1);
-    match (in_set(0), in_set(last)) {
-        (true, true) => ReplicaRole::Voter,
-        (false, true) => ReplicaRole::Incoming,
-        (true, false) => ReplicaRole::Outgoing,
-        (false, false) => ReplicaRole::Learner,
-    }
-}
-
-/// `old` with `members`: who was there before keeps its place, who is new comes last, by id.
-pub(crate) fn with_members(old: &RangeDescriptor, members: &Members) -> RangeDescriptor {
-    let stays = |replica: &ReplicaDescriptor| members.stores.contains_key(&replica.id);
-    let mut ids: Vec<ReplicaId> =
-        old.replicas.iter().filter(|it| stays(it)).map(|replica| replica.id).collect();
-    ids.extend(members.stores.keys().filter(|id| old.replica(**id).is_none()));
-    let replica = |id: ReplicaId| {
-        let store = members.stores.get(&id).copied()?;
-        Some(ReplicaDescriptor { id, store, role: role(members, id) })
-    };
-    let mut new = old.clone();
-    new.epoch.conf_ver += u64::from(!has(Bug::ConfVerUnchanged));
-    new.replicas = ids.into_iter().filter_map(replica).collect();
-    new
-}
-
 impl Replica {
     /// Changes the members of this leader's range; gives the range as it is then. What is so already
     /// is no error, so a change may be asked for again.
@@ -101,7 +74,7 @@ impl Replica {
     ) -> Result<Arc<RangeDescriptor>, RaftError> {
         let range = self.range_id();
         let busy = RaftError::ChangeFailed { range, why: "another change is under way" };
-        let _one_at_a_time = self.changing.try_lock().map_err(|_| busy)?;
+        let _one_at_a_time = self.proposals.try_lock_conf_change().ok_or(busy)?;
         let term = self.token().await?.term();
         // Not before: by now it has applied everything of earlier leaders, and what it proposes itself
         // has to wait for this change.
@@ -117,7 +90,7 @@ impl Replica {
                 self.change_voters(term, promote, remove).await?;
             }
         }
-        self.shared().metrics.membership_changes.inc();
+        self.context.metrics.membership_changes.inc();
         Ok(self.descriptor())
     }
 
@@ -142,7 +115,7 @@ impl Replica {
             let why = format!("replica {id} is no new id");
             return Err(RaftError::Refused { range, why });
         }
-        self.shared().note_peer(store);
+        self.context.note_peer(store);
         self.write_members(term, MembersChange::AddLearner(id, store)).await
     }
 
@@ -205,7 +178,7 @@ impl Replica {
         }
         self.hurry_followers();
         // A leader that was cold a moment ago has not asked its members yet.
-        let _ = self.confirm(&live, self.shared().options.transfer_timeout).await;
+        let _ = self.confirm(&live, self.context.options.transfer_timeout).await;
         if enough() {
             return Ok(());
         }
@@ -219,7 +192,7 @@ impl Replica {
         learner: ReplicaId,
     ) -> Result<(), RaftError> {
         let range = self.range_id();
-        let runtime = self.shared().runtime.clone();
+        let runtime = self.context.runtime.clone();
         let deadline = runtime.now() + CATCH_UP_PATIENCE;
         let live = self.instance().await?;
         let wanted = self.applied_index();
@@ -270,7 +243,7 @@ impl Replica {
         change: MembersChange,
     ) -> Result<(), RaftError> {
         let range = self.range_id();
-        let runtime = self.shared().runtime.clone();
+        let runtime = self.context.runtime.clone();
         let deadline = runtime.now() + CHANGE_TIMEOUT;
         loop {
             let live = self.instance().await?;
@@ -315,13 +288,13 @@ impl Replica {
     /// Finishes a joint membership that this leader finds, in the background. Called by the driver
     /// for as long as there is one.
     pub(crate) fn finish_joint(self: &Arc<Self>) {
-        let term = self.serving_term.load(Ordering::Acquire);
+        let term = self.leadership.serving_term();
         if term == 0 || !self.descriptor().is_joint() || has(Bug::JointLeft) {
             return;
         }
         let replica = self.clone();
-        self.shared().runtime.spawn(Box::pin(async move {
-            let Ok(_one_at_a_time) = replica.changing.try_lock() else { return };
+        self.context.runtime.spawn(Box::pin(async move {
+            let Some(_one_at_a_time) = replica.proposals.try_lock_conf_change() else { return };
             if replica.descriptor().is_joint()
                 && let Err(error) = replica.flatten(term).await
             {
@@ -331,44 +304,26 @@ impl Replica {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use cribwork_types::{KeyRange, RangeEpoch, RangeId};
-
-    use super::*;
-
-    fn members(sets: &[&[u64]], all: &[u64]) -> Members {
-        Members {
-            voter_sets: sets
-                .iter()
-                .map(|set| set.iter().copied().map(ReplicaId).collect())
-                .collect(),
-            stores: all.iter().map(|id| (ReplicaId(*id), StoreId(*id))).collect(),
+impl Replica {
+    /// A message came from somebody who is no member as far as this one knows. If that is because it
+    /// was removed, it should hear of it.
+    pub(crate) fn answer_stranger(&self, store: StoreId, stranger: ReplicaId) {
+        let descriptor = self.descriptor();
+        if self.is_initialised() && descriptor.replica(stranger).is_none() {
+            self.tell_gone(store, stranger, &descriptor);
         }
     }
 
-    fn shown(descriptor: &RangeDescriptor) -> String {
-        let one = |it: &ReplicaDescriptor| format!("{}{}", it.id.get(), &it.role.name()[..1]);
-        descriptor.replicas.iter().map(one).collect::<Vec<_>>().join(" ")
-    }
-
-    #[test]
-    fn a_descriptor_follows_its_members() {
-        let start = RangeDescriptor {
-            id: RangeId(1),
-            span: KeyRange::all(),
-            epoch: RangeEpoch::INITIAL,
-            replicas: Vec::new(),
+    /// Tells replica `id` on `store` that it is not a member of the range, whose descriptor is `now`.
+    pub(crate) fn tell_gone(&self, store: StoreId, id: ReplicaId, now: &RangeDescriptor) {
+        let message = Message {
+            range: now.id,
+            from: self.id,
+            to: id,
+            kind: kind::GONE,
+            call: 0,
+            payload: now.encode(),
         };
-        let three = with_members(&start, &members(&[&[1, 2, 3]], &[1, 2, 3]));
-        assert_eq!(shown(&three), "1v 2v 3v");
-        let learner = with_members(&three, &members(&[&[1, 2, 3]], &[1, 2, 3, 4]));
-        assert_eq!(shown(&learner), "1v 2v 3v 4l");
-        let joint = with_members(&learner, &members(&[&[1, 2, 3], &[2, 3, 4]], &[1, 2, 3, 4]));
-        assert_eq!(shown(&joint), "1o 2v 3v 4i");
-        assert!(joint.is_joint());
-        let done = with_members(&joint, &members(&[&[2, 3, 4]], &[2, 3, 4]));
-        assert_eq!((shown(&done), done.epoch.conf_ver), ("2v 3v 4v".to_owned(), 5));
-        assert!(!done.is_joint());
+        self.context.send(store, Class::Control, message);
     }
 }

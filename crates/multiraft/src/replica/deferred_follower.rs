@@ -86,12 +86,12 @@ impl Replica {
         if descriptor.is_joint() || self.hurries_followers() {
             return false;
         }
-        let is_live = |store| self.shared().liveness.is_live(store);
+        let is_live = |store| self.context.liveness.is_live(store);
         let others = || {
             let others = descriptor.voters().filter(|voter| voter.id != self.replica_id());
             others.filter(|voter| is_live(voter.store))
         };
-        let home = self.shared().options.store;
+        let home = self.context.options.store;
         let place_of = |store| place_after(home, store, others().map(|it| it.store));
         let voters = descriptor.voters().count();
         // Too few come before the first ones to serve for them, whatever anybody holds.
@@ -109,7 +109,7 @@ impl Replica {
                 id: voter.id,
                 place: place_of(voter.store),
                 matched: live.raft.matched(voter.id),
-                took: self.acks.took(voter.id).unwrap_or(Duration::MAX / 4),
+                took: self.leadership.acks().took(voter.id).unwrap_or(Duration::MAX / 4),
             })
             .collect();
         is_spare(member, &followers, voters)

@@ -1,15 +1,14 @@
 //! Commands that change what a range is, proposed so that no read slips past them.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 
 use crate::error::RaftError;
 use crate::format::command::{Body, Command, Evaluated};
+use crate::machine::outcome::Fate;
 use crate::replica::Replica;
-use crate::replica::pending::Fate;
 use crate::replica::read::WriteToken;
 
 /// Pause before asking again what became of a command.
@@ -21,15 +20,14 @@ struct Fence(Arc<Replica>);
 
 impl Fence {
     fn raise(replica: &Arc<Replica>) -> Self {
-        replica.fences.fetch_add(1, Ordering::AcqRel);
+        replica.leadership.raise_fence();
         Self(replica.clone())
     }
 }
 
 impl Drop for Fence {
     fn drop(&mut self) {
-        self.0.fences.fetch_sub(1, Ordering::AcqRel);
-        self.0.changed.notify_waiters();
+        self.0.leadership.lower_fence();
     }
 }
 
@@ -58,10 +56,10 @@ impl Replica {
         let at_once = (still == Still::Reads).then(|| Fence::raise(self));
         let (tell, told) = oneshot::channel();
         let (replica, term) = (self.clone(), token.term());
-        self.shared().runtime.spawn(Box::pin(async move {
+        self.context.runtime.spawn(Box::pin(async move {
             let _members = match still {
                 Still::Reads => None,
-                Still::Members | Still::Both => Some(replica.changing.lock().await),
+                Still::Members | Still::Both => Some(replica.proposals.lock_conf_change().await),
             };
             let fence = match still {
                 Still::Both => Some(Fence::raise(&replica)),
@@ -85,13 +83,13 @@ impl Replica {
     /// proposal of the term is applied, or the term is over. A later leadership of this replica
     /// reads only once an entry behind all of it is applied.
     async fn settle(self: &Arc<Self>, term: u64) {
-        while self.still_leads(term, Duration::MAX) && !self.shared().is_stopping() {
+        while self.still_leads(term, Duration::MAX) && !self.context.is_stopping() {
             let evaluated = Evaluated { term, epoch: self.descriptor().epoch };
             let command = Command { evaluated, body: Body::Barrier };
             if let Ok(Fate::Applied(_)) = self.propose_command(command).await {
                 return;
             }
-            self.shared().runtime.sleep(SETTLE_PAUSE).await;
+            self.context.runtime.sleep(SETTLE_PAUSE).await;
         }
     }
 }

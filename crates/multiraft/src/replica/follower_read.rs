@@ -9,7 +9,6 @@
 //! is read from. No Raft instance is needed for any of that: a cold replica stays cold.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cribwork_types::RuntimeExt;
@@ -18,7 +17,7 @@ use cribwork_types::seeded::{Bug, has};
 use crate::error::RaftError;
 use crate::replica::Replica;
 use crate::replica::read::{ReadHandle, WriteToken};
-use crate::snapshot::SnapshotData;
+use crate::replica::state::activity::Event;
 
 /// How long a follower waits for entries before it asks for what it may have missed.
 const PATIENCE: Duration = Duration::from_millis(20);
@@ -37,14 +36,14 @@ impl Replica {
         self.note_read();
         self.reach(index, limit).await?;
         let range = self.range_id();
-        let Some((applied, taken)) = self.take_snapshot()? else {
+        let Some((applied, descriptor, snapshot)) = self.applied_view()? else {
             // It holds no data while a snapshot is brought into place, which may have ended since.
-            return Err(match self.removing.load(Ordering::Acquire) {
+            return Err(match self.lifecycle.is_retired() {
                 true => self.gone(),
                 false => RaftError::Behind { range, index },
             });
         };
-        let SnapshotData::Local(snapshot) = taken.data else { return Err(self.gone()) };
+
         if applied.is_frozen() && !has(Bug::FrozenServes) {
             return Err(RaftError::Merging { range });
         }
@@ -55,32 +54,32 @@ impl Replica {
         }
         Ok(ReadHandle {
             snapshot,
-            token: WriteToken::of(self.leader().term, taken.descriptor.epoch),
-            descriptor: Arc::new(taken.descriptor),
-            safe_point: taken.safe_point,
+            token: WriteToken::of(self.leader().term, descriptor.epoch),
+            descriptor: Arc::new(descriptor),
+            safe_point: applied.safe_point,
         })
     }
 
     /// Somebody is about to wait for what the followers of this leader hold or apply: for a while, all of them get new
     /// entries at once, and are told at once what is committed. Entries that wait for their beat already go with that.
     pub fn hurry_followers(&self) {
-        self.followers_awaited_ms.store(self.now_ms().max(1), Ordering::Relaxed);
+        self.note(Event::FollowerWait);
     }
 
     pub(crate) fn hurries_followers(&self) -> bool {
-        self.within(&self.followers_awaited_ms, AWAITED_FOR)
+        self.within(Event::FollowerWait, AWAITED_FOR)
     }
 
     /// Waits until entry `index` is applied here.
     async fn reach(&self, index: u64, limit: Duration) -> Result<(), RaftError> {
-        let runtime = &self.shared().runtime;
+        let runtime = &self.context.runtime;
         let deadline = runtime.now() + limit;
         loop {
-            let more = self.applied_more.notified();
+            let more = self.applied.advanced();
             if self.applied_index() >= index || has(Bug::FollowerInAHurry) {
                 return Ok(());
             }
-            if self.removing.load(Ordering::Acquire) {
+            if self.lifecycle.is_retired() {
                 return Err(self.gone());
             }
             let left = deadline.saturating_sub(runtime.now());

@@ -7,36 +7,10 @@
 
 use std::collections::HashMap;
 
-use cribwork_types::RangeDescriptor;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// A proposal took effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Applied {
-    /// Index of its entry.
-    pub index: u64,
-}
-
-/// What apply, or its absence, says about one command.
-#[derive(Clone, Debug)]
-pub(crate) enum Fate {
-    Applied(Applied),
-    /// Applied, and it split the range: left and right.
-    Split(Box<(RangeDescriptor, RangeDescriptor)>),
-    /// Without effect: evaluated under another epoch. The range as it is now.
-    StaleEpoch(Box<RangeDescriptor>),
-    /// Without effect: evaluated under another leader.
-    StaleLeader,
-    /// Without effect: the command does not fit the range.
-    Refused(&'static str),
-    /// Never entered the log.
-    NotProposed,
-    /// The log went on without it.
-    Superseded,
-    /// Nobody knows.
-    Lost(&'static str),
-}
+use crate::machine::outcome::Fate;
 
 pub(crate) type FateSender = oneshot::Sender<Fate>;
 
@@ -125,6 +99,7 @@ impl FateTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::outcome::Applied;
 
     fn caller(table: &FateTable, number: u64, term: u64) -> oneshot::Receiver<Fate> {
         let (sender, receiver) = oneshot::channel();

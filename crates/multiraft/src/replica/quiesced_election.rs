@@ -15,7 +15,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use cribwork_transport::{Class, Message};
 use cribwork_types::quirk::{Quirk, hold_up};
@@ -23,12 +22,13 @@ use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{BoxFuture, ReplicaDescriptor, StoreId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::sync::MutexGuard;
 
+use crate::format::kind;
 use crate::format::log_id::{Position, VoteRecord};
+use crate::format::message::{Ballot, Candidacy};
 use crate::log::RangeLog;
-use crate::raft::{Ballot, Candidacy, kind};
 use crate::replica::Replica;
+use crate::replica::state::lifecycle::BuildLock;
 
 /// What a cold replica has on its disk. Nobody else changes it while this is held.
 struct Stored<'r> {
@@ -36,7 +36,7 @@ struct Stored<'r> {
     vote: VoteRecord,
     /// Where the log ends; applied.
     last: Position,
-    _no_builder: MutexGuard<'r, ()>,
+    lock: BuildLock<'r>,
 }
 
 /// Why a campaign without an instance has made no leader.
@@ -92,26 +92,26 @@ impl Canvass {
 impl Replica {
     /// None unless this is a cold follower with nothing under way that has applied its whole log, so that its
     /// descriptor names the newest members that the log knows of.
-    fn stored<'r>(&self, no_builder: MutexGuard<'r, ()>) -> Option<Stored<'r>> {
-        let follows_cold = self.live().is_none() && !self.is_elected();
-        if !follows_cold || !self.is_quiet() || self.shared().is_stopping() {
+    fn stored<'r>(&self, lock: BuildLock<'r>) -> Option<Stored<'r>> {
+        let follows_cold = self.live().is_none() && !self.leadership.is_elected();
+        if !follows_cold || !self.is_quiet() || self.context.is_stopping() {
             return None;
         }
         let log = self.open_log().ok()?;
         let (vote, last) = (log.vote()?, log.bounds().1?);
-        let is_applied = self.applied.lock().position == Some(last) || has(Bug::ColdUnapplied);
-        is_applied.then_some(Stored { log, vote, last, _no_builder: no_builder })
+        let is_applied = self.applied.record().position == Some(last) || has(Bug::ColdUnapplied);
+        is_applied.then_some(Stored { log, vote, last, lock })
     }
 
     /// As [`Replica::stored`], for who wants to lead.
     async fn candidate(&self) -> Result<Stored<'_>, NotElected> {
-        let no_builder = self.building.lock().await;
+        let lock = self.lifecycle.lock().await;
         // It may have been elected since the driver looked.
-        if self.is_elected() {
+        if self.leadership.is_elected() {
             return Err(NotElected::Refused);
         }
         let is_member = self.descriptor().replica(self.replica_id()).is_some();
-        self.stored(no_builder).filter(|_| is_member).ok_or(NotElected::NeedsInstance)
+        self.stored(lock).filter(|_| is_member).ok_or(NotElected::NeedsInstance)
     }
 
     /// The same, if nothing has changed since a candidate looked last. Candidates let go while they wait
@@ -135,11 +135,11 @@ impl Replica {
         vote: VoteRecord,
         store: StoreId,
     ) -> io::Result<bool> {
-        if !self.bond.part(&self.shared().support, vote.term, store, false) {
+        if !self.leadership.bond().part(&self.context.support, vote.term, store, false) {
             return Ok(false);
         }
         stored.log.save_vote(vote).await?;
-        *self.cold_vote.lock() = Some(vote);
+        self.lifecycle.note_quiesced_vote(&stored.lock, vote);
         self.vote_changed(vote);
         Ok(true)
     }
@@ -150,9 +150,9 @@ impl Replica {
             return self.deliver(from, request);
         }
         let replica = self.clone();
-        self.shared().runtime.spawn(Box::pin(async move {
+        self.context.runtime.spawn(Box::pin(async move {
             match replica.vote_cold(from, &request).await {
-                Some(ballot) => replica.shared().answer(from, &request, ballot.encode()),
+                Some(ballot) => replica.context().answer(from, &request, ballot.encode()),
                 None => replica.deliver(from, request),
             }
         }));
@@ -161,7 +161,7 @@ impl Replica {
     async fn vote_cold(self: &Arc<Self>, from: StoreId, request: &Message) -> Option<Ballot> {
         let asked = Candidacy::decode(request.payload.clone()).ok().filter(|it| !it.transfer)?;
         // Nobody waits here: there is a bound on messages that wait for an instance, and none on tasks.
-        let stored = self.stored(self.building.try_lock().ok()?)?;
+        let stored = self.stored(self.lifecycle.try_lock()?)?;
         let ballot = |vote, granted| Some(Ballot { vote, granted, last: Some(stored.last) });
         if !self.may_grant(from, request.from, false) {
             return ballot(stored.vote, false);
@@ -189,9 +189,9 @@ impl Replica {
         let vote = VoteRecord { term, candidate: self.replica_id(), committed: false };
         let candidacy = Candidacy { vote, last: Some(last), transfer: false };
         self.canvass(kind::PRE_VOTE, candidacy, &voters).majority().await?;
-        hold_up(Quirk::HeldCampaign, &*self.shared().runtime).await;
+        hold_up(Quirk::HeldCampaign, &*self.context.runtime).await;
 
-        let (stored, home) = (self.still_stored(before, last).await?, self.shared().options.store);
+        let (stored, home) = (self.still_stored(before, last).await?, self.context.options.store);
         if !self.may_grant(home, vote.candidate, false) || !self.cast(&stored, vote, home).await? {
             return Err(NotElected::Refused);
         }
@@ -207,10 +207,8 @@ impl Replica {
             agreed.push(store);
         }
         let stores = voters.iter().map(|voter| voter.store);
-        let _no_builder = self.building.lock().await;
-        if self.live().is_none() {
-            *self.absent.lock() = stores.filter(|store| !agreed.contains(store)).collect();
-        }
+        let lock = self.lifecycle.lock().await;
+        self.lifecycle.note_uninformed(&lock, stores.filter(|store| !agreed.contains(store)));
         Ok(())
     }
 
@@ -222,30 +220,30 @@ impl Replica {
     fn canvass(&self, kind: u8, candidacy: Candidacy, others: &[ReplicaDescriptor]) -> Canvass {
         let (range, from) = (self.range_id(), self.replica_id());
         let ask = |voter: &ReplicaDescriptor| -> BoxFuture<_> {
-            let (shared, store, payload) = (self.shared().clone(), voter.store, candidacy.encode());
+            let (context, store, payload) = (self.context.clone(), voter.store, candidacy.encode());
             let request = Message { range, from, to: voter.id, kind, call: 0, payload };
             Box::pin(async move {
-                let limit = shared.options.vote_timeout();
-                let answer = shared.call(store, Class::Control, request, limit).await;
+                let limit = context.options.vote_timeout();
+                let answer = context.call(store, Class::Control, request, limit).await;
                 (store, answer.ok().and_then(|bytes| Ballot::decode(bytes).ok()))
             })
         };
-        let alive = others.iter().filter(|voter| self.shared().liveness.is_live(voter.store));
+        let alive = others.iter().filter(|voter| self.context.liveness.is_live(voter.store));
         Canvass { candidacy, answers: alive.map(ask).collect(), needed: others.len().div_ceil(2) }
     }
 
     /// A majority has given the vote that is stored.
     async fn take_office(&self, stored: Stored<'_>) -> Result<(), NotElected> {
-        let (shared, term) = (self.shared(), stored.vote.term);
+        let (context, term) = (self.context(), stored.vote.term);
         // openraft resumes as a leader under a committed vote only.
         stored.log.save_vote(VoteRecord { committed: true, ..stored.vote }).await?;
-        if !self.lead_from_cold(term) {
+        if !self.leadership.lead_quiesced(term, &self.lifecycle) {
             return Err(NotElected::Refused);
         }
-        shared.metrics.elected_cold.inc();
-        shared.leaders_changed.store(true, Ordering::Release);
-        self.changed.notify_waiters();
-        shared.observer.leader_changed(self.range_id(), self.leader().leader, term, true);
+        context.metrics.elected_cold.inc();
+        context.note_leader_change();
+        self.leadership.notify();
+        context.observer.leader_changed(self.range_id(), self.leader().leader, term, true);
         Ok(())
     }
 
@@ -253,8 +251,8 @@ impl Replica {
     /// one may lack entries, or take itself for the leader still; an instance sends to it until it is in line. True if
     /// there was such a member.
     pub(crate) fn wake_for_absent(self: &Arc<Self>) -> bool {
-        let is_live = |store: &StoreId| self.shared().liveness.is_live(*store);
-        let is_back = self.absent.lock().iter().any(is_live);
+        let is_live = |store: &StoreId| self.context.liveness.is_live(*store);
+        let is_back = self.lifecycle.any_uninformed(is_live);
         if is_back {
             self.wake();
         }

@@ -5,18 +5,20 @@
 //! expired and throws the snapshot away.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cribwork_engine::EngineSnapshot;
 use cribwork_types::quirk::{Quirk, hold_up};
 use cribwork_types::seeded::{Bug, has};
-use cribwork_types::{RangeDescriptor, RangeEpoch, RuntimeExt, Timestamp};
+use cribwork_types::{Cf, RangeDescriptor, RangeEpoch, RuntimeExt, Timestamp};
 
 use crate::error::RaftError;
 use crate::format::command::Evaluated;
-use crate::raft::WriteError;
-use crate::replica::{LiveInstance, Replica};
+use crate::format::keys;
+use crate::format::records::{AppliedRecord, ReplicaRecord};
+use crate::replica::Replica;
+use crate::replica::instance::{LiveInstance, WriteError};
+use crate::replica::state::activity::Event;
 
 /// How long a frozen leader tries to prove that it leads.
 const FROZEN_PROOF_MAX: Duration = Duration::from_millis(200);
@@ -28,6 +30,9 @@ pub struct WriteToken {
     term: u64,
     epoch: RangeEpoch,
 }
+
+/// The applied record and descriptor of a replica, with the engine snapshot that they were read from.
+pub(crate) type AppliedView = (AppliedRecord, RangeDescriptor, Arc<dyn EngineSnapshot>);
 
 impl WriteToken {
     /// The leader's term.
@@ -76,12 +81,12 @@ impl Replica {
 
     /// The first half of a read by the lease: the snapshot, and the term it was taken in.
     fn begin_read(&self) -> Option<(Arc<dyn EngineSnapshot>, u64)> {
-        let term = self.serving_term.load(Ordering::Acquire);
+        let term = self.leadership.serving_term();
         if term == 0 {
             return None;
         }
         self.note_read();
-        Some((self.shared().engine.snapshot(), term))
+        Some((self.context.engine.snapshot(), term))
     }
 
     /// The second half: what was taken may be read if this leader's lease holds now.
@@ -93,28 +98,21 @@ impl Replica {
         Some(self.handle(snapshot, term))
     }
 
-    /// True if nobody else can have been elected until now, by a clock read in here: what a majority
-    /// acknowledged last was sent a moment ago, or binds it for as long as it supports this store.
-    pub(crate) fn holds_lease(&self, term: u64) -> bool {
-        let age = self.quorum_age(term);
-        age.is_some_and(|age| age <= self.shared().options.safe_lease()) || self.is_supported(term)
-    }
-
     async fn read_by_lease(&self) -> Option<ReadHandle> {
         let begun = self.begin_read()?;
         if has(Bug::LeaseBeforeSnapshot) {
             let term = self.finish_read(begun)?.token.term();
-            hold_up(Quirk::HeldRead, &*self.shared().runtime).await;
-            return Some(self.handle(self.shared().engine.snapshot(), term));
+            hold_up(Quirk::HeldRead, &*self.context.runtime).await;
+            return Some(self.handle(self.context.engine.snapshot(), term));
         }
-        hold_up(Quirk::HeldRead, &*self.shared().runtime).await;
+        hold_up(Quirk::HeldRead, &*self.context.runtime).await;
         self.finish_read(begun)
     }
 
     /// The term in which [`Self::try_read`] would serve now, if it would. For observers: it counts as
     /// no read.
     pub fn lease_term(&self) -> Option<u64> {
-        let term = self.serving_term.load(Ordering::Acquire);
+        let term = self.leadership.serving_term();
         (term != 0 && self.holds_lease(term) && self.may_serve(term)).then_some(term)
     }
 
@@ -131,12 +129,12 @@ impl Replica {
     }
 
     async fn read_by_majority(self: &Arc<Self>) -> Result<ReadHandle, RaftError> {
-        let deadline = self.shared().runtime.now() + self.shared().options.read_timeout;
+        let deadline = self.context.runtime.now() + self.context.options.read_timeout;
         loop {
             let term = self.serving(deadline).await?;
-            self.shared().metrics.read_index.inc();
+            self.context.metrics.read_index.inc();
             let live = self.instance().await?;
-            let left = deadline.saturating_sub(self.shared().runtime.now());
+            let left = deadline.saturating_sub(self.context.runtime.now());
             if left.is_zero() {
                 return Err(self.not_leader());
             }
@@ -146,7 +144,7 @@ impl Replica {
             };
             match confirmed {
                 Ok(confirmed) if confirmed == term && self.may_serve(term) => {
-                    return Ok(self.handle(self.shared().engine.snapshot(), term));
+                    return Ok(self.handle(self.context.engine.snapshot(), term));
                 }
                 Ok(_) | Err(WriteError::LeaseExpired) => {
                     self.pause_for_change(Duration::from_millis(10)).await;
@@ -164,7 +162,7 @@ impl Replica {
     pub async fn evaluate(self: &Arc<Self>) -> Result<ReadHandle, RaftError> {
         let token = self.token().await?;
         Ok(ReadHandle {
-            snapshot: self.shared().engine.snapshot(),
+            snapshot: self.context.engine.snapshot(),
             descriptor: self.descriptor(),
             token,
             safe_point: self.safe_point(),
@@ -176,13 +174,13 @@ impl Replica {
     /// # Errors
     /// [`RaftError::NotLeader`] if this replica does not lead.
     pub async fn token(self: &Arc<Self>) -> Result<WriteToken, RaftError> {
-        let term = self.serving_term.load(Ordering::Acquire);
-        let hands_over = self.handing_over_to.load(Ordering::Acquire) != 0;
+        let term = self.leadership.serving_term();
+        let hands_over = self.leadership.is_transferring();
         let term = match term != 0 && !hands_over && !self.is_frozen() {
             true => term,
             false => {
-                let now = self.shared().runtime.now();
-                Box::pin(self.serving(now + self.shared().options.read_timeout)).await?
+                let now = self.context.runtime.now();
+                Box::pin(self.serving(now + self.context.options.read_timeout)).await?
             }
         };
         Ok(WriteToken { term, epoch: self.descriptor().epoch })
@@ -195,7 +193,7 @@ impl Replica {
         live: &LiveInstance,
         limit: Duration,
     ) -> Result<u64, WriteError> {
-        let runtime = &self.shared().runtime;
+        let runtime = &self.context.runtime;
         let started = runtime.now();
         let asked = runtime.timeout(limit, live.raft.confirm(limit)).await;
         let term = asked.unwrap_or(Err(WriteError::LeaseExpired))?;
@@ -207,21 +205,14 @@ impl Replica {
 
     /// The term last: the end of a term takes it away first.
     fn may_serve(&self, term: u64) -> bool {
-        let hands_over = self.handing_over_to.load(Ordering::SeqCst) != 0;
-        let fenced = self.fences.load(Ordering::SeqCst) != 0 && !has(Bug::FenceForgotten);
-        !fenced
-            && !self.is_frozen()
-            && self.has_applied_in(term)
-            && (!hands_over || has(Bug::TransferKeepsLease))
-            && self.bond.term() <= term
-            && self.serving_term.load(Ordering::SeqCst) == term
+        self.leadership.may_serve(term, || !self.is_frozen() && self.has_applied_in(term))
     }
 
     /// Until an entry of its own term is committed, what an earlier leader has left on a minority may still be
     /// committed by a later one (Ongaro's thesis, 3.6.2): a commit would appear below a snapshot that was read here.
     /// Only a leader that was elected cold serves before then.
     fn has_applied_in(&self, term: u64) -> bool {
-        self.applied.lock().position.is_some_and(|at| at.term == term) || has(Bug::SkipBarrier)
+        self.applied.record().position.is_some_and(|at| at.term == term) || has(Bug::SkipBarrier)
     }
 
     fn handle(&self, snapshot: Arc<dyn EngineSnapshot>, term: u64) -> ReadHandle {
@@ -234,9 +225,9 @@ impl Replica {
     /// term.
     async fn serving(self: &Arc<Self>, deadline: Duration) -> Result<u64, RaftError> {
         loop {
-            let changed = self.changed.notified();
+            let changed = self.leadership.changed();
             let view = self.leader();
-            let handing_over = self.handing_over_to.load(Ordering::Acquire) != 0;
+            let handing_over = self.leadership.is_transferring();
             let frozen = self.is_frozen();
             if let Some(error) = self.absorbed_error() {
                 return Err(error);
@@ -251,13 +242,13 @@ impl Replica {
             // Nobody knows yet who leads next, the target of a transfer included: sent there, a client
             // would be sent back, and use up its attempts within a moment. Where somebody waits, the
             // election comes first.
-            self.last_wait_ms.store(self.now_ms().max(1), Ordering::Relaxed);
+            self.note(Event::LeaderWait);
             // An instance would only make the election of a cold range longer.
             if self.live().is_none() && !self.is_quiet() {
                 self.wake();
             }
-            let left = deadline.saturating_sub(self.shared().runtime.now());
-            if self.shared().runtime.timeout(left, changed).await.is_err() {
+            let left = deadline.saturating_sub(self.context.runtime.now());
+            if self.context.runtime.timeout(left, changed).await.is_err() {
                 return Err(match frozen {
                     true => self.frozen_error().await,
                     false => self.not_leader(),
@@ -281,6 +272,25 @@ impl Replica {
     }
 
     async fn pause_for_change(&self, limit: Duration) {
-        let _ = self.shared().runtime.timeout(limit, self.changed.notified()).await;
+        let _ = self.context.runtime.timeout(limit, self.leadership.changed()).await;
+    }
+}
+
+impl Replica {
+    /// The range as of now: applied state and descriptor are read through the same engine snapshot
+    /// as the data.
+    pub(crate) fn applied_view(&self) -> Result<Option<AppliedView>, RaftError> {
+        let snapshot = self.context.engine.snapshot();
+        let range = self.range_id();
+        let applied = snapshot.get(Cf::State, &keys::applied(range))?;
+        let record = snapshot.get(Cf::State, &keys::replica(range))?;
+        let (Some(applied), Some(record)) = (applied, record) else {
+            return Ok(None);
+        };
+        let (applied, record) = (AppliedRecord::decode(applied)?, ReplicaRecord::decode(record)?);
+        if !record.initialised || applied.position.is_none() {
+            return Ok(None);
+        }
+        Ok(Some((applied, record.descriptor, snapshot)))
     }
 }

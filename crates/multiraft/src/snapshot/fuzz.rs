@@ -1,9 +1,11 @@
 //! Hostile bytes for the parts of a snapshot.
 
+use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_fuzz::{Shape, target};
+use cribwork_types::codec::put_bytes;
 
-use super::*;
 use crate::format::fuzz;
+use crate::snapshot::chunk::{Head, LAST, OFFER, decode_chunk, encode_chunk, head};
 
 pub(super) fn encode_head(head: &Head) -> Bytes {
     let mut out = BytesMut::new();

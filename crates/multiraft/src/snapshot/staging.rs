@@ -37,16 +37,14 @@ use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{Cf, CodecError, KeyRange, RangeDescriptor, RangeId, WriteBatch};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::apply::task::{Done, Job};
+use crate::context::StoreContext;
 use crate::context::disk_usage::Room;
 use crate::error::RaftError;
 use crate::format::initial_state::put_record;
 use crate::format::keys;
 use crate::format::records::{AppliedRecord, ReplicaRecord, open, seal};
 use crate::options::{SNAPSHOT_BODIES_QUEUED_MAX, SNAPSHOT_PIECE_BYTES};
-use crate::replica::Replica;
 use crate::snapshot::{Counted, has_room};
-use crate::store::NodeShared;
 
 /// Pause between two looks whether there is room to go on.
 const ROOM_PAUSE: Duration = Duration::from_millis(250);
@@ -69,11 +67,11 @@ pub(crate) struct Staging {
 }
 
 impl Staging {
-    pub(crate) fn begin(shared: &Arc<NodeShared>) -> Self {
+    pub(crate) fn begin(context: &Arc<StoreContext>) -> Self {
         let (work, jobs) = mpsc::channel(SNAPSHOT_BODIES_QUEUED_MAX);
-        let (id, is_taken) = (shared.next_number(), Arc::new(AtomicBool::new(false)));
-        let writing = write_out(shared.engine.clone(), id, jobs, is_taken.clone());
-        shared.runtime.spawn(Box::pin(writing));
+        let (id, is_taken) = (context.next_number(), Arc::new(AtomicBool::new(false)));
+        let writing = write_out(context.engine.clone(), id, jobs, is_taken.clone());
+        context.runtime.spawn(Box::pin(writing));
         Self { id, work, is_taken }
     }
 
@@ -152,7 +150,12 @@ impl Installation {
         Self { staged: staging.id, record, applied }
     }
 
-    fn range(&self) -> RangeId {
+    /// The id under which the rows are staged.
+    pub(crate) fn staged_id(&self) -> u64 {
+        self.staged
+    }
+
+    pub(crate) fn range(&self) -> RangeId {
         self.record.descriptor.id
     }
 
@@ -212,41 +215,28 @@ fn move_piece(engine: &dyn Engine, span: &KeyRange) -> Result<Option<KeyRange>, 
     Ok(Some(KeyRange::new(end, span.end.clone())))
 }
 
-/// Brings a snapshot into place in the background; the apply task ends it.
-pub(crate) fn bring_in(replica: &Arc<Replica>, installation: Installation, done: Done) {
-    let replica = replica.clone();
-    replica.shared().runtime.clone().spawn(Box::pin(async move {
-        if let Err(error) = move_all(replica.shared(), &installation).await {
-            replica.installation_ended(false);
-            let _ = done.send(Err(error));
-            return;
-        }
-        let job = Job::Installed { replica: replica.clone(), installation, done };
-        if replica.shared().submit_apply(job).await.is_err() {
-            replica.installation_ended(false);
-        }
-    }));
-}
-
-async fn move_all(shared: &NodeShared, installation: &Installation) -> Result<(), RaftError> {
-    hold_up(Quirk::StagedSnapshots, &*shared.runtime).await;
+pub(crate) async fn move_all(
+    context: &StoreContext,
+    installation: &Installation,
+) -> Result<(), RaftError> {
+    hold_up(Quirk::StagedSnapshots, &*context.runtime).await;
     let mut left = Some(keys::staged_rows(installation.staged));
     while let Some(span) = left {
-        wait_for_room(shared, installation, || shared.rooms.own() < Room::Spent).await;
-        if shared.is_stopping() {
+        wait_for_room(context, installation, || context.rooms.own() < Room::Spent).await;
+        if context.is_stopping() {
             // The next start of the process goes on from here.
             return Err(RaftError::Shutdown);
         }
-        left = move_piece(shared.engine.as_ref(), &span)?;
+        left = move_piece(context.engine.as_ref(), &span)?;
         // Not faster than the disk takes it: logs of other groups wait for the same one.
-        shared.writer.barrier().await?;
+        context.writer.barrier().await?;
     }
     Ok(())
 }
 
 /// Waits until `has_room`, or until the node stops.
-async fn wait_for_room(
-    shared: &NodeShared,
+pub(crate) async fn wait_for_room(
+    context: &StoreContext,
     installation: &Installation,
     has_room: impl Fn() -> bool,
 ) {
@@ -255,14 +245,14 @@ async fn wait_for_room(
     }
     let range = installation.range();
     tracing::warn!(%range, "no room on the disk to install a snapshot: the range is out of service");
-    let _counted = Counted::one_more(&shared.metrics.installations_waiting);
-    while !has_room() && !shared.is_stopping() {
-        shared.runtime.sleep(ROOM_PAUSE).await;
+    let _counted = Counted::one_more(&context.metrics.installations_waiting);
+    while !has_room() && !context.is_stopping() {
+        context.runtime.sleep(ROOM_PAUSE).await;
     }
 }
 
 /// True if the disk takes all that is left of an installation.
-fn fits(engine: &dyn Engine, installation: &Installation) -> bool {
+pub(crate) fn fits(engine: &dyn Engine, installation: &Installation) -> bool {
     let rows = keys::staged_rows(installation.staged);
     has_room(engine, engine.approximate_size_bytes(Cf::Raft, &rows))
 }
@@ -326,85 +316,6 @@ fn drop_staged(engine: &dyn Engine, unended: &Unended) -> Result<(), RaftError> 
     }
     batch.delete_range(Cf::Raft, rest);
     Ok(engine.write(&batch)?)
-}
-
-impl NodeShared {
-    /// True while a snapshot of the range is being brought into place here.
-    pub(crate) fn is_installing(&self, range: RangeId) -> bool {
-        self.installing.lock().contains_key(&range)
-    }
-
-    /// True if that has stopped before its end. The next start of the process goes on with it: whatever becomes
-    /// of the range's replica or of its keys until then would be overwritten.
-    pub(crate) fn is_half_installed(&self, range: RangeId) -> bool {
-        self.half_installed.lock().contains(&range)
-    }
-
-    /// This installation could not be ended when the process started, and stays half.
-    pub(crate) fn leave_out(&self, installation: &Installation) {
-        if let Some(replica) = self.take_up(installation) {
-            replica.installation_ended(false);
-        }
-    }
-
-    /// There was no room for this installation when the process started: it goes on once there is.
-    pub(crate) fn put_off(self: &Arc<Self>, installation: Installation) {
-        let Some(replica) = self.take_up(&installation) else { return };
-        replica.note_safe_point(&installation.applied);
-        self.runtime.spawn(Box::pin(async move {
-            let (shared, range) = (replica.shared(), replica.range_id());
-            let has_room = || fits(shared.engine.as_ref(), &installation);
-            wait_for_room(shared, &installation, has_room).await;
-            let (done, ended) = oneshot::channel();
-            bring_in(&replica, installation, done);
-            if let Ok(Err(error)) = ended.await
-                && !shared.is_stopping()
-            {
-                tracing::error!(%range, %error, "cannot install a snapshot: the range is out of service");
-            }
-        }));
-    }
-
-    /// The replica of an installation that an earlier life of the process has begun.
-    fn take_up(&self, installation: &Installation) -> Option<Arc<Replica>> {
-        // What comes of other snapshots is staged under other numbers.
-        self.next_number.fetch_max(installation.staged + 1, Ordering::Relaxed);
-        let replica = self.replica(installation.range())?;
-        replica.installation_began(&installation.record.descriptor);
-        Some(replica)
-    }
-}
-
-impl Replica {
-    /// Nobody but this replica may take the keys of `descriptor` until its installation has ended.
-    pub(crate) fn installation_began(&self, descriptor: &RangeDescriptor) {
-        self.shared().installing.lock().insert(self.range_id(), descriptor.clone());
-    }
-
-    pub(crate) fn installation_ended(&self, is_whole: bool) {
-        if is_whole {
-            self.shared().installing.lock().remove(&self.range_id());
-        } else {
-            // It is neither what it was nor what it shall be, and its keys are still taken.
-            self.shared().half_installed.lock().insert(self.range_id());
-            self.removing.store(true, Ordering::Release);
-        }
-        self.changed.notify_waiters();
-    }
-
-    /// Waits until no snapshot is being brought into place, be it that one stays half. True if one was.
-    pub(crate) async fn installed(&self) -> bool {
-        let mut waited = false;
-        loop {
-            let changed = self.changed.notified();
-            let range = self.range_id();
-            if !self.shared().is_installing(range) || self.shared().is_half_installed(range) {
-                return waited;
-            }
-            waited = true;
-            changed.await;
-        }
-    }
 }
 
 #[cfg(test)]

@@ -2,8 +2,15 @@
 
 #![allow(clippy::unwrap_used, reason = "tests unwrap")]
 
+use bytes::Bytes;
+use cribwork_transport::Message;
+use cribwork_types::ReplicaId;
+
 use super::fuzz::encode_head;
 use super::*;
+use crate::format::kind;
+use crate::options::SNAPSHOTS_RECEIVED_MAX;
+use crate::snapshot::chunk::{Head, LARGE, LAST, OFFER, encode_chunk};
 use crate::store::tests::{RANGE, follower};
 
 /// A part of a snapshot for the replica of [`follower`].
@@ -25,7 +32,7 @@ async fn small_snapshots_do_not_wait_for_large_ones() {
     let multi = follower(true);
     let replica = multi.replica(RANGE).unwrap();
     let takes = |from, size| {
-        multi.shared.incoming.take(StoreId(from), &offer(&replica, size), &replica).is_ok()
+        multi.node.snapshots.take(StoreId(from), &offer(&replica, size), &replica).is_ok()
     };
     let most = SNAPSHOTS_RECEIVED_MAX as u64;
     assert!((0..most).all(|store| takes(store, LARGE)));

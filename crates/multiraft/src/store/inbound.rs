@@ -6,47 +6,48 @@ use std::time::Duration;
 use cribwork_transport::{Class, Message, MessageHandler};
 use cribwork_types::{RangeDescriptor, ReplicaRole, StoreId};
 
-use crate::apply::task::Job;
-use crate::raft::kind;
+use crate::apply::Job;
+use crate::format::kind;
 use crate::replica::Replica;
+use crate::replica::campaign::rest_of_promise;
 use crate::replica::conf_change::ReplicaChange;
-use crate::store::{NodeShared, ticker};
+use crate::store::Node;
 
 /// The transport's view of a node's groups.
 pub(crate) struct Inbound {
-    pub(crate) shared: Arc<NodeShared>,
+    pub(crate) node: Arc<Node>,
 }
 
 impl MessageHandler for Inbound {
     fn on_message(&self, from: StoreId, message: Message) {
-        let shared = &self.shared;
+        let node = &self.node;
         match message.kind {
             kind::LIVENESS => self.liveness(from, message),
             answer if kind::is_answer(answer) => {
-                shared.calls.answer(from, message.call, message.payload);
+                node.context.calls.answer(from, message.call, message.payload);
             }
             kind::NEEDS_SNAPSHOT => self.needs_snapshot(message),
             kind::WHO_IS_THIS => self.introduce(from, &message),
             kind::INTRODUCTION => self.introduced(from, message),
             kind::GONE => self.gone(message),
             kind::BURIED => self.buried(from, &message),
-            kind::WHO_LEADS => self.shared.say_what_leads(from, message, false),
-            kind::STILL_LEADS => self.shared.say_what_leads(from, message, true),
-            kind::LEADS => self.shared.told_of_leaders(from, message),
+            kind::WHO_LEADS => self.node.say_what_leads(from, message, false),
+            kind::STILL_LEADS => self.node.say_what_leads(from, message, true),
+            kind::LEADS => self.node.told_of_leaders(from, message),
             kind::PRE_VOTE => self.pre_vote(from, message),
             _ => self.request(from, message),
         }
     }
 
     fn on_connected(&self, peer: StoreId) {
-        for replica in self.shared.live_replicas() {
+        for replica in self.node.registry.live_replicas() {
             let Some(live) = replica.live() else { continue };
             let Some(member) = replica.descriptor().replica_on(peer) else {
                 continue;
             };
             if replica.leader().is_self {
                 let work = async move { live.raft.reset_backoff(member.id).await };
-                self.shared.runtime.spawn(Box::pin(work));
+                self.node.context.runtime.spawn(Box::pin(work));
             }
         }
     }
@@ -54,15 +55,20 @@ impl MessageHandler for Inbound {
     /// Answers that were on their way when the peer's older stream broke are gone: whoever waits
     /// for one has to ask again, and not to wait for a time-out.
     fn on_accepted(&self, peer: StoreId) {
-        self.shared.calls.fail_all(peer);
-        self.shared.incoming.drop_from(peer);
+        self.node.context.calls.fail_all(peer);
+        self.node.snapshots.drop_from(peer);
     }
 
     fn on_disconnected(&self, peer: StoreId) {
-        self.shared.calls.fail_all(peer);
-        let seen = self.shared.live_replicas().into_iter().map(|replica| *replica.seen.lock());
+        self.node.context.calls.fail_all(peer);
+        let seen = self
+            .node
+            .registry
+            .live_replicas()
+            .into_iter()
+            .map(|replica| replica.leadership().known());
         let led_ms = seen.filter(|seen| seen.store == Some(peer)).map(|seen| seen.heard_ms).max();
-        self.shared.liveness.reset(peer, Duration::from_millis(led_ms.unwrap_or(0)));
+        self.node.context.liveness.reset(peer, Duration::from_millis(led_ms.unwrap_or(0)));
     }
 }
 
@@ -79,51 +85,51 @@ fn brings_data(message: &Message) -> bool {
 
 impl Inbound {
     fn liveness(&self, from: StoreId, message: Message) {
-        match self.shared.liveness.heard(&self.shared.support, from, message.payload) {
-            Ok(_) => self.shared.note_peer(from),
-            Err(_) => drop(self.shared.metrics.malformed_messages.inc()),
+        match self.node.context.liveness.heard(&self.node.context.support, from, message.payload) {
+            Ok(_) => self.node.context.note_peer(from),
+            Err(_) => drop(self.node.context.metrics.malformed_messages.inc()),
         }
     }
 
     /// One that comes just before a promise ends waits for that: refused, its candidate would pause for much longer. It is
     /// judged then like any message that is late.
     fn pre_vote(&self, from: StoreId, message: Message) {
-        let replica = self.shared.replica(message.range);
-        let Some(rest) = replica.and_then(|replica| ticker::rest_of_promise(&replica)) else {
+        let replica = self.node.registry.replica(message.range);
+        let Some(rest) = replica.and_then(|replica| rest_of_promise(&replica)) else {
             return self.request(from, message);
         };
-        let later = Self { shared: self.shared.clone() };
-        self.shared.runtime.spawn(Box::pin(async move {
-            later.shared.runtime.sleep(rest).await;
-            if !later.shared.is_stopping() {
+        let later = Self { node: self.node.clone() };
+        self.node.context.runtime.spawn(Box::pin(async move {
+            later.node.context.runtime.sleep(rest).await;
+            if !later.node.context.is_stopping() {
                 later.request(from, message);
             }
         }));
     }
 
     fn request(&self, from: StoreId, message: Message) {
-        let shared = &self.shared;
-        let Some(replica) = shared.replica(message.range) else {
-            shared.metrics.messages_unknown_range.inc();
-            shared.message_for_unknown_range(from, &message);
-            return shared.refuse(from, &message);
+        let node = &self.node;
+        let Some(replica) = node.registry.replica(message.range) else {
+            node.context.metrics.messages_unknown_range.inc();
+            node.message_for_unknown_range(from, &message);
+            return node.context.refuse(from, &message);
         };
         if replica.replica_id() != message.to {
-            shared.metrics.messages_unknown_range.inc();
+            node.context.metrics.messages_unknown_range.inc();
             if replica.replica_id() < message.to {
                 // A later member on this store: the one that is here may be gone.
-                shared.message_for_unknown_range(from, &message);
+                node.message_for_unknown_range(from, &message);
             }
-            return shared.refuse(from, &message);
+            return node.context.refuse(from, &message);
         }
         if matches!(message.kind, kind::APPEND | kind::HEARTBEAT) {
-            replica.heard_leader(from, message.from);
+            replica.leadership().note_leader_message(from, message.from, replica.context());
             if !replica.is_initialised() {
                 return self.append_without_log(from, &replica, &message);
             }
         }
         if replica.takes_nothing() && brings_data(&message) {
-            return shared.refuse(from, &message);
+            return node.context.refuse(from, &message);
         }
         if matches!(message.kind, kind::VOTE | kind::PRE_VOTE) {
             replica.answer_stranger(from, message.from);
@@ -151,11 +157,11 @@ impl Inbound {
                     call: message.call,
                     payload,
                 };
-                self.shared.send(from, Class::Data, answer);
+                self.node.context.send(from, Class::Data, answer);
             }
             None => {
                 self.ask_for_snapshot(from, message);
-                self.shared.refuse(from, message);
+                self.node.context.refuse(from, message);
             }
         }
     }
@@ -169,12 +175,12 @@ impl Inbound {
             call: 0,
             payload: bytes::Bytes::new(),
         };
-        self.shared.send(from, Class::Control, ask);
+        self.node.context.send(from, Class::Control, ask);
     }
 
     /// A member does not know the range that a message of this store was for.
     fn introduce(&self, from: StoreId, message: &Message) {
-        let Some(replica) = self.shared.replica(message.range) else {
+        let Some(replica) = self.node.registry.replica(message.range) else {
             return;
         };
         let descriptor = replica.descriptor();
@@ -190,48 +196,53 @@ impl Inbound {
             call: 0,
             payload: descriptor.encode(),
         };
-        self.shared.send(from, Class::Control, answer);
+        self.node.context.send(from, Class::Control, answer);
     }
 
     fn introduced(&self, from: StoreId, message: Message) {
-        let shared = self.shared.clone();
+        let node = self.node.clone();
         let descriptor = match RangeDescriptor::decode(message.payload) {
             Ok(descriptor) if descriptor.id == message.range => descriptor,
             _ => {
-                shared.metrics.malformed_messages.inc();
+                node.context.metrics.malformed_messages.inc();
                 return;
             }
         };
-        let mine = descriptor.replica_on(shared.options.store);
+        let mine = descriptor.replica_on(node.context.options.store);
         if mine.is_none_or(|mine| mine.id != message.to) {
             return;
         }
         let by = (from, message.from);
-        shared.offer_apply(Job::Introduced { descriptor, id: message.to, by });
+        node.applier.offer_apply(Job::Introduced {
+            host: self.node.as_host(),
+            descriptor,
+            id: message.to,
+            by,
+        });
     }
 
     /// A member says that the replica that this message is for was removed.
     fn gone(&self, message: Message) {
-        let addressed = self.shared.replica(message.range);
+        let addressed = self.node.registry.replica(message.range);
         if addressed.is_none_or(|replica| replica.replica_id() != message.to) {
             return;
         }
         match RangeDescriptor::decode(message.payload) {
-            Ok(now) if now.id == message.range => drop(self.shared.check_gone(&now)),
-            _ => drop(self.shared.metrics.malformed_messages.inc()),
+            Ok(now) if now.id == message.range => drop(self.node.applier.check_gone(&now)),
+            _ => drop(self.node.context.metrics.malformed_messages.inc()),
         }
     }
 
     /// A store was rid of a replica that is a member all the same: it was taken in again under its old id.
     /// It never comes back, so a leader lets the learner go.
     fn buried(&self, from: StoreId, message: &Message) {
-        let Some(replica) = self.shared.replica(message.range) else { return };
+        let Some(replica) = self.node.registry.replica(message.range) else { return };
         let descriptor = replica.descriptor();
         let learner = descriptor.replica(message.from).filter(|it| {
             it.store == from && it.role == ReplicaRole::Learner && replica.leader().is_self
         });
         let Some(learner) = learner else { return };
-        self.shared.runtime.spawn(Box::pin(async move {
+        self.node.context.runtime.spawn(Box::pin(async move {
             let change = ReplicaChange::Members { promote: vec![], remove: vec![learner.id] };
             if let Err(error) = replica.change_replicas(change).await {
                 // The store says so again with the next message for it.
@@ -243,13 +254,38 @@ impl Inbound {
     /// A leader that is told so cuts the first entry of its log, which makes Raft send a snapshot. It may
     /// not serve yet: the member without data may be the one that its majority lacks.
     fn needs_snapshot(&self, message: Message) {
-        let Some(replica) = self.shared.replica(message.range) else {
+        let Some(replica) = self.node.registry.replica(message.range) else {
             return;
         };
-        if replica.replica_id() != message.to || !replica.is_elected() {
+        if replica.replica_id() != message.to || !replica.leadership().is_elected() {
             return;
         }
         let Some(live) = replica.live() else { return };
-        self.shared.runtime.spawn(Box::pin(async move { live.raft.cut_first().await }));
+        self.node.context.runtime.spawn(Box::pin(async move { live.raft.cut_first().await }));
+    }
+}
+
+impl Node {
+    /// A message of a range that this store does not know: the right side of a split that it has not
+    /// applied yet, or slept through. Where the range lies decides what is done, so the sender is
+    /// asked, a leader or one that wants to be (if the leader has died, this member's vote may be the one
+    /// that is missing). The message is lost and comes again.
+    pub(crate) fn message_for_unknown_range(&self, from: StoreId, message: &Message) {
+        let wants_a_member = matches!(
+            message.kind,
+            kind::SNAPSHOT | kind::APPEND | kind::HEARTBEAT | kind::VOTE | kind::PRE_VOTE
+        );
+        if !wants_a_member || self.registry.is_creating() {
+            return;
+        }
+        let who = Message {
+            range: message.range,
+            from: message.to,
+            to: message.from,
+            kind: kind::WHO_IS_THIS,
+            call: 0,
+            payload: bytes::Bytes::new(),
+        };
+        self.context.send(from, Class::Control, who);
     }
 }

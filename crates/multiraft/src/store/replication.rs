@@ -22,7 +22,8 @@ impl MultiRaft {
     ///
     /// Cold replicas are neither visited nor woken. A leader goes cold only when all members have its whole log.
     pub fn replication(&self) -> Vec<Replication> {
-        let leaders = self.shared.live_replicas().into_iter().filter(|replica| replica.leads());
+        let leaders =
+            self.node.registry.live_replicas().into_iter().filter(|replica| replica.leads());
         let progress = leaders.filter_map(|replica| {
             let (live, descriptor) = (replica.live()?, replica.descriptor());
             let applied = replica.applied_index();

@@ -2,21 +2,31 @@
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests unwrap")]
 
+use std::time::Duration;
+
 use bytes::{BufMut, Bytes, BytesMut};
-use cribwork_engine::{LogWriterMetrics, LogWriterOptions, MemoryEngine};
-use cribwork_types::{KeyRange, ReplicaRole, key};
-use prometheus_client::registry::Registry;
+use cribwork_engine::{Engine, LogWriter, LogWriterMetrics, LogWriterOptions, MemoryEngine};
+use cribwork_transport::Message;
+use cribwork_types::{
+    Cf, KeyRange, ReplicaDescriptor, ReplicaId, ReplicaRole, Timestamp, WriteBatch, key,
+};
+use tokio::sync::oneshot;
 
 use super::*;
-use crate::apply::task::Committed;
+use crate::apply::{Committed, destroy};
+use crate::context::parts::NodeParts;
 use crate::format::command::{Body, Command, Evaluated, ProposalId, SplitCommand, encode_payload};
-use crate::format::initial_state::put_record;
+use crate::format::initial_state::{Seed, put_record};
 use crate::format::log_id::{Position, VoteRecord};
-use crate::format::records::{Payload, encode_vote};
+use crate::format::records::{Payload, ReplicaRecord, encode_vote};
+use crate::format::{keys, kind};
 use crate::log::tests::OneThread;
+use crate::machine::outcome::Fate;
+use crate::metrics::MultiRaftMetrics;
 use crate::observer::NoObserver;
-use crate::raft::{WriteError, kind};
-use crate::replica::pending::Fate;
+use crate::options::MultiRaftOptions;
+use crate::replica::instance::WriteError;
+use crate::snapshot::staging;
 
 pub(crate) fn open(engine: Arc<dyn Engine>, store: StoreId) -> MultiRaft {
     open_on(Arc::default(), engine, store)
@@ -31,10 +41,10 @@ pub(crate) fn open_on(
         engine.clone(),
         runtime.clone(),
         LogWriterOptions::default(),
-        LogWriterMetrics::register(&mut Registry::default()),
+        LogWriterMetrics::register(&mut Default::default()),
         Arc::new(|error| panic!("{error}")),
     );
-    let metrics = MultiRaftMetrics::register(&mut Registry::default());
+    let metrics = MultiRaftMetrics::register(&mut Default::default());
     let parts = NodeParts { engine, writer, runtime, observer: Arc::new(NoObserver), metrics };
     MultiRaft::open(MultiRaftOptions::new(store), parts).unwrap()
 }
@@ -72,12 +82,12 @@ fn led_by(multi: &MultiRaft) -> (u64, Option<ReplicaId>) {
 fn tell(multi: &MultiRaft, kind: u8, payload: Bytes) {
     let (range, nobody) = (RangeId::PLACEMENT, ReplicaId(0));
     let message = Message { range, from: nobody, to: nobody, kind, call: 0, payload };
-    Inbound { shared: multi.shared.clone() }.on_message(StoreId(1), message);
+    Inbound { node: multi.node.clone() }.on_message(StoreId(1), message);
 }
 
 /// Store 1 says what it says to show that it lives.
 pub(crate) fn say_alive_from_store_1(multi: &MultiRaft) {
-    tell(multi, kind::LIVENESS, multi.shared.say_alive(StoreId(1)));
+    tell(multi, kind::LIVENESS, multi.node.context.say_alive(StoreId(1)));
 }
 
 /// Store 1 is alive, and has said that its replica leads in term 7.
@@ -109,15 +119,15 @@ async fn a_replica_without_data_remembers_whom_it_follows() {
 #[tokio::test]
 async fn a_range_that_is_half_installed_is_out_of_service_and_nothing_else_is() {
     let multi = open(staging::tests::damaged(), StoreId(1));
-    let (range, shared) = (staging::tests::RANGE, &multi.shared);
+    let (range, node) = (staging::tests::RANGE, &multi.node);
     let replica = multi.replica(range).unwrap();
     assert!(replica.instance().await.is_err());
     let of = |span| RangeDescriptor { id: RangeId(5), span, ..RangeDescriptor::default() };
-    assert!(shared.check_overlap(&of(KeyRange::new("a", "c"))).is_err());
-    assert!(shared.check_overlap(&of(KeyRange::new("a", "b"))).is_ok());
-    assert!(destroy::destroy(shared, &replica).is_err());
+    assert!(node.registry.check_overlap(&of(KeyRange::new("a", "c"))).is_err());
+    assert!(node.registry.check_overlap(&of(KeyRange::new("a", "b"))).is_ok());
+    assert!(destroy::destroy(&node.applier, &replica).is_err());
     assert!(multi.replica(range).is_some());
-    assert!(shared.next_number() > 9, "other snapshots are staged elsewhere");
+    assert!(node.context.next_number() > 9, "other snapshots are staged elsewhere");
     // Nobody waits for it.
     multi.shutdown().await;
 }
@@ -130,14 +140,14 @@ async fn what_is_committed_is_applied_before_its_instance_is_closed() {
     let live = replica.instance().await.unwrap();
     // So that closing does not wait for that, and the apply task gets no turn by it.
     live.raft.shutdown().await;
-    let (id, term) = (ProposalId { nonce: multi.shared.nonce, number: 1 }, 5);
+    let (id, term) = (ProposalId { nonce: multi.node.context.nonce, number: 1 }, 5);
     let (caller, mut fate) = oneshot::channel();
-    replica.fates.register(id.number, term, vec![caller]);
+    replica.proposals().pending().register(id.number, term, vec![caller]);
     let evaluated = Evaluated { term, epoch: replica.descriptor().epoch };
     let command = Command { evaluated, body: Body::Barrier }.encode();
     let payload = Payload::Commands(encode_payload(id, &[command]));
     let entry = Committed { position: Position { term, index: 1 }, payload };
-    let applied = replica.apply(live.log.clone(), vec![entry]);
+    let applied = multi.node.applier.apply(&replica, live.log.clone(), vec![entry]);
     let (applied, closed) = futures::future::join(applied, replica.finish_instance(&live)).await;
     applied.and(closed).unwrap();
     assert!(matches!(fate.try_recv(), Ok(Fate::Applied(_))));
@@ -180,10 +190,10 @@ async fn a_split_keeps_a_vote_that_was_given_before() {
         let payload = Payload::Commands(encode_payload(id, &[command]));
         let entry = Committed { position: Position { term, index: 1 }, payload };
         let log = left.instance().await.unwrap().log.clone();
-        left.apply(log, vec![entry]).await.unwrap();
+        multi.node.applier.apply(&left, log, vec![entry]).await.unwrap();
         assert_eq!(left.descriptor().epoch.version, evaluated.epoch.version + 1, "it is split");
         assert_eq!(multi.replica(right).unwrap().is_initialised(), !has_replica);
-        let kept = multi.shared.engine.get(Cf::Raft, &keys::vote(right)).unwrap();
+        let kept = multi.node.context.engine.get(Cf::Raft, &keys::vote(right)).unwrap();
         assert_eq!(kept, Some(vote.clone()));
     }
 }
@@ -226,14 +236,14 @@ async fn who_leads_no_more_says_so() {
 #[tokio::test]
 async fn an_answer_to_an_earlier_life_finds_nobody() {
     let store_1 = || open(MemoryEngine::new(), StoreId(1));
-    let (asked, _) = store_1().shared.calls.open(StoreId(2), Duration::ZERO);
+    let (asked, _) = store_1().node.context.calls.open(StoreId(2), Duration::ZERO);
     let multi = store_1();
     let mut asked_now: Vec<_> =
-        (0..1000).map(|_| multi.shared.calls.open(StoreId(2), Duration::ZERO)).collect();
+        (0..1000).map(|_| multi.node.context.calls.open(StoreId(2), Duration::ZERO)).collect();
     let (range, payload) = (RangeId::PLACEMENT, Bytes::from_static(b"late"));
     let (from, to) = (ReplicaId(0), ReplicaId(0));
     let late = Message { range, from, to, kind: kind::APPEND_RESULT, call: asked, payload };
-    Inbound { shared: multi.shared.clone() }.on_message(StoreId(2), late);
+    Inbound { node: multi.node.clone() }.on_message(StoreId(2), late);
     for (_, answer) in &mut asked_now {
         assert_eq!(answer.try_recv(), Err(oneshot::error::TryRecvError::Empty));
     }

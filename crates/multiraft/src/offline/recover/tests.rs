@@ -274,7 +274,7 @@ fn replicas_of_different_times_are_refused() {
 fn no_id_that_a_store_names_is_free() {
     let last = store(3, &[range(4, "", "")]);
     let mut batch = WriteBatch::new();
-    destroy::bury(&mut batch, RangeId(8), ReplicaId(77));
+    tombstone::bury(&mut batch, RangeId(8), ReplicaId(77));
     last.write(&batch).unwrap();
     let snapshot = last.snapshot();
     let view = StoreView { store: StoreId(3), snapshot: &*snapshot };

@@ -14,9 +14,11 @@ use crate::store::tests::{RANGE, follower, follower_with};
 #[tokio::test]
 async fn a_snapshot_that_ends_within_the_log_only_tells_what_is_committed() {
     let multi = follower(true);
+    let services =
+        Services { applier: multi.node.applier.clone(), snapshots: multi.node.snapshots.clone() };
     let replica = multi.replica(RANGE).unwrap();
     let log = replica.open_log().unwrap();
-    let raft = open::<TokioRuntime>(&replica, &log, false).await.unwrap();
+    let raft = open::<TokioRuntime>(&services, &replica, &log, false).await.unwrap();
     let (vote, at) = (types::vote(log.vote().unwrap()), |index| Position { term: 5, index });
     let entries = (0..=3).map(|index| types::entry(at(index), Payload::Blank)).collect();
     let append = AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: None };
@@ -34,7 +36,7 @@ async fn a_snapshot_that_ends_within_the_log_only_tells_what_is_committed() {
     assert_eq!(install(&log, raft.clone(), complete).await, Some(header));
     raft.wait(Some(Duration::from_secs(10))).applied_index(Some(2), "its own").await.unwrap();
     assert_eq!(log.bounds(), (None, Some(at(3))));
-    assert_eq!(multi.shared.metrics.snapshots_installed.get(), 0);
+    assert_eq!(multi.node.context.metrics.snapshots_installed.get(), 0);
 }
 
 /// The disk holds a snapshot up to entry 6 of term 3, and still the four entries that it has replaced. These may be of
@@ -54,9 +56,13 @@ async fn a_crash_between_an_installation_and_its_purge_is_made_up_for() {
         let applied = AppliedRecord { position: Some(installed), ..AppliedRecord::default() };
         left.put(Cf::State, keys::applied(RANGE), applied.encode());
         let multi = follower_with(true, left);
+        let services = Services {
+            applier: multi.node.applier.clone(),
+            snapshots: multi.node.snapshots.clone(),
+        };
         let replica = multi.replica(RANGE).unwrap();
         let log = replica.open_log().unwrap();
-        let raft = open::<TokioRuntime>(&replica, &log, false).await.unwrap();
+        let raft = open::<TokioRuntime>(&services, &replica, &log, false).await.unwrap();
 
         let append = AppendEntriesRequest {
             vote: types::vote(log.vote().unwrap()),

@@ -9,11 +9,14 @@ use futures::FutureExt;
 use openraft_rt_tokio::TokioRuntime;
 
 use super::*;
+use crate::store::MultiRaft;
 use crate::store::tests::{RANGE, follower, say_alive_from_store_1};
 
 /// What comes at once of asking for votes in term 6.
-fn ask(replica: &Arc<Replica>, asked_to: bool) -> String {
-    let factory = NetworkFactory::<TokioRuntime>::new(replica.clone());
+fn ask(multi: &MultiRaft, asked_to: bool) -> String {
+    let replica = multi.replica(RANGE).unwrap();
+    let factory =
+        NetworkFactory::<TokioRuntime>::new(multi.node.snapshots.clone(), replica.clone());
     let mut network = factory.client(71, &OnStore(StoreId(1)), false);
     let mut request = VoteRequest::new(Vote::new(6, replica.replica_id().get()), None);
     request.leadership_transfer = asked_to;
@@ -27,10 +30,10 @@ async fn a_bound_candidate_asks_nobody_for_its_vote() {
     let multi = follower(true);
     say_alive_from_store_1(&multi);
     let replica = multi.replica(RANGE).unwrap();
-    assert!(replica.bond.acknowledge(&replica.shared().support, 5, StoreId(1)));
-    assert!(ask(&replica, false).contains("bound to a leader"));
-    assert_eq!(replica.bond.term(), 5);
+    assert!(replica.leadership().bond().acknowledge(&replica.context().support, 5, StoreId(1)));
+    assert!(ask(&multi, false).contains("bound to a leader"));
+    assert_eq!(replica.leadership().bond().term(), 5);
     // There is no wire to send on, but it tries.
-    assert!(ask(&replica, true).contains("unknown"));
-    assert_eq!(replica.bond.term(), 6, "it acknowledges nobody of term 5 any more");
+    assert!(ask(&multi, true).contains("unknown"));
+    assert_eq!(replica.leadership().bond().term(), 6, "it acknowledges nobody of term 5 any more");
 }

@@ -1,5 +1,7 @@
 //! Which votes a cold replica gives, and which requests it leaves to an instance.
 
+use std::sync::atomic::Ordering;
+
 use cribwork_engine::{Engine, MemoryEngine};
 use cribwork_types::{Cf, RangeDescriptor, ReplicaId, Timestamp, WriteBatch};
 

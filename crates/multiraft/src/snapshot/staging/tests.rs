@@ -10,9 +10,9 @@ use cribwork_types::{ReplicaDescriptor, ReplicaId, ReplicaRole, StoreId};
 
 use super::*;
 use crate::format::fuzz;
+use crate::format::keys::parts;
 use crate::format::log_id::Position;
 use crate::format::records::Members;
-use crate::snapshot::parts;
 use crate::store::tests::open;
 
 pub(crate) const RANGE: RangeId = RangeId(4);
@@ -215,7 +215,7 @@ async fn an_installation_goes_on_only_while_there_is_room() {
     let disk = Arc::new(Disk { engine: engine.clone(), available_bytes });
     let multi = open(disk.clone(), StoreId(1));
     let replica = multi.replica(RANGE).unwrap();
-    let waiting = || multi.shared.metrics.installations_waiting.get();
+    let waiting = || multi.node.context.metrics.installations_waiting.get();
     all_get_on().await;
     assert_eq!((waiting(), held(&engine).0.len()), (1, 1), "only the neighbour's");
     assert!(replica.instance().await.is_err(), "out of service");
@@ -231,7 +231,7 @@ async fn an_installation_goes_on_only_while_there_is_room() {
     assert_eq!((waiting(), held(&engine).0.len() as u64), (0, ROWS + 1));
     assert!(is_clean(&engine) && replica.is_initialised());
     assert_eq!(replica.applied_index(), 90);
-    assert!(!multi.shared.is_installing(RANGE));
+    assert!(!multi.node.context.installations.contains(RANGE));
 }
 
 #[test]

@@ -1,0 +1,204 @@
+//! Installing a received snapshot: in one batch if it is in memory, or in the background if it is staged.
+
+use std::sync::Arc;
+
+use cribwork_types::seeded::{Bug, has};
+use cribwork_types::{RangeDescriptor, RangeId, WriteBatch};
+use tokio::sync::oneshot;
+
+use crate::apply::{Applier, Done, Job, merge};
+use crate::error::RaftError;
+use crate::format::keys::parts;
+use crate::format::records::{AppliedRecord, ReplicaRecord};
+use crate::format::tombstone;
+use crate::machine::outcome::Fate;
+use crate::replica::Replica;
+use crate::snapshot::staging::{Installation, fits, move_all, wait_for_room};
+use crate::snapshot::{RangeSnapshot, SnapshotData};
+
+/// Replaces what this store holds of the range; `done` hears of it. Called by the apply task only, which
+/// does not wait for the data of a large snapshot.
+pub(crate) fn install(
+    applier: &Arc<Applier>,
+    replica: &Arc<Replica>,
+    applied: AppliedRecord,
+    snapshot: RangeSnapshot,
+    done: Done,
+) {
+    let ended = match replace(applier, replica, applied, snapshot) {
+        Ok(Some(installation)) => return bring_in(applier, replica, installation, done),
+        Ok(None) => Ok(()),
+        Err(error) => Err(error),
+    };
+    let _ = done.send(ended);
+}
+
+/// The data of a large snapshot is in place. Called by the apply task only.
+pub(crate) fn end_installation(
+    applier: &Arc<Applier>,
+    replica: &Arc<Replica>,
+    installation: Installation,
+) -> Result<(), RaftError> {
+    let mut batch = WriteBatch::new();
+    installation.end(&mut batch);
+    let written = applier.context.engine.write(&batch);
+    if written.is_ok() {
+        publish(applier, replica, installation);
+    }
+    replica.installation_ended(written.is_ok());
+    Ok(written?)
+}
+
+fn may_replace(
+    applier: &Applier,
+    replica: &Arc<Replica>,
+    descriptor: &RangeDescriptor,
+) -> Result<(), RaftError> {
+    let range = replica.range_id();
+    let refuse = |why: &str| RaftError::Refused { range, why: why.to_owned() };
+    if descriptor.epoch.is_behind(&replica.descriptor().epoch) {
+        return Err(refuse("the snapshot is older than the replica"));
+    }
+    if descriptor.replica(replica.replica_id()).is_none() {
+        return Err(refuse("the snapshot is from before this replica was a member"));
+    }
+    applier.registry.check_overlap(descriptor).map_err(refuse)?;
+    if !applier.registry.contains(replica) {
+        return Err(refuse("the replica was replaced by the range's own beginning"));
+    }
+    Ok(())
+}
+
+/// Writes the snapshot, all of it in one batch if it is in memory. Else only what was there goes, and the
+/// rest is to be done.
+fn replace(
+    applier: &Arc<Applier>,
+    replica: &Arc<Replica>,
+    applied: AppliedRecord,
+    snapshot: RangeSnapshot,
+) -> Result<Option<Installation>, RaftError> {
+    let (range, old) = (replica.range_id(), replica.descriptor());
+    let RangeSnapshot { descriptor, merging, safe_point, data } = snapshot;
+    may_replace(applier, replica, &descriptor)?;
+    let mut batch = WriteBatch::new();
+    let mut replaced = if replica.is_initialised() { parts(&old) } else { Vec::new() };
+    let absorbed = applier.registry.merged_into(&descriptor);
+    // What was merged may have been split since, elsewhere than here.
+    replaced.extend(absorbed.iter().flat_map(|source| parts(&source.descriptor())));
+    for (cf, span) in replaced.into_iter().chain(parts(&descriptor)) {
+        if !has(Bug::SnapshotOverOldData) {
+            batch.delete_range(cf, span);
+        }
+    }
+    for source in &absorbed {
+        tombstone::bury(&mut batch, source.range_id(), source.replica_id());
+    }
+    let mut applied = AppliedRecord { merging, safe_point, ..applied };
+    if has(Bug::SnapshotKeepsMembers) && replica.is_initialised() {
+        applied.members = replica.applied_record().members;
+    }
+    replica.applied().raise_safe_point(applied.safe_point);
+    let record = ReplicaRecord { id: replica.replica_id(), initialised: true, descriptor };
+    let (installation, is_whole) = match data {
+        SnapshotData::Local(_) => return Ok(None),
+        SnapshotData::Received(puts) => {
+            batch.append(puts);
+            let installation = Installation::at_once(record, applied);
+            installation.end(&mut batch);
+            (installation, true)
+        }
+        SnapshotData::Staged(staging) => {
+            let installation = Installation::of(&staging, record, applied);
+            installation.begin(&mut batch, &old);
+            (installation, false)
+        }
+    };
+    applier.context.engine.write(&batch)?;
+    absorbed.iter().for_each(|source| merge::let_go(applier, source, range));
+    let rest = match is_whole {
+        true => {
+            publish(applier, replica, installation);
+            None
+        }
+        false => {
+            replica.installation_began(&installation.record.descriptor);
+            Some(installation)
+        }
+    };
+    // Who has not applied all before the freeze knows nothing of what it has proposed.
+    let lost = || Fate::Lost("a snapshot of the range that absorbed this one");
+    absorbed.iter().for_each(|source| source.end_absorbed(lost()));
+    Ok(rest)
+}
+
+/// Shows the world what was installed.
+fn publish(applier: &Arc<Applier>, replica: &Arc<Replica>, installation: Installation) {
+    let Installation { record, applied, .. } = installation;
+    applier.context.metrics.snapshots_installed.inc();
+    if let Some(at) = applied.position {
+        replica.proposals().pending().lose(at.term, "a snapshot replaced the log");
+    }
+    let descriptor = Arc::new(record.descriptor);
+    if replica.range_id() != RangeId::PLACEMENT {
+        applier.registry.route(descriptor.clone());
+    }
+    replica.publish(applied, Some(descriptor));
+    applier.context.observer.range_changed(replica.descriptor());
+}
+
+/// Brings a snapshot into place in the background; the apply task ends it.
+fn bring_in(
+    applier: &Arc<Applier>,
+    replica: &Arc<Replica>,
+    installation: Installation,
+    done: Done,
+) {
+    let (applier, replica) = (applier.clone(), replica.clone());
+    replica.context().runtime.clone().spawn(Box::pin(async move {
+        if let Err(error) = move_all(replica.context(), &installation).await {
+            replica.installation_ended(false);
+            let _ = done.send(Err(error));
+            return;
+        }
+        let job = Job::Installed { replica: replica.clone(), installation, done };
+        if applier.submit_apply(job).await.is_err() {
+            replica.installation_ended(false);
+        }
+    }));
+}
+
+impl Applier {
+    /// This installation could not be ended when the process started, and stays half.
+    pub(crate) fn leave_out(&self, installation: &Installation) {
+        if let Some(replica) = self.take_up(installation) {
+            replica.installation_ended(false);
+        }
+    }
+
+    /// There was no room for this installation when the process started: it goes on once there is.
+    pub(crate) fn put_off(self: &Arc<Self>, installation: Installation) {
+        let Some(replica) = self.take_up(&installation) else { return };
+        replica.applied().raise_safe_point(installation.applied.safe_point);
+        let applier = self.clone();
+        self.context.runtime.spawn(Box::pin(async move { let range = replica.range_id();
+            let has_room = || fits(applier.context.engine.as_ref(), &installation);
+            wait_for_room(&applier.context, &installation, has_room).await;
+            let (done, ended) = oneshot::channel();
+            bring_in(&applier, &replica, installation, done);
+            if let Ok(Err(error)) = ended.await
+                && !applier.context.is_stopping()
+            {
+                tracing::error!(%range, %error, "cannot install a snapshot: the range is out of service");
+            }
+        }));
+    }
+
+    /// The replica of an installation that an earlier life of the process has begun.
+    fn take_up(&self, installation: &Installation) -> Option<Arc<Replica>> {
+        // What comes of other snapshots is staged under other numbers.
+        self.context.skip_numbers_through(installation.staged_id());
+        let replica = self.registry.replica(installation.range())?;
+        replica.installation_began(&installation.record.descriptor);
+        Some(replica)
+    }
+}

@@ -1,0 +1,70 @@
+//! How long a replica must be idle before it quiesces.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use cribwork_types::quirk::{Quirk, at_work};
+
+use crate::context::StoreContext;
+
+/// After how long without anything to do a replica goes cold, unless another time is set.
+pub const COLD_AFTER: Duration = Duration::from_secs(30);
+
+/// A replica goes cold no earlier than this many leases after its last message: every promise that it
+/// gave with it has ended.
+const LEASES_MIN: u32 = 2;
+
+/// What the replicas of a node may do when they are idle.
+pub(crate) struct ColdPolicy {
+    /// Milliseconds; 0 for never.
+    after_ms: AtomicU64,
+}
+
+impl Default for ColdPolicy {
+    fn default() -> Self {
+        Self { after_ms: AtomicU64::new(COLD_AFTER.as_millis() as u64) }
+    }
+}
+
+impl ColdPolicy {
+    pub(crate) fn set(&self, after: Duration) {
+        self.after_ms.store(after.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// How long a replica has to be idle; none if it stays live.
+    pub(crate) fn after(&self, context: &StoreContext, is_unwritten: bool) -> Option<Duration> {
+        let least = context.options.lease * LEASES_MIN;
+        if at_work(Quirk::EagerCold) {
+            return Some(least);
+        }
+        let after = Duration::from_millis(self.after_ms.load(Ordering::Relaxed));
+        let after = if is_unwritten { after.min(least) } else { after };
+        let live = usize::try_from(context.metrics.live_replicas.get()).unwrap_or(0);
+        idle_for(after, least, live > context.options.live_idle_max)
+    }
+}
+
+/// Where there are too many instances, idle ones close as early as they may, whatever is set.
+fn idle_for(after: Duration, least: Duration, crowded: bool) -> Option<Duration> {
+    match (crowded, after.is_zero()) {
+        (true, _) => Some(least),
+        (false, true) => None,
+        (false, false) => Some(after.max(least)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn too_many_instances_count_for_more_than_what_is_set() {
+        let [least, long] = [1, 30].map(Duration::from_secs);
+        assert_eq!(idle_for(long, least, false), Some(long));
+        assert_eq!(idle_for(Duration::from_millis(1), least, false), Some(least));
+        assert_eq!(idle_for(Duration::ZERO, least, false), None, "never");
+        for after in [long, Duration::ZERO] {
+            assert_eq!(idle_for(after, least, true), Some(least));
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! The messages of leader discovery: queries for the leaders of many ranges, and the hints that answer them.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use cribwork_types::codec::Reader;
+use cribwork_types::{CodecError, RangeId, ReplicaId};
+
+const VERSION: u8 = 1;
+
+/// Ranges in one message.
+pub(crate) const RANGES_MAX: usize = 4096;
+
+/// A replica leads its range in this term, or, if no leader is named, it knows of this term and does not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Claim {
+    pub(crate) range: RangeId,
+    pub(crate) leader: Option<ReplicaId>,
+    pub(crate) term: u64,
+}
+
+/// A replica does not know its leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Lost {
+    pub(crate) range: RangeId,
+    pub(crate) replica: ReplicaId,
+    pub(crate) applied: u64,
+}
+
+/// A question: `version u8, lost: (range u64, replica u64, applied index u64)*`.
+pub(crate) fn encode_question(lost: &[Lost]) -> Bytes {
+    encode(lost.iter().map(|it| [it.range.get(), it.replica.get(), it.applied]))
+}
+
+pub(crate) fn decode_question(payload: Bytes) -> Result<Vec<Lost>, CodecError> {
+    decode("question", payload, |[range, replica, applied]| Lost {
+        range: RangeId(range),
+        replica: ReplicaId(replica),
+        applied,
+    })
+}
+
+/// The answer: `version u8, claims: (range u64, leader u64 or 0 for not the sender, term u64)*`.
+pub(crate) fn encode_claims(claims: &[Claim]) -> Bytes {
+    let leader = |claim: &Claim| claim.leader.map_or(0, ReplicaId::get);
+    encode(claims.iter().map(|it| [it.range.get(), leader(it), it.term]))
+}
+
+pub(crate) fn decode_claims(payload: Bytes) -> Result<Vec<Claim>, CodecError> {
+    decode("claims", payload, |[range, leader, term]| Claim {
+        range: RangeId(range),
+        leader: (leader != 0).then_some(ReplicaId(leader)),
+        term,
+    })
+}
+
+fn encode(rows: impl ExactSizeIterator<Item = [u64; 3]>) -> Bytes {
+    let mut out = BytesMut::with_capacity(1 + 24 * rows.len());
+    out.put_u8(VERSION);
+    rows.flatten().for_each(|number| out.put_u64(number));
+    out.freeze()
+}
+
+/// No more rows than a message may have; longer ones are malformed.
+fn decode<T>(
+    what: &'static str,
+    payload: Bytes,
+    row: impl Fn([u64; 3]) -> T,
+) -> Result<Vec<T>, CodecError> {
+    let mut rows = Vec::new();
+    let mut reader = Reader::new(what, payload);
+    reader.version(VERSION)?;
+    while reader.remaining() > 0 && rows.len() < RANGES_MAX {
+        rows.push(row([reader.u64()?, reader.u64()?, reader.u64()?]));
+    }
+    reader.finish()?;
+    Ok(rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use cribwork_fuzz::{Shape, target};
+
+    use super::*;
+
+    #[test]
+    fn leads_messages() {
+        let lost = Lost { range: RangeId(1), replica: ReplicaId(9), applied: 5 };
+        let claim = Claim { range: RangeId(7), leader: Some(ReplicaId(71)), term: 3 };
+        let seeds = [encode_question(&[lost, lost]), encode_claims(&[claim, claim])];
+        target("leads_messages").seeds(seeds).run(|bytes| {
+            let question = decode_question(Bytes::copy_from_slice(bytes));
+            let claims = decode_claims(Bytes::copy_from_slice(bytes));
+            if let Ok(lost) = &question {
+                assert_eq!(encode_question(lost), bytes);
+            }
+            if let Ok(claims) = &claims {
+                assert_eq!(encode_claims(claims), bytes);
+            }
+            let lengths = (question.map(|it| it.len().min(3)), claims.map(|it| it.len().min(3)));
+            Shape::of(&(lengths.0.ok(), lengths.1.ok()))
+        });
+    }
+
+    #[test]
+    fn questions_and_claims_survive_the_wire() {
+        let lost = Lost { range: RangeId(u64::MAX), replica: ReplicaId(9), applied: 5 };
+        assert_eq!(decode_question(encode_question(&[lost; 3])), Ok(vec![lost; 3]));
+        let claim = Claim { range: RangeId(7), leader: Some(ReplicaId(71)), term: 3 };
+        let none = Claim { leader: None, ..claim };
+        assert_eq!(decode_claims(encode_claims(&[claim, none])), Ok(vec![claim, none]));
+        for damaged in [&b""[..], &[2], &[VERSION, 1, 2]] {
+            let damaged = Bytes::copy_from_slice(damaged);
+            assert!(decode_question(damaged.clone()).is_err());
+            assert!(decode_claims(damaged).is_err());
+        }
+    }
+}

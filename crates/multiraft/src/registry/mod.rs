@@ -1,0 +1,176 @@
+//! x
+
+pub(crate) mod overlap;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use cribwork_router::RangeMap;
+use cribwork_types::{RangeDescriptor, RangeId};
+use dashmap::DashMap;
+use parking_lot::{Mutex, RwLock};
+
+use crate::context::StoreContext;
+use crate::format::initial_state::{Beginning, Seed};
+use crate::format::records::{AppliedRecord, ReplicaRecord};
+use crate::replica::Replica;
+use crate::replica::instance::Host;
+
+/// The replicas of a store, by range id and by key.
+pub(crate) struct Registry {
+    context: Arc<StoreContext>,
+    by_id: DashMap<RangeId, Arc<Replica>>,
+    /// All replicas sorted by range id. A change clears this cache.
+    sorted: Mutex<Option<Arc<[Arc<Replica>]>>>,
+    /// The descriptors of initialised replicas, by key.
+    map: RwLock<RangeMap>,
+    /// True while ranges are being created, so that an unknown range may be about to appear.
+    creating: AtomicBool,
+}
+
+impl Registry {
+    pub(crate) fn new(context: Arc<StoreContext>) -> Arc<Self> {
+        Arc::new(Self {
+            context,
+            by_id: DashMap::new(),
+            sorted: Mutex::default(),
+            map: RwLock::new(RangeMap::new()),
+            creating: AtomicBool::new(false),
+        })
+    }
+
+    /// The replica whose range contains `encoded_key`.
+    pub(crate) fn replica_for_key(&self, encoded_key: &[u8]) -> Option<Arc<Replica>> {
+        let range = self.map.read().get(encoded_key)?.descriptor.id;
+        self.replica(range)
+    }
+
+    /// True if `replica` is the registered replica of its range.
+    pub(crate) fn contains(&self, replica: &Arc<Replica>) -> bool {
+        self.replica(replica.range_id()).is_some_and(|current| Arc::ptr_eq(&current, replica))
+    }
+
+    /// Routes the keys of `descriptor` to its range.
+    pub(crate) fn route(&self, descriptor: Arc<RangeDescriptor>) {
+        self.map.write().insert(descriptor);
+    }
+
+    pub(crate) fn is_creating(&self) -> bool {
+        self.creating.load(Ordering::Acquire)
+    }
+
+    /// Runs `create`. Meanwhile no uninitialised replica is created for an unknown range.
+    pub(crate) async fn while_creating<T>(&self, create: impl Future<Output = T>) -> T {
+        self.creating.store(true, Ordering::Release);
+        let created = create.await;
+        self.creating.store(false, Ordering::Release);
+        created
+    }
+
+    /// Drops all replicas at shutdown.
+    pub(crate) fn clear(&self) {
+        self.by_id.clear();
+        self.forget_sorted();
+    }
+}
+
+impl Registry {
+    pub(crate) fn replica(&self, range: RangeId) -> Option<Arc<Replica>> {
+        self.by_id.get(&range).map(|replica| replica.clone())
+    }
+
+    /// All replicas, by range id: the registry's own order must never decide anything.
+    pub(crate) fn replicas(&self) -> Arc<[Arc<Replica>]> {
+        let mut sorted = self.sorted.lock();
+        let list = sorted.get_or_insert_with(|| {
+            let mut all: Vec<Arc<Replica>> =
+                self.by_id.iter().map(|entry| entry.value().clone()).collect();
+            all.sort_unstable_by_key(|replica| replica.range_id());
+            all.into()
+        });
+        list.clone()
+    }
+
+    /// Those that have an instance, by range id, without a look at the others.
+    pub(crate) fn live_replicas(&self) -> Vec<Arc<Replica>> {
+        self.context.map_active(|range| self.replica(range))
+    }
+
+    /// The registry has changed.
+    fn forget_sorted(&self) {
+        *self.sorted.lock() = None;
+    }
+
+    /// Makes a replica known, once `prepare` has told it what it is to know first.
+    pub(crate) fn register(
+        &self,
+        host: &Arc<dyn Host>,
+        record: ReplicaRecord,
+        applied: AppliedRecord,
+        prepare: impl FnOnce(&Arc<Replica>),
+    ) -> Arc<Replica> {
+        for member in &record.descriptor.replicas {
+            self.context.note_peer(member.store);
+        }
+        let (range, initialised) = (record.descriptor.id, record.initialised);
+        let replica = Replica::new(self.context.clone(), host.clone(), record, applied);
+        prepare(&replica);
+        self.context.note_leader_change();
+        let before = self.by_id.insert(range, replica.clone());
+        debug_assert!(before.is_none(), "range {range}: nothing replaces a replica");
+        self.forget_sorted();
+        if initialised && range != RangeId::PLACEMENT {
+            self.map.write().insert(replica.descriptor());
+        }
+        replica
+    }
+
+    /// Takes a replica out of the registry, and its keys out of the map.
+    pub(crate) fn forget(&self, replica: &Arc<Replica>) {
+        let range = replica.range_id();
+        self.by_id.remove(&range);
+        self.forget_sorted();
+        if replica.is_initialised() && range != RangeId::PLACEMENT {
+            self.map.write().remove(range);
+        }
+    }
+
+    /// Registers a replica whose seeds are written, and lets it begin.
+    pub(crate) fn add_replica(
+        &self,
+        host: &Arc<dyn Host>,
+        seed: &Seed,
+        applied: AppliedRecord,
+        begin: Beginning,
+    ) {
+        // Before anybody can wake it.
+        let prepare = |replica: &Arc<Replica>| {
+            if !seed.keep_vote {
+                replica.leadership().recall_leader(seed.vote());
+            }
+            match begin {
+                Beginning::LeadCold => {
+                    _ = replica.leadership().lead_quiesced(seed.term, replica.lifecycle())
+                }
+                Beginning::Follow(life) if !seed.keep_vote => {
+                    replica.leadership().expect_leader(life, replica.now_ms())
+                }
+                Beginning::Follow(_) | Beginning::Wait | Beginning::Lead => {}
+            }
+        };
+        let replica = self.register(host, seed.record.clone(), applied, prepare);
+        self.context.observer.range_changed(replica.descriptor());
+        match begin {
+            Beginning::LeadCold => {
+                let (range, leader) = (replica.range_id(), replica.leader().leader);
+                self.context.observer.leader_changed(range, leader, seed.term, true);
+            }
+            Beginning::Lead => self.context.runtime.spawn(Box::pin(async move {
+                if let Err(error) = replica.build(true).await {
+                    error.log(replica.range_id(), "cannot start as leader");
+                }
+            })),
+            Beginning::Follow(_) | Beginning::Wait => {}
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! The leader lease of one replica: whether a quorum backs it, its renewal, and CheckQuorum.
+//!
+//! A leader holds the lease if a quorum has acknowledged a recent message, or has fortified it and still supports its
+//! store ([`crate::lease`]).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cribwork_types::RuntimeExt;
+
+use crate::replica::Replica;
+use crate::replica::state::activity::Event;
+
+/// How long a leader whose lease is over tries to reach a majority before it believes that it is alone.
+const ALONE_AFTER: Duration = Duration::from_secs(1);
+
+pub(crate) fn renew_lease(replica: &Arc<Replica>) {
+    let options = &replica.context().options;
+    if replica.leadership.serving_term() == 0 || !replica.within(Event::Read, options.read_activity)
+    {
+        return;
+    }
+    let Some(live) = replica.live() else { return };
+    // Appends renew the lease by themselves, and members that are bound for longer need nothing.
+    let term = replica.leadership.serving_term();
+    if replica.is_supported(term) {
+        return;
+    }
+    if replica.quorum_age(term).is_some_and(|age| age < options.lease_renewal / 2) {
+        return;
+    }
+    replica.context().metrics.lease_renewals.inc();
+    replica.context().runtime.spawn(Box::pin(async move { live.raft.heartbeat().await }));
+}
+
+impl Replica {
+    /// True if nobody else can have been elected until now, by a clock read in here: what a majority
+    /// acknowledged last was sent a moment ago, or binds it for as long as it supports this store.
+    pub(crate) fn holds_lease(&self, term: u64) -> bool {
+        let age = self.quorum_age(term);
+        age.is_some_and(|age| age <= self.context.options.safe_lease()) || self.is_supported(term)
+    }
+}
+
+impl Replica {
+    /// How long ago a majority was sent what it has acknowledged since, to this leader of `term`.
+    /// `None` if none has.
+    pub(crate) fn quorum_age(&self, term: u64) -> Option<Duration> {
+        let now = self.context.runtime.now();
+        Some(now.saturating_sub(self.quorum_sent(term, now)?))
+    }
+
+    /// True if a majority that acknowledged this leader of `term` is bound to it still.
+    pub(crate) fn is_supported(&self, term: u64) -> bool {
+        let (support, now) = (&self.context.support, self.context.runtime.now());
+        let applied = self.applied.record();
+        let members = &applied.members.voter_sets;
+        self.leadership
+            .acks()
+            .are_supported(term, self.id, members, |store, stamp| support.holds(store, stamp, now))
+    }
+
+    fn quorum_sent(&self, term: u64, now: Duration) -> Option<Duration> {
+        self.leadership.acks().quorum_sent(
+            term,
+            self.id,
+            now,
+            &self.applied.record().members.voter_sets,
+        )
+    }
+
+    /// Waits until a majority has acknowledged to this leader of `term` something that was sent at
+    /// `since` or later. False if that takes until `deadline`.
+    pub(crate) async fn acknowledged(
+        &self,
+        term: u64,
+        since: Duration,
+        deadline: Duration,
+    ) -> bool {
+        loop {
+            let next = self.leadership.acks().next();
+            let now = self.context.runtime.now();
+            if self.quorum_sent(term, now).is_some_and(|sent| sent >= since) {
+                return true;
+            }
+            let left = deadline.saturating_sub(now);
+            if left.is_zero() || self.context.runtime.timeout(left, next).await.is_err() {
+                return false;
+            }
+        }
+    }
+}
+
+impl Replica {
+    /// A member refuses its vote because of this leader of `term`. If no majority hears it, those that do
+    /// would keep all others from electing anybody, for as long as its store lives: so it gives up.
+    pub(crate) fn resign_if_alone(self: &Arc<Self>, term: u64) {
+        if self.holds_lease(term) || !self.leadership.begin_quorum_check() {
+            return;
+        }
+        let replica = self.clone();
+        self.context.runtime.spawn(Box::pin(async move {
+            if let Ok(live) = replica.instance().await
+                && replica.confirm(&live, ALONE_AFTER).await.is_err()
+                && replica.still_leads(term, Duration::MAX)
+            {
+                tracing::info!(range = %replica.range_id(), term, "no majority hears this leader: it resigns");
+                replica.restart(&live).await;
+            }
+            replica.leadership.end_quorum_check();
+        }));
+    }
+}

@@ -1,0 +1,101 @@
+//! [`LogRetention`]: the snapshots in flight that hold back log compaction, and the limit that overrides them.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+
+use cribwork_types::{ReplicaDescriptor, ReplicaId};
+use parking_lot::Mutex;
+
+/// The log retention state of one replica.
+#[derive(Default)]
+pub(crate) struct LogRetention {
+    /// A member that needs an entry below this index gets a snapshot instead. 0 unless the log is far too long.
+    floor: AtomicU64,
+    /// The number of snapshots being sent.
+    sending: AtomicU32,
+    /// The size of those snapshots in bytes. The log may grow to this size until their receivers have caught up.
+    allowance: AtomicU64,
+    /// The progress of each snapshot, by receiver.
+    progress: Mutex<BTreeMap<ReplicaId, SnapshotProgress>>,
+    /// The applied index at the ticker's last check.
+    checked_index: AtomicU64,
+}
+
+impl LogRetention {
+    /// Retains the log for a snapshot to `target`, until [`Self::end_snapshot`].
+    pub(crate) fn begin_snapshot(&self, target: ReplicaId) {
+        self.sending.fetch_add(1, Ordering::Relaxed);
+        self.progress.lock().insert(target, SnapshotProgress::default());
+    }
+
+    pub(crate) fn end_snapshot(&self, target: ReplicaId) {
+        self.sending.fetch_sub(1, Ordering::Relaxed);
+        self.progress.lock().remove(&target);
+    }
+
+    pub(crate) fn note_snapshot_size(&self, target: ReplicaId, bytes: u64) {
+        self.progress.lock().entry(target).or_default().total_bytes = bytes;
+    }
+
+    pub(crate) fn note_snapshot_sent(&self, target: ReplicaId, bytes: u64) {
+        self.progress.lock().entry(target).or_default().sent_bytes += bytes;
+    }
+
+    /// The progress of the snapshot to the first of `members` that has one and `matches`.
+    pub(crate) fn find_progress(
+        &self,
+        members: &[ReplicaDescriptor],
+        matches: impl Fn(&ReplicaDescriptor) -> bool,
+    ) -> Option<SnapshotProgress> {
+        let progress = self.progress.lock();
+        members
+            .iter()
+            .find_map(|member| progress.get(&member.id).copied().filter(|_| matches(member)))
+    }
+
+    /// True if no snapshot is being sent.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.sending.load(Ordering::Acquire) == 0
+    }
+
+    /// True if a snapshot is being sent, or one was sent and a member `is_behind` still.
+    pub(crate) fn is_held(&self, is_behind: impl FnOnce() -> bool) -> bool {
+        self.sending.load(Ordering::Relaxed) > 0 || self.allowance() > 0 && is_behind()
+    }
+
+    pub(crate) fn allowance(&self) -> u64 {
+        self.allowance.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn raise_allowance(&self, bytes: u64) {
+        self.allowance.fetch_max(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn clear_allowance(&self) {
+        self.allowance.store(0, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_floor(&self, index: u64) {
+        self.floor.store(index, Ordering::Relaxed);
+    }
+
+    /// True if replicating from `index` would block the compaction of a log that is far too long.
+    pub(crate) fn is_below_floor(&self, index: u64) -> bool {
+        index < self.floor.load(Ordering::Relaxed)
+    }
+
+    /// True if `applied_index` differs from that of the last call.
+    pub(crate) fn has_advanced(&self, applied_index: u64) -> bool {
+        self.checked_index.swap(applied_index, Ordering::Relaxed) != applied_index
+    }
+}
+
+/// Of a snapshot that the leader of a range sends now.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SnapshotProgress {
+    /// Sent so far, bytes.
+    pub sent_bytes: u64,
+    /// What the data takes in the store, bytes: an estimate, and compressed, so that more may be sent in
+    /// the end. 0 for a snapshot that waits for its turn.
+    pub total_bytes: u64,
+}

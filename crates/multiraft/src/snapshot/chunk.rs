@@ -1,0 +1,60 @@
+//! The wire format of a snapshot: a head, followed by numbered chunks with checksums.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use cribwork_types::codec::Reader;
+use cribwork_types::{CodecError, RangeDescriptor};
+
+use crate::format::records::AppliedRecord;
+
+/// This message ends the snapshot.
+pub(crate) const LAST: u8 = 1;
+
+/// The body goes on in the next message.
+pub(crate) const MORE: u8 = 2;
+
+/// The head, which is answered by itself.
+pub(crate) const OFFER: u8 = 4;
+
+/// No data: a question, answered by itself once everything before it is out of the receiver's memory.
+pub(crate) const ASK: u8 = 8;
+
+/// Of an offer: too large for memory, as far as its sender knows. Older builds neither say so nor look.
+pub(crate) const LARGE: u8 = 16;
+
+/// One message of a snapshot: `number u32, flags u8, crc u32, part of a body`. The first message is
+/// the head, each other body a batch of puts; a body larger than a message travels in parts.
+pub(crate) fn encode_chunk(number: u32, flags: u8, part: &[u8]) -> Bytes {
+    let mut out = BytesMut::with_capacity(9 + part.len());
+    out.put_u32(number);
+    out.put_u8(flags);
+    out.put_u32(crc32c::crc32c(part));
+    out.put_slice(part);
+    out.freeze()
+}
+
+pub(crate) fn decode_chunk(bytes: Bytes) -> Result<(u32, u8, Bytes), CodecError> {
+    let mut reader = Reader::new("snapshot chunk", bytes);
+    let (number, flags, sum) = (reader.u32()?, reader.u8()?, reader.u32()?);
+    let body = reader.clone().rest();
+    match crc32c::crc32c(&body) == sum {
+        true => Ok((number, flags, body)),
+        false => Err(reader.malformed("checksum does not match")),
+    }
+}
+
+pub(crate) struct Head {
+    /// Under which the chunks come and the whole is answered.
+    pub(super) call: u64,
+    pub(super) header: Bytes,
+    pub(super) applied: AppliedRecord,
+    pub(super) descriptor: RangeDescriptor,
+}
+
+pub(crate) fn head(body: Bytes) -> Result<Head, CodecError> {
+    let mut reader = Reader::new("snapshot head", body);
+    let (call, header) = (reader.u64()?, reader.bytes()?);
+    let applied = AppliedRecord::decode(reader.bytes()?)?;
+    let descriptor = RangeDescriptor::decode(reader.bytes()?)?;
+    reader.finish()?;
+    Ok(Head { call, header, applied, descriptor })
+}

@@ -1,0 +1,269 @@
+//! Sending a snapshot: the offer, the rate-limited chunks, and flow control.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use cribwork_engine::EngineSnapshot;
+use cribwork_transport::{Class, Message};
+use cribwork_types::codec::put_bytes;
+use cribwork_types::quirk::{Quirk, strikes};
+use cribwork_types::seeded::{Bug, has};
+use cribwork_types::{
+    Cf, Feature, KeyRange, RangeDescriptor, ReplicaId, RuntimeExt, StoreId, WriteBatch,
+};
+use tokio::sync::oneshot;
+
+use crate::context::StoreContext;
+use crate::context::rate_limiter::Pace;
+use crate::error::RaftError;
+use crate::format::keys::parts;
+use crate::format::kind;
+use crate::format::records::AppliedRecord;
+use crate::options::{SNAPSHOT_ASKED_BYTES, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_INSTALLED_BYTES_MIN};
+use crate::replica::Replica;
+use crate::snapshot::chunk::{ASK, LARGE, LAST, MORE, OFFER, encode_chunk};
+use crate::snapshot::{Counted, RangeSnapshot, SnapshotData, SnapshotManager};
+
+/// How long the receiver of a snapshot may take to answer; to install a large one takes it longer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Pause while the transport's bulk queue is full.
+const FULL_PAUSE: Duration = Duration::from_millis(5);
+
+/// Sends `snapshot` to `target` and returns its answer.
+pub(crate) async fn send(
+    manager: &SnapshotManager,
+    replica: &Arc<Replica>,
+    target: ReplicaId,
+    store: StoreId,
+    header: Bytes,
+    applied: &AppliedRecord,
+    snapshot: RangeSnapshot,
+) -> Result<Bytes, RaftError> {
+    let context = replica.context();
+    let range = replica.range_id();
+    let _held = LogHeld::of(replica, target);
+    let size = |(cf, span): &(Cf, KeyRange)| context.engine.approximate_size_bytes(*cf, span);
+    let total_bytes = parts(&snapshot.descriptor).iter().map(size).sum::<u64>();
+    // Before it waits for its turn, which may take long.
+    replica.retention().raise_allowance(total_bytes);
+    let (turns, size) = match total_bytes > context.options.snapshot_memory_bytes_max as u64 {
+        true => (&manager.large_permits, LARGE),
+        false => (&manager.small_permits, 0),
+    };
+    let _permit = turns.acquire().await.map_err(|_| RaftError::Shutdown)?;
+    let _counted = Counted::one_more(&context.metrics.snapshots_sending);
+    let SnapshotData::Local(engine_snapshot) = snapshot.data else {
+        return Err(RaftError::Refused { range, why: "a received snapshot is not sent on".into() });
+    };
+    let newest = has(Bug::SnapshotAhead).then(|| replica.applied_record());
+    let applied = newest.as_ref().unwrap_or(applied);
+    let (call, answer) = context.calls.open_slow(store);
+    let _open = OpenCall { context, call };
+    let mut head = BytesMut::new();
+    head.put_u64(call);
+    put_bytes(&mut head, &header);
+    // Raft's own description of a snapshot knows nothing of merges and safe points.
+    let (merging, safe_point) = (snapshot.merging, snapshot.safe_point);
+    let applied = AppliedRecord { merging, safe_point, ..applied.clone() };
+    put_bytes(&mut head, &applied.encode());
+    put_bytes(&mut head, &snapshot.descriptor.encode());
+    // The offer goes first, alone: nothing is sent to a member that is gone or refuses.
+    let (offer, accepted) = context.calls.open(store, context.runtime.now());
+    let asks_at = context.options.snapshot_unasked(context.has(Feature::StagedSnapshots));
+    let mut outbox = Outbox {
+        pace: &manager.pace,
+        replica,
+        target,
+        store,
+        call: offer,
+        number: 0,
+        bytes: 0,
+        asks_at,
+        answer,
+    };
+    outbox.send_part(OFFER | size, &head).await?;
+    if !accepted.await.is_ok_and(|answer| !answer.is_empty()) {
+        return Err(RaftError::Refused { range, why: "the snapshot was not accepted".into() });
+    }
+    outbox.call = call;
+    replica.retention().note_snapshot_size(target, total_bytes);
+    outbox.send_data(engine_snapshot.as_ref(), &snapshot.descriptor).await?;
+    outbox.send_part(LAST, &[]).await?;
+    context.metrics.snapshots_sent.inc();
+    let installs = Duration::from_secs(outbox.bytes / SNAPSHOT_INSTALLED_BYTES_MIN);
+    match context.runtime.timeout(ANSWER_TIMEOUT + installs, &mut outbox.answer).await {
+        Ok(Ok(bytes)) => Ok(bytes),
+        _ => Err(RaftError::Refused { range, why: "the snapshot was not answered".into() }),
+    }
+}
+
+/// Keeps the log behind a snapshot from being cut while it is sent to a member, and tells how far that is.
+struct LogHeld<'a>(&'a Replica, ReplicaId);
+
+impl<'a> LogHeld<'a> {
+    fn of(replica: &'a Replica, target: ReplicaId) -> Self {
+        replica.retention().begin_snapshot(target);
+        Self(replica, target)
+    }
+}
+
+impl Drop for LogHeld<'_> {
+    fn drop(&mut self) {
+        self.0.retention().end_snapshot(self.1);
+    }
+}
+
+/// Forgets a call whose caller is gone.
+struct OpenCall<'a> {
+    context: &'a StoreContext,
+    call: u64,
+}
+
+impl Drop for OpenCall<'_> {
+    fn drop(&mut self) {
+        self.context.calls.drop_call(self.call);
+    }
+}
+
+struct Outbox<'a> {
+    pace: &'a Pace,
+    replica: &'a Arc<Replica>,
+    target: ReplicaId,
+    store: StoreId,
+    call: u64,
+    number: u32,
+    /// Sent so far.
+    bytes: u64,
+    /// How many of them have to be sent before the receiver is asked whether it keeps up.
+    asks_at: u64,
+    /// To the whole.
+    answer: oneshot::Receiver<Bytes>,
+}
+
+impl Outbox<'_> {
+    async fn send_data(
+        &mut self,
+        snapshot: &dyn EngineSnapshot,
+        descriptor: &RangeDescriptor,
+    ) -> Result<(), RaftError> {
+        for (cf, span) in parts(descriptor) {
+            if cf == Cf::Lock && has(Bug::SnapshotWithoutLocks)
+                || cf == Cf::Meta && has(Bug::GroupWithoutTables)
+            {
+                continue;
+            }
+            let mut next = Some(span.start.clone());
+            while let Some(from) = next {
+                let (chunk, resume) = read_chunk(snapshot, &span, cf, &from)?;
+                next = resume;
+                if !chunk.is_empty() {
+                    let mut body = BytesMut::new();
+                    chunk.encode_into(&mut body);
+                    self.send_body(&body).await?;
+                    self.wait_for_receiver().await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn send_body(&mut self, body: &[u8]) -> Result<(), RaftError> {
+        let mut parts = body.chunks(SNAPSHOT_CHUNK_BYTES).peekable();
+        while let Some(part) = parts.next() {
+            let flags = if parts.peek().is_some() { MORE } else { 0 };
+            self.send_part(flags, part).await?;
+        }
+        Ok(())
+    }
+
+    /// A receiver writes a large snapshot to its store as it comes, which may take longer than to send it.
+    async fn wait_for_receiver(&mut self) -> Result<(), RaftError> {
+        if self.bytes < self.asks_at {
+            return Ok(());
+        }
+        self.asks_at = self.bytes + SNAPSHOT_ASKED_BYTES;
+        let replica = self.replica;
+        let context = replica.context();
+        let (call, answer) = context.calls.open_slow(self.store);
+        let _open = OpenCall { context, call };
+        let whole = std::mem::replace(&mut self.call, call);
+        let asked = self.send_part(ASK, &[]).await;
+        self.call = whole;
+        asked?;
+        match context.runtime.timeout(ANSWER_TIMEOUT, answer).await {
+            Ok(Ok(yes)) if !yes.is_empty() => Ok(()),
+            _ => {
+                let (range, why) = (replica.range_id(), "the receiver does not keep up".to_owned());
+                Err(RaftError::Refused { range, why })
+            }
+        }
+    }
+
+    async fn send_part(&mut self, flags: u8, part: &[u8]) -> Result<(), RaftError> {
+        let context = self.replica.context();
+        let given_up = !matches!(self.answer.try_recv(), Err(oneshot::error::TryRecvError::Empty));
+        if given_up || strikes(Quirk::StopSnapshot) {
+            // Before the last part, an answer means that the receiver has given it up.
+            let (range, why) = (self.replica.range_id(), "the receiver gave it up".to_owned());
+            return Err(RaftError::Refused { range, why });
+        }
+        let wait = self.pace.take(context.runtime.now(), part.len());
+        if !wait.is_zero() {
+            context.runtime.sleep(wait).await;
+        }
+        let payload = encode_chunk(self.number, flags, part);
+        self.number += 1;
+        self.bytes += part.len() as u64;
+        if strikes(Quirk::LosePart) {
+            return Ok(());
+        }
+        loop {
+            let message = Message {
+                range: self.replica.range_id(),
+                from: self.replica.replica_id(),
+                to: self.target,
+                kind: kind::SNAPSHOT,
+                call: self.call,
+                payload: payload.clone(),
+            };
+            if context.send(self.store, Class::Bulk, message) {
+                context.metrics.snapshot_bytes_sent.inc_by(part.len() as u64);
+                self.replica.retention().note_snapshot_sent(self.target, part.len() as u64);
+                return Ok(());
+            }
+            if !context.liveness.is_live(self.store) || context.is_stopping() {
+                let (range, why) = (self.replica.range_id(), "the peer is gone".to_owned());
+                return Err(RaftError::Refused { range, why });
+            }
+            context.runtime.sleep(FULL_PAUSE).await;
+        }
+    }
+}
+
+type Chunk = (WriteBatch, Option<Bytes>);
+
+/// Puts of `cf` from key `from` on, and where to go on if they are not all.
+fn read_chunk(
+    snapshot: &dyn EngineSnapshot,
+    span: &KeyRange,
+    cf: Cf,
+    from: &Bytes,
+) -> Result<Chunk, RaftError> {
+    let span = KeyRange { start: from.clone(), end: span.end.clone() };
+    let mut cursor = snapshot.cursor(cf, &span);
+    let (mut batch, mut bytes) = (WriteBatch::new(), 0);
+    let mut found = cursor.seek_to_first()?;
+    while found {
+        if bytes >= SNAPSHOT_CHUNK_BYTES {
+            return Ok((batch, Some(Bytes::copy_from_slice(cursor.key()))));
+        }
+        let key = Bytes::copy_from_slice(cursor.key());
+        let value = Bytes::copy_from_slice(cursor.value());
+        bytes += key.len() + value.len();
+        batch.put(cf, key, value);
+        found = cursor.next()?;
+    }
+    Ok((batch, None))
+}

@@ -1,0 +1,157 @@
+//! Start-up: loading the replicas from the engine, and creating the first ranges of a cluster.
+
+use std::sync::Arc;
+
+use cribwork_types::{Cf, RangeDescriptor, RangeId, ReplicaDescriptor, Timestamp, WriteBatch};
+use openraft_rt_tokio::TokioRuntime;
+
+use crate::apply::{Applier, task};
+use crate::context::StoreContext;
+use crate::context::parts::{NodeParts, Sender};
+use crate::error::RaftError;
+use crate::format::initial_state::{Beginning, Seed};
+use crate::format::records::{AppliedRecord, ReplicaRecord, decode_vote};
+use crate::format::{keys, tombstone};
+use crate::options::MultiRaftOptions;
+use crate::raft::{OpenraftFactory, Services};
+use crate::registry::Registry;
+use crate::replica::Replica;
+use crate::snapshot::{SnapshotManager, staging};
+use crate::store::{MultiRaft, Node, ticker};
+
+/// Fills the registry; gives the replicas that are members no longer.
+fn load(node: &Arc<Node>) -> Result<Vec<Arc<Replica>>, RaftError> {
+    let (context, host) = (&node.context, node.as_host());
+    let unended = staging::resume(context.engine.as_ref())?;
+    let mut forgotten = Vec::new();
+    let snapshot = context.engine.snapshot();
+    let mut cursor = snapshot.cursor(Cf::State, &keys::all_replicas());
+    let mut found = cursor.seek_to_first()?;
+    while found {
+        let record = ReplicaRecord::decode(bytes::Bytes::copy_from_slice(cursor.value()))?;
+        let applied = match snapshot.get(Cf::State, &keys::applied(record.descriptor.id))? {
+            Some(bytes) => AppliedRecord::decode(bytes)?,
+            None => AppliedRecord::default(),
+        };
+        let range = record.descriptor.id;
+        let replica = node.registry.register(&host, record, applied, |_| {});
+        if replica.descriptor().replica(replica.replica_id()).is_none() {
+            // The entry that removed it was applied, and the crash came before it was forgotten.
+            forgotten.push(replica.clone());
+        }
+        // One without data may have voted, too.
+        if let Some(vote) = snapshot.get(Cf::Raft, &keys::vote(range))? {
+            replica.leadership().recall_leader(decode_vote(vote)?);
+        }
+        found = cursor.next()?;
+    }
+    unended.damaged.iter().for_each(|installation| node.applier.leave_out(installation));
+    unended.put_off.into_iter().for_each(|installation| node.applier.put_off(installation));
+    for range in tombstone::tombstones(snapshot.as_ref())?.into_keys() {
+        let here = node.registry.replica(range).is_some();
+        let mut left = snapshot.cursor(Cf::Raft, &keys::whole_group(range));
+        if !here && left.seek_to_first()? {
+            // Its range was absorbed, and the crash came before the end of its instance.
+            tombstone::sweep(context.engine.as_ref(), range)?;
+        }
+    }
+    Ok(forgotten)
+}
+
+impl MultiRaft {
+    /// Loads the registry from the store: one scan, no instance is built.
+    ///
+    /// # Errors
+    /// [`RaftError`] if the store cannot be read.
+    pub fn open(options: MultiRaftOptions, parts: NodeParts) -> Result<Self, RaftError> {
+        let context = StoreContext::new(options, parts);
+        let registry = Registry::new(context.clone());
+        let snapshots = SnapshotManager::new(&context.options, registry.clone());
+        let (applier, jobs) = Applier::new(context.clone(), registry.clone());
+        let services = Services { applier: applier.clone(), snapshots: snapshots.clone() };
+        let factory = Box::new(OpenraftFactory::<TokioRuntime>::new(services));
+        let node = Arc::new(Node { context, registry, snapshots, applier, factory });
+        let removed = load(&node)?;
+        // The apply task runs on the node's runtime: passing work to another thread costs more than applying it (measured).
+        node.context.runtime.spawn(Box::pin(task::run(node.applier.clone(), jobs)));
+        removed.iter().for_each(|replica| node.applier.remove(replica));
+        Ok(Self { node })
+    }
+
+    /// Connects the groups to the other nodes and starts the liveness driver.
+    pub fn start(&self, sender: Arc<dyn Sender>) {
+        if !self.node.context.connect(sender) {
+            return;
+        }
+        // Its own thread in production: a busy node must not look dead.
+        let driver = ticker::run(self.node.clone());
+        self.node.context.runtime.spawn_worker("liveness", Box::pin(driver));
+    }
+
+    /// Creates this store's replica of a new range whose first leader is `leader`. It begins cold, the
+    /// leader too. Idempotent: a range that is here already is left alone.
+    ///
+    /// # Errors
+    /// [`RaftError::Refused`] if this store is not among the members.
+    pub async fn create_range(
+        &self,
+        descriptor: RangeDescriptor,
+        leader: ReplicaDescriptor,
+    ) -> Result<(), RaftError> {
+        let range = descriptor.id;
+        if self.node.registry.replica(range).is_some() {
+            return Ok(());
+        }
+        self.create_ranges(vec![(descriptor, leader)]).await
+    }
+
+    /// As [`MultiRaft::create_range`] for many, made durable at once.
+    ///
+    /// # Errors
+    /// As [`MultiRaft::create_range`].
+    pub async fn create_ranges(
+        &self,
+        ranges: Vec<(RangeDescriptor, ReplicaDescriptor)>,
+    ) -> Result<(), RaftError> {
+        self.node.registry.while_creating(self.seed_ranges(ranges)).await
+    }
+
+    async fn seed_ranges(
+        &self,
+        ranges: Vec<(RangeDescriptor, ReplicaDescriptor)>,
+    ) -> Result<(), RaftError> {
+        let mut batch = WriteBatch::new();
+        let mut made = Vec::new();
+        for (descriptor, leader) in ranges {
+            let range = descriptor.id;
+            if self.node.registry.replica(range).is_some() {
+                continue;
+            }
+            let mine = descriptor.replica_on(self.node.context.options.store).ok_or_else(|| {
+                RaftError::Refused { range, why: "this store is not a member".into() }
+            })?;
+            let seed = Seed {
+                record: ReplicaRecord { id: mine.id, initialised: true, descriptor },
+                leader: leader.id,
+                term: 1,
+                keep_vote: false,
+                safe_point: Timestamp::ZERO,
+            };
+            let applied = seed.write(&mut batch);
+            let begin = match mine.id == leader.id {
+                true if range == RangeId::PLACEMENT => Beginning::Lead,
+                true => Beginning::LeadCold,
+                false => Beginning::Follow(None),
+            };
+            made.push((seed, applied, begin));
+        }
+        if made.is_empty() {
+            return Ok(());
+        }
+        self.node.context.writer.write_durable(batch).await?;
+        for (seed, applied, begin) in made {
+            self.node.registry.add_replica(&self.node.as_host(), &seed, applied, begin);
+        }
+        Ok(())
+    }
+}
