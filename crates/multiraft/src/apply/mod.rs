@@ -5,6 +5,7 @@ pub(crate) mod create;
 pub(crate) mod destroy;
 pub(crate) mod install;
 pub(crate) mod merge;
+mod mutants;
 pub(crate) mod task;
 
 use std::sync::Arc;

@@ -15,6 +15,7 @@ use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{Cf, Mutation, RangeDescriptor, RangeId, WriteBatch};
 use tokio::sync::mpsc;
 
+use crate::apply::mutants;
 use crate::apply::{Applier, Committed, Done, Job, destroy, install, merge};
 use crate::error::RaftError;
 use crate::format::command::{Command, decode_payload};
@@ -304,11 +305,7 @@ fn prepare(
     }
     replica.applied().raise_safe_point(working.state.applied.safe_point);
     let range = replica.range_id();
-    if has(Bug::AppliedApart) {
-        let mut apart = WriteBatch::new();
-        apart.put(Cf::State, keys::applied(range), working.state.applied.encode());
-        let _ = applier.context.engine.write(&apart);
-    } else {
+    if !mutants::write_applied_apart(&*applier.context.engine, range, &working.state.applied) {
         batch.put(Cf::State, keys::applied(range), working.state.applied.encode());
     }
     let Working { state, changed, children, fates, fingerprint, absorbed, .. } = working;
@@ -370,15 +367,12 @@ impl Working<'_> {
         command: Command,
         batch: &mut WriteBatch,
     ) -> Result<Fate, RaftError> {
-        if has(Bug::UnknownSkipped)
-            && self.applier.context.options.store.get() == 1
-            && command.feature().is_some()
-        {
-            return Ok(Fate::Refused("this build does not know it"));
+        if let Some(fate) = mutants::skip_unknown(self.applier.context.options.store, &command) {
+            return Ok(fate);
         }
         match self.state.command(position, command) {
             Err(fate) => return Ok(fate),
-            Ok(Effect::Write(_)) if has(Bug::SkipApply) && self.is_left_out(position) => {}
+            Ok(Effect::Write(_)) if mutants::skips_write(self.replica.replica_id(), position) => {}
             Ok(Effect::Write(write)) => {
                 debug_assert!(
                     self.holds(&write),
@@ -419,11 +413,6 @@ impl Working<'_> {
             Mutation::DeleteRange { range, .. } => span.covers(range),
         };
         self.state.descriptor.id == RangeId::PLACEMENT || write.mutations.iter().all(inside)
-    }
-
-    /// Another one in each replica.
-    fn is_left_out(&self, position: Position) -> bool {
-        (position.index + self.replica.replica_id().get()).is_multiple_of(32)
     }
 
     fn split(&mut self, split: SplitEffect, batch: &mut WriteBatch) -> Result<Fate, RaftError> {

@@ -16,6 +16,7 @@ pub(crate) mod leadership;
 pub(crate) mod lifecycle;
 pub(crate) mod load;
 pub(crate) mod merge;
+mod mutants;
 pub(crate) mod pending;
 pub(crate) mod propose;
 pub(crate) mod quiesce;

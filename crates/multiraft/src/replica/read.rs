@@ -18,6 +18,7 @@ use crate::format::keys;
 use crate::format::records::{AppliedRecord, ReplicaRecord};
 use crate::replica::Replica;
 use crate::replica::instance::{LiveInstance, WriteError};
+use crate::replica::mutants;
 use crate::replica::state::activity::Event;
 
 /// How long a frozen leader tries to prove that it leads.
@@ -33,6 +34,9 @@ pub struct WriteToken {
 
 /// The applied record and descriptor of a replica, with the engine snapshot that they were read from.
 pub(crate) type AppliedView = (AppliedRecord, RangeDescriptor, Arc<dyn EngineSnapshot>);
+
+/// An engine snapshot whose lease is not checked yet, and the term in which it was taken.
+pub(super) type BegunRead = (Arc<dyn EngineSnapshot>, u64);
 
 impl WriteToken {
     /// The leader's term.
@@ -80,7 +84,7 @@ impl Replica {
     }
 
     /// The first half of a read by the lease: the snapshot, and the term it was taken in.
-    fn begin_read(&self) -> Option<(Arc<dyn EngineSnapshot>, u64)> {
+    fn begin_read(&self) -> Option<BegunRead> {
         let term = self.leadership.serving_term();
         if term == 0 {
             return None;
@@ -90,7 +94,7 @@ impl Replica {
     }
 
     /// The second half: what was taken may be read if this leader's lease holds now.
-    fn finish_read(&self, (snapshot, term): (Arc<dyn EngineSnapshot>, u64)) -> Option<ReadHandle> {
+    pub(super) fn finish_read(&self, (snapshot, term): BegunRead) -> Option<ReadHandle> {
         let stale = has(Bug::StaleLeaseRead) && self.quorum_age(term).is_some();
         if !(self.holds_lease(term) || stale) || !self.may_serve(term) {
             return None;
@@ -101,9 +105,7 @@ impl Replica {
     async fn read_by_lease(&self) -> Option<ReadHandle> {
         let begun = self.begin_read()?;
         if has(Bug::LeaseBeforeSnapshot) {
-            let term = self.finish_read(begun)?.token.term();
-            hold_up(Quirk::HeldRead, &*self.context.runtime).await;
-            return Some(self.handle(self.context.engine.snapshot(), term));
+            return mutants::read_after_lease_check(self, begun).await;
         }
         hold_up(Quirk::HeldRead, &*self.context.runtime).await;
         self.finish_read(begun)
@@ -215,7 +217,7 @@ impl Replica {
         self.applied.record().position.is_some_and(|at| at.term == term) || has(Bug::SkipBarrier)
     }
 
-    fn handle(&self, snapshot: Arc<dyn EngineSnapshot>, term: u64) -> ReadHandle {
+    pub(super) fn handle(&self, snapshot: Arc<dyn EngineSnapshot>, term: u64) -> ReadHandle {
         let descriptor = self.descriptor();
         let token = WriteToken { term, epoch: descriptor.epoch };
         ReadHandle { snapshot, descriptor, token, safe_point: self.safe_point() }
