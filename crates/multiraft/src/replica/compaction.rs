@@ -17,28 +17,6 @@ use crate::replica::state::retention::SnapshotProgress;
 const TRIMMED_BYTES_MIN: u64 = 512 << 10;
 
 impl Replica {
-    /// Drops what was applied at the last call, some seconds ago, if all members were there then and are now. A leader
-    /// knows what they have. A follower, which may lead next, gives them those seconds. True if a cut has begun.
-    pub(crate) fn trim_log(&self) -> bool {
-        let Some(live) = self.live() else { return false };
-        let (context, range) = (self.context(), self.descriptor());
-        let all_live = range.replicas.iter().all(|member| context.liveness.is_live(member.store));
-        let next = if all_live { self.applied_index() } else { 0 };
-        let upto = live.advance_compactable(next);
-        let has_it = |member: &ReplicaDescriptor| live.raft.matched(member.id) >= Some(upto);
-        if live.log.unpurged_bytes() < TRIMMED_BYTES_MIN
-            || upto <= live.log.bounds().0.map_or(0, |purged| purged.index)
-            || self.leadership.is_elected() && !range.replicas.iter().all(has_it)
-        {
-            return false;
-        }
-        context.metrics.log_cuts.inc();
-        context.runtime.spawn(Box::pin(async move { live.raft.cut_log(upto).await }));
-        true
-    }
-}
-
-impl Replica {
     /// How far a snapshot of this range has got that is on its way to a member that `is_awaited`. None if none is, or
     /// if the member's store is silent: a snapshot that waits for its turn notices that late.
     pub fn snapshot_progress(
@@ -67,37 +45,57 @@ fn is_followed(replica: &Replica, live: &LiveInstance) -> bool {
 }
 
 impl Replica {
-    /// Compacts a log that exceeds its limits.
-    pub(crate) fn bound_log(&self, live: Arc<LiveInstance>) {
-        let context = &self.context;
-        let (purged, _) = live.log.bounds();
-        let applied = self.applied_index();
-        let held = applied.saturating_sub(purged.map_or(0, |purged| purged.index));
-        let options = &context.options;
+    /// Compacts the log if it exceeds its limits, or, on a `periodic` check, if all members have a large part of it.
+    ///
+    /// Both rules share one request, because openraft ignores a second compaction while the first one runs.
+    pub(crate) fn compact_log(&self, live: Arc<LiveInstance>, periodic: bool) {
+        let replicated = if periodic { self.replicated_prefix(&live) } else { None };
+        let Some(upto) = replicated.max(self.excess_prefix(&live)) else { return };
+        self.context.metrics.log_cuts.inc();
+        self.context.runtime.spawn(Box::pin(async move { live.raft.cut_log(upto).await }));
+    }
+
+    /// The index that was applied at the previous periodic check, some seconds ago, if all members were live then and
+    /// are now. A leader also checks that they have that entry. A follower, which may lead next, relies on the delay.
+    fn replicated_prefix(&self, live: &LiveInstance) -> Option<u64> {
+        let (liveness, range) = (&self.context.liveness, self.descriptor());
+        let all_live = range.replicas.iter().all(|member| liveness.is_live(member.store));
+        let upto = live.advance_compactable(if all_live { self.applied_index() } else { 0 });
+        let has_it = |member: &ReplicaDescriptor| live.raft.matched(member.id) >= Some(upto);
+        let is_due = live.log.unpurged_bytes() >= TRIMMED_BYTES_MIN
+            && upto > purged_index(live)
+            && (!self.leadership.is_elected() || range.replicas.iter().all(has_it));
+        is_due.then_some(upto)
+    }
+
+    /// The index up to which a log over its limits is compacted, even if a member still needs those entries. Also
+    /// updates the retention floor and the allowance for snapshots.
+    fn excess_prefix(&self, live: &LiveInstance) -> Option<u64> {
+        let (options, applied) = (&self.context.options, self.applied_index());
+        let (entries, bytes) =
+            (applied.saturating_sub(purged_index(live)), live.log.unpurged_bytes());
         let entries_max = options.log_entries_max + options.log_entries_kept;
-        let long = held > entries_max;
-        let heavy = live.log.unpurged_bytes() > options.log_bytes_max;
-        let far = held > 2 * entries_max || live.log.unpurged_bytes() > 2 * options.log_bytes_max;
-        // Who is sent a large snapshot needs all that is written meanwhile. As long as that is less than the
-        // snapshot, another one would cost more.
-        let is_followed = is_followed(self, &live);
-        let room = if is_followed { self.retention.allowance() } else { 0 };
-        let far = far && live.log.unpurged_bytes() >= room;
+        let (long, heavy) = (entries > entries_max, bytes > options.log_bytes_max);
+        // The receiver of a large snapshot needs all entries written meanwhile. While they are smaller than the
+        // snapshot, keeping them is cheaper than sending another one.
+        let is_followed = is_followed(self, live);
+        let allowance = if is_followed { self.retention.allowance() } else { 0 };
+        let far =
+            (entries > 2 * entries_max || bytes > 2 * options.log_bytes_max) && bytes >= allowance;
         if far || !is_followed {
             self.retention.clear_allowance();
         }
-        // openraft cuts nothing that is on its way to a member. One that is so slow that the log grows to
-        // twice its bound has to give way, and gets a snapshot.
-        self.retention.set_floor(if far { applied - held / 2 } else { 0 });
-        // What a snapshot under way ends at is needed behind it: cut further, it would be followed by
-        // another one, and so for ever. Up to a bound.
+        // openraft purges no entry that is in flight to a member. A member so slow that the log grows to twice its
+        // limit loses its append stream and gets a snapshot.
+        self.retention.set_floor(if far { applied - entries / 2 } else { 0 });
+        // Compacting past a snapshot in flight would make its receiver need another one, again and again.
         let snapshot_needs_it = is_followed && !far;
-        if (long || heavy) && !snapshot_needs_it {
-            context.metrics.log_cuts.inc();
-            // A heavy log of few entries is cut down to a few.
-            let keep = if long { options.log_entries_kept } else { (held / 4).max(1) };
-            let upto = applied.saturating_sub(keep);
-            context.runtime.spawn(Box::pin(async move { live.raft.cut_log(upto).await }));
-        }
+        // A log of few but large entries keeps a quarter of them.
+        let keep = if long { options.log_entries_kept } else { (entries / 4).max(1) };
+        ((long || heavy) && !snapshot_needs_it).then(|| applied.saturating_sub(keep))
     }
+}
+
+fn purged_index(live: &LiveInstance) -> u64 {
+    live.log.bounds().0.map_or(0, |purged| purged.index)
 }

@@ -126,12 +126,9 @@ fn sweep(node: &Arc<Node>, number: u64) {
     let turn = number / SLOW_SWEEPS % IDLE_LOOKS;
     for replica in node.registry.live_replicas() {
         let has_turn = replica.range_id().get() % IDLE_LOOKS == turn || at_work(Quirk::EagerCold);
-        if has_turn && replica.trim_log() {
-            // openraft would not hear of a second cut during the first.
-            continue;
-        }
+
         if has_turn || replica.retention().has_advanced(replica.applied_index()) {
-            maintain(node, &replica);
+            maintain(node, &replica, has_turn);
         } else if let Some(live) = replica.live() {
             replica.rest(&live);
         }
@@ -165,7 +162,7 @@ impl Renewals {
 }
 
 /// Cuts a log that is long, restarts an instance that died.
-fn maintain(node: &Node, replica: &Arc<Replica>) {
+fn maintain(node: &Node, replica: &Arc<Replica>, periodic: bool) {
     let Some(live) = replica.live() else { return };
     if let Some(why) = live.raft.fatal() {
         if node.context.is_stopping() {
@@ -185,7 +182,7 @@ fn maintain(node: &Node, replica: &Arc<Replica>) {
     replica.finish_joint();
     replica.ask_if_behind(&live);
     replica.rest(&live);
-    replica.bound_log(live);
+    replica.compact_log(live, periodic);
 }
 
 #[cfg(test)]
