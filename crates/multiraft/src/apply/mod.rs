@@ -65,7 +65,7 @@ pub(crate) enum Job {
     Destroy { replica: Arc<Replica>, done: Done },
     /// The node stops: nothing comes after this.
     Stop,
-    /// Everything queued earlier is applied.
+    /// Completes once all earlier jobs are done. Fails if a write of its apply batch fails.
     Barrier { done: Done },
 }
 

@@ -7,6 +7,7 @@
 //! * applying reads no clock, no randomness and no configuration: same log, same bytes;
 //! * a command takes effect only under the epoch and the leader it was evaluated under.
 
+use std::mem::take;
 use std::sync::Arc;
 
 use cribwork_engine::Engine;
@@ -100,6 +101,8 @@ fn commands_bytes(entries: &[Committed]) -> usize {
 fn apply_round(applier: &Arc<Applier>, round: impl Iterator<Item = Job>) {
     let mut batch = WriteBatch { mutations: Vec::with_capacity(ROUND_MUTATIONS) };
     let (mut prepared, mut barriers) = (Vec::with_capacity(round.size_hint().0), Vec::new());
+    // The first failed write of this apply batch.
+    let mut written = Ok(());
     for job in round {
         match job {
             // openraft empties its queue after it has stopped. By then a later instance may have applied the
@@ -112,33 +115,35 @@ fn apply_round(applier: &Arc<Applier>, round: impl Iterator<Item = Job>) {
                 let _ = done.send(Err(RaftError::Fatal { range: replica.range_id(), why }));
             }
             Job::Entries { replica, entries, done, .. } => {
-                apply_entries(applier, &replica, entries, done, &mut batch, &mut prepared);
+                let added =
+                    apply_entries(applier, &replica, entries, done, &mut batch, &mut prepared);
+                written = written.and(added);
             }
             Job::Barrier { done } => barriers.push(done),
             Job::Stop => {}
             Job::Introduced { host, descriptor, id, by } => {
                 // What came before it may make this very range.
-                let _ = write(applier, std::mem::take(&mut batch), std::mem::take(&mut prepared));
+                written = written.and(write(applier, take(&mut batch), take(&mut prepared)));
                 applier.make_uninitialised(&host, &descriptor, id, by);
             }
             Job::Destroy { replica, done } => {
-                let _ = write(applier, std::mem::take(&mut batch), std::mem::take(&mut prepared));
+                written = written.and(write(applier, take(&mut batch), take(&mut prepared)));
                 let _ = done.send(destroy::destroy(applier, &replica));
             }
             Job::Install { replica, applied, snapshot, done, .. } => {
                 // A snapshot replaces state: what came before it is written first.
-                let _ = write(applier, std::mem::take(&mut batch), std::mem::take(&mut prepared));
+                written = written.and(write(applier, take(&mut batch), take(&mut prepared)));
                 install::install(applier, &replica, applied, *snapshot, done);
             }
             Job::Installed { replica, installation, done } => {
-                let _ = write(applier, std::mem::take(&mut batch), std::mem::take(&mut prepared));
+                written = written.and(write(applier, take(&mut batch), take(&mut prepared)));
                 let _ = done.send(install::end_installation(applier, &replica, installation));
             }
         }
     }
-    let _ = write(applier, batch, prepared);
+    written = written.and(write(applier, batch, prepared));
     for done in barriers {
-        let _ = done.send(Ok(()));
+        let _ = done.send(written.clone());
     }
 }
 
@@ -152,11 +157,11 @@ fn apply_entries(
     done: Done,
     batch: &mut WriteBatch,
     prepared: &mut Vec<Prepared>,
-) {
+) -> Result<(), RaftError> {
     if replica.applied().absorbed_by().is_some() {
         // Its range was absorbed by its neighbour, and its instance is about to be closed.
         let _ = done.send(Ok(()));
-        return;
+        return Ok(());
     }
     if has(Bug::ApplyOutOfOrder) {
         entries.reverse();
@@ -168,7 +173,7 @@ fn apply_entries(
             Ok(ready) => ready,
             Err(error) => {
                 done.map(|done| done.send(Err(error)));
-                return;
+                return Ok(());
             }
         };
         if entries.len() == 0 {
@@ -180,15 +185,16 @@ fn apply_entries(
             applier.verifier.expect(replica.range_id(), index);
         }
         if (asked.is_some() || absorbs)
-            && let Err(error) = write(applier, std::mem::take(batch), std::mem::take(prepared))
+            && let Err(error) = write(applier, take(batch), take(prepared))
         {
-            done.map(|done| done.send(Err(error)));
-            return;
+            done.map(|done| done.send(Err(error.clone())));
+            return Err(error);
         }
         if let Some(index) = asked {
             applier.take_fingerprint(replica, index);
         }
     }
+    Ok(())
 }
 
 /// Writes a round and tells everybody of it; the error went to those who wait for the round already.
@@ -463,3 +469,6 @@ impl Working<'_> {
 fn has_vote(engine: &dyn Engine, range: RangeId) -> Result<bool, RaftError> {
     Ok(engine.get(Cf::Raft, &keys::vote(range))?.is_some())
 }
+
+#[cfg(test)]
+mod tests;
