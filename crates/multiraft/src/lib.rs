@@ -19,6 +19,7 @@
 #![forbid(unsafe_code)]
 
 mod apply;
+mod compat;
 mod context;
 mod error;
 mod format;
@@ -35,15 +36,16 @@ mod replica;
 mod snapshot;
 mod store;
 
-pub use apply::consistency_check::FamilySums;
-pub use context::disk_usage::Room;
+pub use apply::consistency_check::CfChecksums;
+pub use compat::*;
+pub use context::disk_usage::DiskUsage;
 pub use context::parts::{NodeParts, Sender};
-pub use context::quiesce_policy::COLD_AFTER;
-pub use context::scan::unhurried;
+pub use context::quiesce_policy::QUIESCE_AFTER;
+pub use context::scan::scan_interval;
 pub use error::RaftError;
-pub use format::conditional_delete::StaleRow;
+pub use format::conditional_delete::ConditionalDelete;
 pub use format::tombstone::tombstones;
-pub use machine::checksum::{Fingerprint, fingerprints};
+pub use machine::checksum::{Checksum, checksums};
 pub use machine::outcome::Applied;
 pub use metrics::MultiRaftMetrics;
 pub use observer::{NoObserver, Observer};

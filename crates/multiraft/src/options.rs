@@ -127,13 +127,13 @@ pub(crate) const PROPOSAL_BYTES_QUEUED_MAX: usize = 64 << 20;
 /// Bytes of commands that the batcher puts into one entry (a larger command gets its own).
 pub(crate) const ENTRY_BYTES_TARGET: usize = 1 << 20;
 /// Bytes of entries that the logs of all ranges keep in memory together, beside what is on its way to the disk.
-pub(crate) const TAIL_CACHES_BYTES_MAX: usize = 128 << 20;
+pub(crate) const ENTRY_CACHES_BYTES_MAX: usize = 128 << 20;
 /// Bytes of entries that one read of the log returns.
 pub(crate) const LOG_READ_BYTES_MAX: usize = 1 << 20;
 /// Apply jobs of all groups that may wait; one per live replica suffices.
 pub(crate) const APPLY_QUEUE_MAX: usize = 4096;
 /// Bytes of mutations that one apply round writes at once.
-pub(crate) const APPLY_ROUND_BYTES_MAX: usize = 8 << 20;
+pub(crate) const APPLY_BATCH_BYTES_MAX: usize = 8 << 20;
 /// Append messages that one inbound stream may hold before its peer has to send again.
 pub(crate) const INBOUND_STREAM_MAX: usize = 256;
 /// Entries in one append request. openraft reads so many for each probe, be it to a member that is dead.

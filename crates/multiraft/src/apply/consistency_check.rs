@@ -17,8 +17,8 @@ use tokio::sync::Notify;
 
 use crate::apply::Applier;
 use crate::error::RaftError;
-use crate::format::keys::parts;
-use crate::machine::checksum::RowSum;
+use crate::format::keys::data_spans;
+use crate::machine::checksum::RowChecksum;
 use crate::replica::Replica;
 
 /// Fingerprints that a node keeps; older ones are forgotten.
@@ -29,11 +29,11 @@ const RUNNING_MAX: usize = 8;
 const ROWS_AT_ONCE: usize = 512;
 const BYTES_AT_ONCE: usize = 256 << 10;
 /// Pause between two looks at how far a replica has applied.
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+const CHECK_PAUSE: Duration = Duration::from_millis(100);
 
 /// What one replica held behind one entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FamilySums {
+pub struct CfChecksums {
     /// The replica.
     pub replica: ReplicaId,
     /// For each column family of the range: CRC-32C over every key and value, and their number in the
@@ -44,20 +44,20 @@ pub struct FamilySums {
 #[derive(Clone, Debug)]
 enum Slot {
     Running,
-    Done(FamilySums),
+    Done(CfChecksums),
     Failed(String),
 }
 
 /// The fingerprints that this node took lately, and what is known from them.
 #[derive(Default)]
-pub(crate) struct Verifier {
+pub(crate) struct ConsistencyChecker {
     /// By range and index, oldest first.
     kept: Mutex<VecDeque<((RangeId, u64), Slot)>>,
     running: AtomicUsize,
     changed: Notify,
 }
 
-impl Verifier {
+impl ConsistencyChecker {
     /// The entry at `index` is about to be applied, and asks for a fingerprint.
     pub(crate) fn expect(&self, range: RangeId, index: u64) {
         let mut kept = self.kept.lock();
@@ -89,15 +89,15 @@ impl Applier {
         range: RangeId,
         index: u64,
         limit: Duration,
-    ) -> Result<FamilySums, RaftError> {
+    ) -> Result<CfChecksums, RaftError> {
         let context = &self.context;
         let refused = |why: &str| Err(RaftError::Refused { range, why: why.to_owned() });
         let deadline = context.runtime.now() + limit;
         loop {
-            let changed = self.verifier.changed.notified();
+            let changed = self.checker.changed.notified();
             let missing = RaftError::RangeNotFound { range, store: context.options.store };
             let applied = self.registry.replica(range).ok_or(missing)?.applied_index();
-            match self.verifier.get(range, index) {
+            match self.checker.get(range, index) {
                 Some(Slot::Done(sums)) => return Ok(sums),
                 Some(Slot::Failed(why)) => return refused(&why),
                 None if applied >= index => return refused("it took no fingerprint at that entry"),
@@ -107,29 +107,29 @@ impl Applier {
                 _ => {}
             }
             // Whoever gets past the entry by a snapshot tells nobody.
-            let _ = context.runtime.timeout(LOOK_PAUSE, changed).await;
+            let _ = context.runtime.timeout(CHECK_PAUSE, changed).await;
         }
     }
 
     /// Sums up, in the background, what the store holds of a range now. Called by the apply task, with
     /// everything up to `index` written and nothing behind it.
-    pub(crate) fn take_fingerprint(self: &Arc<Self>, replica: &Arc<Replica>, index: u64) {
+    pub(crate) fn start_checksum(self: &Arc<Self>, replica: &Arc<Replica>, index: u64) {
         let range = replica.range_id();
-        if self.verifier.running.fetch_add(1, Ordering::AcqRel) >= RUNNING_MAX {
-            self.verifier.running.fetch_sub(1, Ordering::AcqRel);
+        if self.checker.running.fetch_add(1, Ordering::AcqRel) >= RUNNING_MAX {
+            self.checker.running.fetch_sub(1, Ordering::AcqRel);
             let why = "too many fingerprints are being taken".to_owned();
-            return self.verifier.settle(range, index, Slot::Failed(why));
+            return self.checker.settle(range, index, Slot::Failed(why));
         }
         let (applier, snapshot) = (self.clone(), self.context.engine.snapshot());
         let (descriptor, id) = (replica.descriptor(), replica.replica_id());
         self.context.runtime.spawn(Box::pin(async move {
             let slot = match sums(&*snapshot, &descriptor).await {
-                Ok(sums) => Slot::Done(FamilySums { replica: id, sums }),
+                Ok(sums) => Slot::Done(CfChecksums { replica: id, sums }),
                 Err(error) => Slot::Failed(error.to_string()),
             };
             drop(snapshot);
-            applier.verifier.running.fetch_sub(1, Ordering::AcqRel);
-            applier.verifier.settle(range, index, slot);
+            applier.checker.running.fetch_sub(1, Ordering::AcqRel);
+            applier.checker.settle(range, index, slot);
         }));
     }
 }
@@ -139,8 +139,8 @@ async fn sums(
     descriptor: &RangeDescriptor,
 ) -> Result<Vec<(Cf, u64)>, RaftError> {
     let mut all = Vec::new();
-    for (cf, span) in parts(descriptor) {
-        let mut sum = RowSum::default();
+    for (cf, span) in data_spans(descriptor) {
+        let mut sum = RowChecksum::default();
         let mut cursor = snapshot.cursor(cf, &span);
         let (mut found, mut rows, mut bytes) = (cursor.seek_to_first()?, 0, 0);
         while found {

@@ -18,36 +18,36 @@ impl Applier {
     pub(crate) fn make_uninitialised(
         self: &Arc<Self>,
         host: &Arc<dyn Host>,
-        introduced: &RangeDescriptor,
+        descriptor_found: &RangeDescriptor,
         id: ReplicaId,
         (by, whom): (StoreId, ReplicaId),
     ) {
-        let range = introduced.id;
-        if self.check_gone(introduced)
+        let range = descriptor_found.id;
+        if self.remove_if_stale(descriptor_found)
             || self.registry.replica(range).is_some()
             || self.registry.is_creating()
-            || self.registry.check_overlap(introduced).is_err()
+            || self.registry.check_overlap(descriptor_found).is_err()
         {
             return;
         }
         match tombstone::read(self.context.engine.as_ref(), range) {
             Ok(Some(gone)) if gone >= id && !has(Bug::BuriedReturns) => {
-                let buried = Message {
+                let tombstoned = Message {
                     range,
                     from: id,
                     to: whom,
-                    kind: kind::BURIED,
+                    kind: kind::TOMBSTONE,
                     call: 0,
                     payload: bytes::Bytes::new(),
                 };
-                self.context.send(by, Class::Control, buried);
+                self.context.send(by, Class::Control, tombstoned);
                 return;
             }
             Ok(_) => {}
             Err(error) => return tracing::error!(%error, "cannot read a tombstone"),
         }
         // Of what it is introduced by, it knows the members, and that nothing older concerns it.
-        let RangeDescriptor { epoch, replicas, .. } = introduced.clone();
+        let RangeDescriptor { epoch, replicas, .. } = descriptor_found.clone();
         let descriptor =
             RangeDescriptor { id: range, epoch, replicas, ..RangeDescriptor::default() };
         let record = ReplicaRecord { id, initialised: false, descriptor };

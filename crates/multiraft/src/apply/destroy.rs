@@ -17,12 +17,12 @@ use tokio::sync::oneshot;
 
 use crate::apply::{Applier, Job};
 use crate::error::RaftError;
-use crate::format::keys::parts;
-use crate::format::tombstone::bury;
+use crate::format::keys::data_spans;
+use crate::format::tombstone::write_tombstone;
 use crate::replica::Replica;
 
 /// True if `now`, an applied state of the replica's range, says that the replica is no member any more.
-fn is_gone(replica: &Replica, now: &RangeDescriptor) -> bool {
+fn is_removed(replica: &Replica, now: &RangeDescriptor) -> bool {
     let mine = replica.descriptor();
     now.id == mine.id
         && (now.epoch.conf_ver > mine.epoch.conf_ver || has(Bug::GoneByAny))
@@ -43,11 +43,11 @@ pub(crate) fn destroy(applier: &Arc<Applier>, replica: &Arc<Replica>) -> Result<
     let descriptor = replica.descriptor();
     let mut batch = WriteBatch::new();
     if replica.is_initialised() && !has(Bug::RemovalLeavesData) {
-        for (cf, span) in parts(&descriptor) {
+        for (cf, span) in data_spans(&descriptor) {
             batch.delete_range(cf, span);
         }
     }
-    bury(&mut batch, range, replica.replica_id());
+    write_tombstone(&mut batch, range, replica.replica_id());
     applier.context.engine.write(&batch)?;
     applier.registry.forget(replica);
     replica.proposals().pending().lose(u64::MAX, "the replica was removed");
@@ -64,7 +64,7 @@ impl Applier {
         }
         let (applier, replica) = (self.clone(), replica.clone());
         self.context.runtime.spawn(Box::pin(async move {
-            if let Err(error) = applier.stop_and_forget(&replica).await {
+            if let Err(error) = applier.close_and_destroy(&replica).await {
                 error.log(replica.range_id(), "cannot forget a replica");
                 let stays_so = replica.applied().absorbed_by().is_some()
                     || replica.context().installations.is_stalled(replica.range_id());
@@ -73,7 +73,7 @@ impl Applier {
         }));
     }
 
-    async fn stop_and_forget(&self, replica: &Arc<Replica>) -> Result<(), RaftError> {
+    async fn close_and_destroy(&self, replica: &Arc<Replica>) -> Result<(), RaftError> {
         replica.close().await?;
         let (done, forgotten) = oneshot::channel();
         self.submit_apply(Job::Destroy { replica: replica.clone(), done }).await?;
@@ -96,7 +96,7 @@ impl Applier {
         }
         let removed = before.replicas.iter().filter(|member| now.replica(member.id).is_none());
         for ReplicaDescriptor { id, store, .. } in removed {
-            replica.tell_gone(*store, *id, &now);
+            replica.send_removed(*store, *id, &now);
         }
     }
 }
@@ -104,11 +104,11 @@ impl Applier {
 impl Applier {
     /// A replica of this store may be no member any more: `now` is an applied state of its range.
     /// True if so; it is on its way out then.
-    pub(crate) fn check_gone(self: &Arc<Self>, now: &RangeDescriptor) -> bool {
+    pub(crate) fn remove_if_stale(self: &Arc<Self>, now: &RangeDescriptor) -> bool {
         let Some(replica) = self.registry.replica(now.id) else {
             return false;
         };
-        let gone = is_gone(&replica, now) && !self.registry.is_awaited(&replica);
+        let gone = is_removed(&replica, now) && !self.registry.is_awaited(&replica);
         if gone {
             self.remove(&replica);
         }

@@ -8,12 +8,12 @@ use tokio::sync::oneshot;
 
 use crate::apply::{Applier, Done, Job, merge};
 use crate::error::RaftError;
-use crate::format::keys::parts;
+use crate::format::keys::data_spans;
 use crate::format::records::{AppliedRecord, ReplicaRecord};
 use crate::format::tombstone;
-use crate::machine::outcome::Fate;
+use crate::machine::outcome::ProposalOutcome;
 use crate::replica::Replica;
-use crate::snapshot::staging::{Installation, fits, move_all, wait_for_room};
+use crate::snapshot::staging::{Installation, fits, move_all, wait_for_space};
 use crate::snapshot::{RangeSnapshot, SnapshotData};
 
 /// Replaces what this store holds of the range; `done` hears of it. Called by the apply task only, which
@@ -26,7 +26,7 @@ pub(crate) fn install(
     done: Done,
 ) {
     let ended = match replace(applier, replica, applied, snapshot) {
-        Ok(Some(installation)) => return bring_in(applier, replica, installation, done),
+        Ok(Some(installation)) => return install_staged(applier, replica, installation, done),
         Ok(None) => Ok(()),
         Err(error) => Err(error),
     };
@@ -81,17 +81,17 @@ fn replace(
     let RangeSnapshot { descriptor, merging, safe_point, data } = snapshot;
     may_replace(applier, replica, &descriptor)?;
     let mut batch = WriteBatch::new();
-    let mut replaced = if replica.is_initialised() { parts(&old) } else { Vec::new() };
+    let mut replaced = if replica.is_initialised() { data_spans(&old) } else { Vec::new() };
     let absorbed = applier.registry.merged_into(&descriptor);
     // What was merged may have been split since, elsewhere than here.
-    replaced.extend(absorbed.iter().flat_map(|source| parts(&source.descriptor())));
-    for (cf, span) in replaced.into_iter().chain(parts(&descriptor)) {
+    replaced.extend(absorbed.iter().flat_map(|source| data_spans(&source.descriptor())));
+    for (cf, span) in replaced.into_iter().chain(data_spans(&descriptor)) {
         if !has(Bug::SnapshotOverOldData) {
             batch.delete_range(cf, span);
         }
     }
     for source in &absorbed {
-        tombstone::bury(&mut batch, source.range_id(), source.replica_id());
+        tombstone::write_tombstone(&mut batch, source.range_id(), source.replica_id());
     }
     let mut applied = AppliedRecord { merging, safe_point, ..applied };
     if has(Bug::SnapshotKeepsMembers) && replica.is_initialised() {
@@ -114,7 +114,7 @@ fn replace(
         }
     };
     applier.context.engine.write(&batch)?;
-    absorbed.iter().for_each(|source| merge::let_go(applier, source, range));
+    absorbed.iter().for_each(|source| merge::retire_source(applier, source, range));
     let rest = match is_whole {
         true => {
             publish(applier, replica, installation);
@@ -126,7 +126,7 @@ fn replace(
         }
     };
     // Who has not applied all before the freeze knows nothing of what it has proposed.
-    let lost = || Fate::Lost("a snapshot of the range that absorbed this one");
+    let lost = || ProposalOutcome::Lost("a snapshot of the range that absorbed this one");
     absorbed.iter().for_each(|source| source.end_absorbed(lost()));
     Ok(rest)
 }
@@ -147,7 +147,7 @@ fn publish(applier: &Arc<Applier>, replica: &Arc<Replica>, installation: Install
 }
 
 /// Brings a snapshot into place in the background; the apply task ends it.
-fn bring_in(
+fn install_staged(
     applier: &Arc<Applier>,
     replica: &Arc<Replica>,
     installation: Installation,
@@ -169,22 +169,22 @@ fn bring_in(
 
 impl Applier {
     /// This installation could not be ended when the process started, and stays half.
-    pub(crate) fn leave_out(&self, installation: &Installation) {
-        if let Some(replica) = self.take_up(installation) {
+    pub(crate) fn mark_stalled(&self, installation: &Installation) {
+        if let Some(replica) = self.resume_installation(installation) {
             replica.installation_ended(false);
         }
     }
 
     /// There was no room for this installation when the process started: it goes on once there is.
-    pub(crate) fn put_off(self: &Arc<Self>, installation: Installation) {
-        let Some(replica) = self.take_up(&installation) else { return };
+    pub(crate) fn install_when_space_allows(self: &Arc<Self>, installation: Installation) {
+        let Some(replica) = self.resume_installation(&installation) else { return };
         replica.applied().raise_safe_point(installation.applied.safe_point);
         let applier = self.clone();
         self.context.runtime.spawn(Box::pin(async move { let range = replica.range_id();
-            let has_room = || fits(applier.context.engine.as_ref(), &installation);
-            wait_for_room(&applier.context, &installation, has_room).await;
+            let has_space = || fits(applier.context.engine.as_ref(), &installation);
+            wait_for_space(&applier.context, &installation, has_space).await;
             let (done, ended) = oneshot::channel();
-            bring_in(&applier, &replica, installation, done);
+            install_staged(&applier, &replica, installation, done);
             if let Ok(Err(error)) = ended.await
                 && !applier.context.is_stopping()
             {
@@ -194,7 +194,7 @@ impl Applier {
     }
 
     /// The replica of an installation that an earlier life of the process has begun.
-    fn take_up(&self, installation: &Installation) -> Option<Arc<Replica>> {
+    fn resume_installation(&self, installation: &Installation) -> Option<Arc<Replica>> {
         // What comes of other snapshots is staged under other numbers.
         self.context.skip_numbers_through(installation.staged_id());
         let replica = self.registry.replica(installation.range())?;

@@ -15,7 +15,7 @@ use crate::replica::Replica;
 /// # Errors
 /// [`RaftError::Fatal`] if there is none that is frozen: this store would have a hole, so it goes no
 /// further.
-pub(crate) fn bury_absorbed(
+pub(crate) fn tombstone_source(
     applier: &Applier,
     target: RangeId,
     merge_of: &RangeDescriptor,
@@ -36,13 +36,13 @@ pub(crate) fn bury_absorbed(
         return Err(RaftError::Fatal { range: target, why });
     };
     if !has(Bug::SourceStays) {
-        tombstone::bury(batch, source.range_id(), source.replica_id());
+        tombstone::write_tombstone(batch, source.range_id(), source.replica_id());
     }
     Ok(Some(source))
 }
 
 /// A replica whose range was absorbed, as was just written, is one no more.
-pub(crate) fn let_go(applier: &Applier, source: &Arc<Replica>, target: RangeId) {
+pub(crate) fn retire_source(applier: &Applier, source: &Arc<Replica>, target: RangeId) {
     if has(Bug::SourceStays) {
         return;
     }

@@ -14,10 +14,10 @@ use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{RangeDescriptor, ReplicaId, StoreId};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::apply::consistency_check::Verifier;
+use crate::apply::consistency_check::ConsistencyChecker;
 use crate::context::StoreContext;
 use crate::error::RaftError;
-use crate::format::log_id::Position;
+use crate::format::log_id::LogId;
 use crate::format::records::{AppliedRecord, Payload};
 use crate::log::RangeLog;
 use crate::options::APPLY_QUEUE_MAX;
@@ -29,7 +29,7 @@ use crate::snapshot::staging::Installation;
 
 /// One committed entry.
 pub(crate) struct Committed {
-    pub(crate) position: Position,
+    pub(crate) position: LogId,
     pub(crate) payload: Payload,
 }
 
@@ -54,7 +54,7 @@ pub(crate) enum Job {
     /// The data of a large snapshot is in place.
     Installed { replica: Arc<Replica>, installation: Installation, done: Done },
     /// A range was introduced that this store should hold a replica of, named by its id.
-    Introduced {
+    CreateUninitialised {
         host: Arc<dyn Host>,
         descriptor: RangeDescriptor,
         id: ReplicaId,
@@ -74,7 +74,7 @@ pub(crate) struct Applier {
     context: Arc<StoreContext>,
     registry: Arc<Registry>,
     jobs: mpsc::Sender<Job>,
-    verifier: Verifier,
+    checker: ConsistencyChecker,
 }
 
 impl Applier {
@@ -84,7 +84,7 @@ impl Applier {
         registry: Arc<Registry>,
     ) -> (Arc<Self>, mpsc::Receiver<Job>) {
         let (jobs, queue) = mpsc::channel(APPLY_QUEUE_MAX);
-        (Arc::new(Self { context, registry, jobs, verifier: Verifier::default() }), queue)
+        (Arc::new(Self { context, registry, jobs, checker: ConsistencyChecker::default() }), queue)
     }
 }
 
@@ -136,8 +136,8 @@ impl Applier {
         if !has(Bug::SnapshotUnsynced) {
             self.context.writer.barrier().await?;
         }
-        if let Some(live) = replica.live() {
-            live.log.note_snapshot(position);
+        if let Some(active) = replica.active() {
+            active.log.note_snapshot(position);
         }
         Ok(())
     }

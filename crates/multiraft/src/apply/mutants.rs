@@ -6,9 +6,9 @@ use cribwork_types::{Cf, RangeId, ReplicaId, StoreId, WriteBatch};
 
 use crate::format::command::Command;
 use crate::format::keys;
-use crate::format::log_id::Position;
+use crate::format::log_id::LogId;
 use crate::format::records::AppliedRecord;
-use crate::machine::outcome::Fate;
+use crate::machine::outcome::ProposalOutcome;
 
 /// Writes the applied record in a batch of its own, so that a crash can separate it from the data. Returns false, and
 /// writes nothing, unless the mutant is on.
@@ -27,12 +27,12 @@ pub(super) fn write_applied_apart(
 }
 
 /// Makes store 1 act like an old build that skips the commands it does not know. Returns their outcome.
-pub(super) fn skip_unknown(store: StoreId, command: &Command) -> Option<Fate> {
+pub(super) fn skip_unknown(store: StoreId, command: &Command) -> Option<ProposalOutcome> {
     let skips = has(Bug::UnknownSkipped) && store.get() == 1 && command.feature().is_some();
-    skips.then_some(Fate::Refused("this build does not know the command"))
+    skips.then_some(ProposalOutcome::Refused("this build does not know the command"))
 }
 
 /// Makes each replica skip the writes of one entry in 32, a different one on each replica.
-pub(super) fn skips_write(replica: ReplicaId, position: Position) -> bool {
+pub(super) fn skips_write(replica: ReplicaId, position: LogId) -> bool {
     has(Bug::SkipApply) && (position.index + replica.get()).is_multiple_of(32)
 }

@@ -20,19 +20,19 @@ use crate::apply::mutants;
 use crate::apply::{Applier, Committed, Done, Job, destroy, install, merge};
 use crate::error::RaftError;
 use crate::format::command::{Command, decode_payload};
-use crate::format::initial_state::{Beginning, Seed, put_record};
-use crate::format::keys::parts;
-use crate::format::log_id::Position;
+use crate::format::initial_state::{InitialRole, InitialState, put_record};
+use crate::format::keys::data_spans;
+use crate::format::log_id::LogId;
 use crate::format::records::{AppliedRecord, Payload, ReplicaRecord};
 use crate::format::{conditional_delete, keys, tombstone};
-use crate::machine::coalesce::drop_overwritten;
+use crate::machine::coalesce::coalesce_writes;
 use crate::machine::effect::{Effect, RangeState, SplitEffect};
-use crate::machine::outcome::{Applied, Fate};
-use crate::options::APPLY_ROUND_BYTES_MAX;
+use crate::machine::outcome::{Applied, ProposalOutcome};
+use crate::options::APPLY_BATCH_BYTES_MAX;
 use crate::replica::Replica;
 
 /// Mutations that a round has room for from the start.
-const ROUND_MUTATIONS: usize = 64;
+const BATCH_MUTATIONS: usize = 64;
 
 /// What a round will publish once its batch is written.
 struct Prepared {
@@ -40,12 +40,12 @@ struct Prepared {
     applied: AppliedRecord,
     descriptor: Option<Arc<RangeDescriptor>>,
     children: Vec<Child>,
-    fates: Vec<(u64, Vec<Fate>)>,
+    outcomes: Vec<(u64, Vec<ProposalOutcome>)>,
     /// Newest term among the entries.
     term: u64,
     entries: u64,
     /// Index of an entry that asks for a fingerprint, the last one of these.
-    fingerprint: Option<u64>,
+    checksum: Option<u64>,
     /// The replica whose range the last one of these has absorbed.
     absorbed: Option<Arc<Replica>>,
     /// None if more entries of the same job follow.
@@ -54,7 +54,7 @@ struct Prepared {
 
 /// A range that a split made on this store.
 struct Child {
-    seed: Seed,
+    seed: InitialState,
     applied: AppliedRecord,
     /// The term in which its parent's leader, if that is here, may start it as leader.
     leads_in: Option<u64>,
@@ -62,21 +62,21 @@ struct Child {
 
 /// Runs until the queue closes.
 pub(crate) async fn run(applier: Arc<Applier>, mut jobs: mpsc::Receiver<Job>) {
-    let mut round = Vec::new();
+    let mut group = Vec::new();
     while let Some(first) = jobs.recv().await {
         // One turn for the other groups to hand over theirs: fewer, larger writes.
         tokio::task::yield_now().await;
-        round.push(first);
+        group.push(first);
         let mut bytes = 0;
-        while bytes < APPLY_ROUND_BYTES_MAX
+        while bytes < APPLY_BATCH_BYTES_MAX
             && !strikes(Quirk::SmallApplyRound)
             && let Ok(job) = jobs.try_recv()
         {
             bytes += size_bytes(&job);
-            round.push(job);
+            group.push(job);
         }
-        let stop = round.iter().any(|job| matches!(job, Job::Stop));
-        apply_round(&applier, round.drain(..));
+        let stop = group.iter().any(|job| matches!(job, Job::Stop));
+        apply_batch(&applier, group.drain(..));
         if stop {
             return;
         }
@@ -98,12 +98,12 @@ fn commands_bytes(entries: &[Committed]) -> usize {
     entries.iter().map(bytes).sum()
 }
 
-fn apply_round(applier: &Arc<Applier>, round: impl Iterator<Item = Job>) {
-    let mut batch = WriteBatch { mutations: Vec::with_capacity(ROUND_MUTATIONS) };
-    let (mut prepared, mut barriers) = (Vec::with_capacity(round.size_hint().0), Vec::new());
+fn apply_batch(applier: &Arc<Applier>, group: impl Iterator<Item = Job>) {
+    let mut batch = WriteBatch { mutations: Vec::with_capacity(BATCH_MUTATIONS) };
+    let (mut prepared, mut barriers) = (Vec::with_capacity(group.size_hint().0), Vec::new());
     // The first failed write of this apply batch.
     let mut written = Ok(());
-    for job in round {
+    for job in group {
         match job {
             // openraft empties its queue after it has stopped. By then a later instance may have applied the
             // same entries, and more, or the replica may be gone. Closing waits for a barrier in this queue, so
@@ -121,7 +121,7 @@ fn apply_round(applier: &Arc<Applier>, round: impl Iterator<Item = Job>) {
             }
             Job::Barrier { done } => barriers.push(done),
             Job::Stop => {}
-            Job::Introduced { host, descriptor, id, by } => {
+            Job::CreateUninitialised { host, descriptor, id, by } => {
                 // What came before it may make this very range.
                 written = written.and(write(applier, take(&mut batch), take(&mut prepared)));
                 applier.make_uninitialised(&host, &descriptor, id, by);
@@ -179,10 +179,10 @@ fn apply_entries(
         if entries.len() == 0 {
             ready.done = done.take();
         }
-        let (asked, absorbs) = (ready.fingerprint, ready.absorbed.is_some());
+        let (asked, absorbs) = (ready.checksum, ready.absorbed.is_some());
         prepared.push(ready);
         if let Some(index) = asked {
-            applier.verifier.expect(replica.range_id(), index);
+            applier.checker.expect(replica.range_id(), index);
         }
         if (asked.is_some() || absorbs)
             && let Err(error) = write(applier, take(batch), take(prepared))
@@ -191,7 +191,7 @@ fn apply_entries(
             return Err(error);
         }
         if let Some(index) = asked {
-            applier.take_fingerprint(replica, index);
+            applier.start_checksum(replica, index);
         }
     }
     Ok(())
@@ -223,13 +223,13 @@ fn write(
 
 /// Shows the world what was written: first state, then callers.
 fn publish(applier: &Arc<Applier>, ready: Prepared) {
-    let Prepared { replica, applied, descriptor, children, fates, term, entries, .. } = ready;
+    let Prepared { replica, applied, descriptor, children, outcomes, term, entries, .. } = ready;
     let (absorbed, done) = (ready.absorbed, ready.done);
     applier.context.metrics.applied_entries.inc_by(entries);
     if let Some(descriptor) = descriptor {
         let before = replica.descriptor();
         let target = replica.range_id();
-        absorbed.iter().for_each(|source| merge::let_go(applier, source, target));
+        absorbed.iter().for_each(|source| merge::retire_source(applier, source, target));
         // The placement group covers no keys, and the map takes in nothing without.
         applier.registry.route(descriptor.clone());
         replica.publish(applied, Some(descriptor));
@@ -238,7 +238,7 @@ fn publish(applier: &Arc<Applier>, ready: Prepared) {
         if let Some(source) = absorbed {
             // What was proposed behind the freeze and has no fate yet had no effect: nothing has, there.
             let now = replica.descriptor().as_ref().clone();
-            source.end_absorbed(Fate::StaleEpoch(Box::new(now)));
+            source.end_absorbed(ProposalOutcome::StaleEpoch(Box::new(now)));
         }
     } else {
         replica.publish(applied, None);
@@ -250,14 +250,14 @@ fn publish(applier: &Arc<Applier>, ready: Prepared) {
             .then(|| replica.leader_incarnation(seed.term))
             .flatten();
         let begin = match (leads, follows) {
-            (true, _) => Beginning::Lead,
-            (false, Some(life)) => Beginning::Follow(Some(life)),
-            (false, None) => Beginning::Wait,
+            (true, _) => InitialRole::Lead,
+            (false, Some(incarnation)) => InitialRole::Follow(Some(incarnation)),
+            (false, None) => InitialRole::Wait,
         };
         applier.registry.add_replica(replica.host(), &seed, applied, begin);
     }
-    for (number, fates) in fates {
-        replica.proposals().pending().decide(number, fates);
+    for (number, outcomes) in outcomes {
+        replica.proposals().pending().decide(number, outcomes);
     }
     replica.proposals().pending().supersede(term);
     done.map(|done| done.send(Ok(())));
@@ -270,8 +270,8 @@ struct Working<'a> {
     state: RangeState,
     changed: bool,
     children: Vec<Child>,
-    fates: Vec<(u64, Vec<Fate>)>,
-    fingerprint: Option<u64>,
+    outcomes: Vec<(u64, Vec<ProposalOutcome>)>,
+    checksum: Option<u64>,
     absorbed: Option<Arc<Replica>>,
 }
 
@@ -288,13 +288,13 @@ fn prepare(
         state: RangeState { descriptor: replica.descriptor(), applied: replica.applied_record() },
         changed: false,
         children: Vec::new(),
-        fates: Vec::new(),
-        fingerprint: None,
+        outcomes: Vec::new(),
+        checksum: None,
         absorbed: None,
     };
     let (mut term, mut count) = (0, 0);
     let mark = batch.mutations.len();
-    while (working.fingerprint.is_none() || has(Bug::FingerprintLate))
+    while (working.checksum.is_none() || has(Bug::FingerprintLate))
         && working.absorbed.is_none()
         && let Some(entry) = entries.next()
     {
@@ -307,14 +307,14 @@ fn prepare(
         }
     }
     if count > 1 {
-        drop_overwritten(&mut batch.mutations, mark);
+        coalesce_writes(&mut batch.mutations, mark);
     }
     replica.applied().raise_safe_point(working.state.applied.safe_point);
     let range = replica.range_id();
     if !mutants::write_applied_apart(&*applier.context.engine, range, &working.state.applied) {
         batch.put(Cf::State, keys::applied(range), working.state.applied.encode());
     }
-    let Working { state, changed, children, fates, fingerprint, absorbed, .. } = working;
+    let Working { state, changed, children, outcomes, checksum, absorbed, .. } = working;
     let RangeState { descriptor, applied } = state;
     let descriptor = changed.then_some(descriptor);
     if let Some(descriptor) = &descriptor
@@ -331,10 +331,10 @@ fn prepare(
         applied,
         descriptor,
         children,
-        fates,
+        outcomes,
         term,
         entries: count,
-        fingerprint,
+        checksum,
         absorbed,
         done: None,
     })
@@ -350,16 +350,16 @@ impl Working<'_> {
             }
             Payload::Commands(bytes) => {
                 let (id, commands) = decode_payload(bytes)?;
-                let ours = id.nonce == self.applier.context.nonce;
-                let mut fates = Vec::new();
+                let ours = id.incarnation == self.applier.context.incarnation;
+                let mut outcomes = Vec::new();
                 for command in commands {
-                    let fate = self.command(entry.position, command, batch)?;
+                    let outcome = self.command(entry.position, command, batch)?;
                     if ours {
-                        fates.push(fate);
+                        outcomes.push(outcome);
                     }
                 }
                 if ours {
-                    self.fates.push((id.number, fates));
+                    self.outcomes.push((id.number, outcomes));
                 }
             }
         }
@@ -369,15 +369,15 @@ impl Working<'_> {
 
     fn command(
         &mut self,
-        position: Position,
+        position: LogId,
         command: Command,
         batch: &mut WriteBatch,
-    ) -> Result<Fate, RaftError> {
-        if let Some(fate) = mutants::skip_unknown(self.applier.context.options.store, &command) {
-            return Ok(fate);
+    ) -> Result<ProposalOutcome, RaftError> {
+        if let Some(outcome) = mutants::skip_unknown(self.applier.context.options.store, &command) {
+            return Ok(outcome);
         }
         match self.state.command(position, command) {
-            Err(fate) => return Ok(fate),
+            Err(outcome) => return Ok(outcome),
             Ok(Effect::Write(_)) if mutants::skips_write(self.replica.replica_id(), position) => {}
             Ok(Effect::Write(write)) => {
                 debug_assert!(
@@ -389,18 +389,18 @@ impl Working<'_> {
                 batch.append(write);
             }
             Ok(Effect::Split(split)) => return self.split(*split, batch),
-            Ok(Effect::DeleteStale(rows)) => {
+            Ok(Effect::ConditionalDelete(rows)) => {
                 let engine = &self.applier.context.engine;
                 let gone =
                     conditional_delete::unchanged(&rows, batch, |cf, key| engine.get(cf, key))?;
                 self.replica.activity().note_deletions(&gone);
                 batch.append(gone);
             }
-            Ok(Effect::Fingerprint) => self.fingerprint = Some(position.index),
+            Ok(Effect::Checksum) => self.checksum = Some(position.index),
             Ok(Effect::Changed) => self.changed = true,
             Ok(Effect::Absorbed(right)) => {
                 let target = self.state.descriptor.id;
-                self.absorbed = merge::bury_absorbed(self.applier, target, &right, batch)?;
+                self.absorbed = merge::tombstone_source(self.applier, target, &right, batch)?;
                 if let Some(source) = &self.absorbed {
                     self.state.raise_safe_point(source.applied_record().safe_point);
                 }
@@ -408,7 +408,7 @@ impl Working<'_> {
             }
             Ok(Effect::Nothing) => {}
         }
-        Ok(Fate::Applied(Applied { index: position.index }))
+        Ok(ProposalOutcome::Applied(Applied { index: position.index }))
     }
 
     /// Whether a write touches nothing but keys of this range.
@@ -421,12 +421,16 @@ impl Working<'_> {
         self.state.descriptor.id == RangeId::PLACEMENT || write.mutations.iter().all(inside)
     }
 
-    fn split(&mut self, split: SplitEffect, batch: &mut WriteBatch) -> Result<Fate, RaftError> {
+    fn split(
+        &mut self,
+        split: SplitEffect,
+        batch: &mut WriteBatch,
+    ) -> Result<ProposalOutcome, RaftError> {
         if let Some(child) = self.seed(&split, batch)? {
             self.children.push(child);
         }
         self.changed = true;
-        Ok(Fate::Split(Box::new((split.left, split.right))))
+        Ok(ProposalOutcome::Split(Box::new((split.left, split.right))))
     }
 
     /// Adds the right side's replica on this store, unless it exists already: by a snapshot that
@@ -439,14 +443,14 @@ impl Working<'_> {
     ) -> Result<Option<Child>, RaftError> {
         let right = split.right.id;
         // Nobody else holds the right side's keys here: what covers them is the parent.
-        let let_go = |batch: &mut WriteBatch| {
-            for (cf, span) in parts(&split.right) {
+        let delete_data = |batch: &mut WriteBatch| {
+            for (cf, span) in data_spans(&split.right) {
                 batch.delete_range(cf, span);
             }
         };
         if let Some(existing) = self.applier.registry.replica(right) {
             if !existing.is_initialised() {
-                let_go(batch);
+                delete_data(batch);
             }
             return Ok(None);
         }
@@ -454,10 +458,10 @@ impl Working<'_> {
         let Some(seed) = split.seed(self.applier.context.options.store, keep_vote) else {
             return Ok(None);
         };
-        let buried = tombstone::read(self.applier.context.engine.as_ref(), right)?;
-        if buried.is_some_and(|gone| gone >= seed.record.id) {
+        let tombstoned = tombstone::read(self.applier.context.engine.as_ref(), right)?;
+        if tombstoned.is_some_and(|gone| gone >= seed.record.id) {
             // This member was removed before this store got to its beginning.
-            let_go(batch);
+            delete_data(batch);
             return Ok(None);
         }
         let applied = seed.write(batch);

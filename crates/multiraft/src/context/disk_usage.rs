@@ -18,7 +18,7 @@ use parking_lot::RwLock;
 /// How much a store may still write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub enum Room {
+pub enum DiskUsage {
     /// Anything.
     #[default]
     Enough,
@@ -30,8 +30,8 @@ pub enum Room {
 
 /// What a node knows of the disks of its cluster.
 #[derive(Default)]
-pub(crate) struct Rooms {
-    /// A [`Room`], of this store.
+pub(crate) struct DiskUsages {
+    /// A [`DiskUsage`], of this store.
     own: AtomicU8,
     /// Stores whose disks are full, this one or not.
     full: RwLock<BTreeSet<StoreId>>,
@@ -39,12 +39,12 @@ pub(crate) struct Rooms {
     any_full: AtomicBool,
 }
 
-impl Rooms {
-    pub(crate) fn own(&self) -> Room {
+impl DiskUsages {
+    pub(crate) fn own(&self) -> DiskUsage {
         match self.own.load(Ordering::Relaxed) {
-            0 => Room::Enough,
-            1 => Room::Reserve,
-            _ => Room::Spent,
+            0 => DiskUsage::Enough,
+            1 => DiskUsage::Reserve,
+            _ => DiskUsage::Spent,
         }
     }
 
@@ -56,12 +56,12 @@ impl Rooms {
         self.full.read().contains(&store)
     }
 
-    pub(crate) fn set_own(&self, store: StoreId, room: Room) {
-        self.own.store(room as u8, Ordering::Relaxed);
+    pub(crate) fn set_own(&self, store: StoreId, usage: DiskUsage) {
+        self.own.store(usage as u8, Ordering::Relaxed);
         let mut full = self.full.write();
-        match room {
-            Room::Enough => full.remove(&store),
-            Room::Reserve | Room::Spent => full.insert(store),
+        match usage {
+            DiskUsage::Enough => full.remove(&store),
+            DiskUsage::Reserve | DiskUsage::Spent => full.insert(store),
         };
         self.any_full.store(!full.is_empty(), Ordering::Relaxed);
     }
@@ -84,16 +84,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_store_knows_best_of_itself() {
-        let (rooms, me, other) = (Rooms::default(), StoreId(1), StoreId(2));
-        let full = || rooms.full.read().iter().copied().collect::<Vec<_>>();
-        rooms.set_others(me, BTreeSet::from([me, other]));
-        assert_eq!((full(), rooms.own()), (vec![other], Room::Enough));
-        rooms.set_own(me, Room::Spent);
-        rooms.set_others(me, BTreeSet::new());
-        assert_eq!((full(), rooms.own()), (vec![me], Room::Spent));
-        assert!(rooms.any_full.load(Ordering::Relaxed));
-        rooms.set_own(me, Room::Enough);
-        assert!(full().is_empty() && !rooms.any_full.load(Ordering::Relaxed));
+    fn a_stores_own_disk_usage_overrides_reports() {
+        let (disks, me, other) = (DiskUsages::default(), StoreId(1), StoreId(2));
+        let full = || disks.full.read().iter().copied().collect::<Vec<_>>();
+        disks.set_others(me, BTreeSet::from([me, other]));
+        assert_eq!((full(), disks.own()), (vec![other], DiskUsage::Enough));
+        disks.set_own(me, DiskUsage::Spent);
+        disks.set_others(me, BTreeSet::new());
+        assert_eq!((full(), disks.own()), (vec![me], DiskUsage::Spent));
+        assert!(disks.any_full.load(Ordering::Relaxed));
+        disks.set_own(me, DiskUsage::Enough);
+        assert!(full().is_empty() && !disks.any_full.load(Ordering::Relaxed));
     }
 }

@@ -17,43 +17,43 @@ const GROWTH_MAX: usize = 4;
 const URGENT_FACTOR: usize = 16;
 
 /// Campaigns of a node that are not decided, and leaders that were elected and do not serve yet.
-pub(crate) struct Elections {
-    under_way: AtomicUsize,
+pub(crate) struct ElectionLimiter {
+    in_flight: AtomicUsize,
     /// How many there may be now.
     limit: AtomicUsize,
     /// There is always room for so many.
     least: usize,
 }
 
-impl Elections {
+impl ElectionLimiter {
     pub(crate) fn new(least: usize) -> Self {
-        Self { under_way: AtomicUsize::new(0), limit: AtomicUsize::new(least), least }
+        Self { in_flight: AtomicUsize::new(0), limit: AtomicUsize::new(least), least }
     }
 
     /// How many more may begin.
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn slots(&self) -> usize {
         let limit = self.limit.load(Ordering::Relaxed);
-        limit.saturating_sub(self.under_way.load(Ordering::Relaxed))
+        limit.saturating_sub(self.in_flight.load(Ordering::Relaxed))
     }
 
     /// The same of ranges that somebody waits for: never less.
-    pub(crate) fn urgent_room(&self) -> usize {
+    pub(crate) fn urgent_slots(&self) -> usize {
         let limit = self.least * URGENT_FACTOR;
-        limit.saturating_sub(self.under_way.load(Ordering::Relaxed))
+        limit.saturating_sub(self.in_flight.load(Ordering::Relaxed))
     }
 
     /// True while so many are under way that whatever nobody waits for had better wait.
     pub(crate) fn are_many(&self) -> bool {
-        self.under_way.load(Ordering::Relaxed) > self.least / 2
+        self.in_flight.load(Ordering::Relaxed) > self.least / 2
     }
 
     pub(crate) fn begin(&self) {
-        self.under_way.fetch_add(1, Ordering::Relaxed);
+        self.in_flight.fetch_add(1, Ordering::Relaxed);
     }
 
     /// One that was begun is decided, or given up.
     pub(crate) fn end(&self, took: Duration) {
-        self.under_way.fetch_sub(1, Ordering::Relaxed);
+        self.in_flight.fetch_sub(1, Ordering::Relaxed);
         let most = self.least * GROWTH_MAX;
         let next = |limit: usize| match took < QUICK {
             true => Some((limit + 1).min(most)),
@@ -68,7 +68,7 @@ impl Elections {
 mod tests {
     use super::*;
 
-    fn run(elections: &Elections, count: usize, took: Duration) {
+    fn run(elections: &ElectionLimiter, count: usize, took: Duration) {
         for _ in 0..count {
             elections.begin();
             elections.end(took);
@@ -76,30 +76,30 @@ mod tests {
     }
 
     #[test]
-    fn there_is_room_for_more_while_they_are_quick() {
-        let elections = Elections::new(16);
-        assert_eq!(elections.room(), 16);
+    fn the_limit_grows_while_elections_are_quick() {
+        let elections = ElectionLimiter::new(16);
+        assert_eq!(elections.slots(), 16);
         run(&elections, 8, Duration::from_millis(5));
-        assert_eq!(elections.room(), 24);
+        assert_eq!(elections.slots(), 24);
         run(&elections, 1000, Duration::from_millis(5));
-        assert_eq!(elections.room(), 64, "up to a bound");
+        assert_eq!(elections.slots(), 64, "up to a bound");
         run(&elections, 1, Duration::from_millis(150));
-        assert_eq!(elections.room(), 32);
+        assert_eq!(elections.slots(), 32);
         run(&elections, 1000, Duration::from_millis(150));
-        assert_eq!(elections.room(), 16, "never for fewer than that");
+        assert_eq!(elections.slots(), 16, "never for fewer than that");
     }
 
     #[test]
-    fn those_under_way_take_room() {
-        let elections = Elections::new(4);
+    fn elections_in_flight_use_slots() {
+        let elections = ElectionLimiter::new(4);
         (0..3).for_each(|_| elections.begin());
-        assert_eq!((elections.room(), elections.are_many()), (1, true));
+        assert_eq!((elections.slots(), elections.are_many()), (1, true));
         (0..3).for_each(|_| elections.begin());
-        assert_eq!((elections.room(), elections.urgent_room()), (0, 58));
+        assert_eq!((elections.slots(), elections.urgent_slots()), (0, 58));
         (0..60).for_each(|_| elections.begin());
-        assert_eq!(elections.urgent_room(), 0, "it ends for everybody");
+        assert_eq!(elections.urgent_slots(), 0, "it ends for everybody");
         (0..60).for_each(|_| elections.end(Duration::from_secs(1)));
         (0..6).for_each(|_| elections.end(Duration::from_secs(1)));
-        assert_eq!((elections.room(), elections.are_many()), (4, false));
+        assert_eq!((elections.slots(), elections.are_many()), (4, false));
     }
 }

@@ -20,35 +20,35 @@ const WAIT_MAX: Duration = Duration::from_millis(16);
 /// After a wave of several ranges, their callers get a moment to come back with more. Else they would just miss the next
 /// wave, and each would be half as large. Where waves are slow so are callers: the moment is this part of the wave's
 /// time, rounded up to a tick of the timers (a millisecond).
-const BREATH_PART: u32 = 3;
-const BREATH_MIN: Duration = Duration::from_micros(1);
-const BREATH_MAX: Duration = Duration::from_millis(2);
+const LINGER_DIVISOR: u32 = 3;
+const LINGER_MIN: Duration = Duration::from_micros(1);
+const LINGER_MAX: Duration = Duration::from_millis(2);
 
 /// A round's part in a wave, which is over when all are dropped.
-pub(crate) type Part = Arc<oneshot::Sender<()>>;
+pub(crate) type Membership = Arc<oneshot::Sender<()>>;
 
 /// The waves of one node.
-pub(crate) struct Waves {
+pub(crate) struct GroupCommit {
     runtime: Arc<dyn Runtime>,
     /// Who waits for the next wave, one or two for each range; none while no task makes waves.
-    waiting: Mutex<Option<Vec<oneshot::Sender<Part>>>>,
+    waiting: Mutex<Option<Vec<oneshot::Sender<Membership>>>>,
 }
 
-impl Waves {
+impl GroupCommit {
     pub(crate) fn new(runtime: Arc<dyn Runtime>) -> Arc<Self> {
         Arc::new(Self { runtime, waiting: Mutex::default() })
     }
 
     /// Waits until the next wave begins. What it gives is to be held until the round is over.
-    pub(crate) async fn join(self: &Arc<Self>) -> Option<Part> {
+    pub(crate) async fn join(self: &Arc<Self>) -> Option<Membership> {
         let (waiter, part) = oneshot::channel();
-        let is_calm = {
+        let is_idle = {
             let mut waiting = self.waiting.lock();
-            let is_calm = waiting.is_none();
+            let is_idle = waiting.is_none();
             waiting.get_or_insert_default().push(waiter);
-            is_calm
+            is_idle
         };
-        if is_calm {
+        if is_idle {
             // Behind the tasks that are ready now, which join the same wave.
             self.runtime.spawn(Box::pin(self.clone().run()));
         }
@@ -58,19 +58,19 @@ impl Waves {
     /// One wave after the other, until nobody waits.
     async fn run(self: Arc<Self>) {
         while let Some(waiters) = self.take_waiters() {
-            let (is_crowd, begun) = (waiters.len() > 1, self.runtime.now());
+            let (is_shared, begun) = (waiters.len() > 1, self.runtime.now());
             let (part, over) = oneshot::channel();
             let part = Arc::new(part);
             // Who has gone away has no part.
             waiters.into_iter().for_each(move |waiter| drop(waiter.send(part.clone())));
-            if self.runtime.timeout(WAIT_MAX, over).await.is_ok() && is_crowd {
-                let breath = self.runtime.now().saturating_sub(begun) / BREATH_PART;
-                self.runtime.sleep(breath.clamp(BREATH_MIN, BREATH_MAX)).await;
+            if self.runtime.timeout(WAIT_MAX, over).await.is_ok() && is_shared {
+                let linger = self.runtime.now().saturating_sub(begun) / LINGER_DIVISOR;
+                self.runtime.sleep(linger.clamp(LINGER_MIN, LINGER_MAX)).await;
             }
         }
     }
 
-    fn take_waiters(&self) -> Option<Vec<oneshot::Sender<Part>>> {
+    fn take_waiters(&self) -> Option<Vec<oneshot::Sender<Membership>>> {
         let mut waiting = self.waiting.lock();
         waiting.take_if(|waiters| waiters.is_empty());
         waiting.as_mut().map(std::mem::take)
@@ -111,35 +111,35 @@ mod tests {
     }
 
     /// When rounds begin that become due at these times and take so long; all in milliseconds.
-    async fn beginnings(rounds: &[(u64, u64)]) -> Vec<u128> {
+    async fn beginnings(batches: &[(u64, u64)]) -> Vec<u128> {
         let runtime = Arc::new(Paused(Instant::now()));
-        let waves = Waves::new(runtime.clone());
-        let round = async |(due, takes): &(u64, u64)| {
+        let group_commit = GroupCommit::new(runtime.clone());
+        let batch = async |(due, takes): &(u64, u64)| {
             runtime.sleep(Duration::from_millis(*due)).await;
-            let (_part, begun) = (waves.join().await, runtime.now());
+            let (_part, begun) = (group_commit.join().await, runtime.now());
             runtime.sleep(Duration::from_millis(*takes)).await;
             begun.as_millis()
         };
-        join_all(rounds.iter().map(round)).await
+        join_all(batches.iter().map(batch)).await
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_writes_alone_waits_for_nobody() {
+    async fn a_lone_writer_is_not_delayed() {
         assert_eq!(beginnings(&[(1, 2), (3, 2), (9, 2)]).await, [1, 3, 9]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_becomes_due_during_a_wave_begins_together() {
+    async fn batches_due_during_a_group_start_together() {
         assert_eq!(beginnings(&[(1, 4), (2, 1), (4, 3), (6, 1)]).await, [1, 5, 5, 9]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_range_without_a_majority_holds_up_one_wave_for_a_moment() {
+    async fn a_range_without_a_quorum_delays_one_group_briefly() {
         assert_eq!(beginnings(&[(1, 3000), (2, 1), (19, 1)]).await, [1, 17, 19]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn after_a_slow_wave_callers_get_more_time_but_not_much() {
+    async fn the_linger_grows_with_a_slow_group_up_to_a_limit() {
         for (takes, next) in [(3, 5), (6, 9), (15, 18)] {
             assert_eq!(beginnings(&[(1, takes), (1, takes), (2, 1)]).await, [1, 1, next]);
         }

@@ -22,40 +22,40 @@ use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{Feature, FeatureLevel, RangeId, ReplicaId, Runtime, StoreId};
 use parking_lot::Mutex;
 
-use crate::context::disk_usage::Rooms;
-use crate::context::election_limiter::Elections;
-use crate::context::group_commit::Waves;
+use crate::context::disk_usage::DiskUsages;
+use crate::context::election_limiter::ElectionLimiter;
+use crate::context::group_commit::GroupCommit;
 use crate::context::parts::{NodeParts, Sender};
-use crate::context::pending_rpcs::Calls;
-use crate::context::quiesce_policy::ColdPolicy;
+use crate::context::pending_rpcs::PendingRpcs;
+use crate::context::quiesce_policy::QuiescePolicy;
 use crate::context::range_sets::{InconsistentReplicas, Installations};
 use crate::lease::liveness::Liveness;
 use crate::lease::support::Support;
-use crate::log::Tails;
+use crate::log::EntryCaches;
 use crate::metrics::MultiRaftMetrics;
 use crate::observer::Observer;
-use crate::options::{MultiRaftOptions, TAIL_CACHES_BYTES_MAX};
+use crate::options::{ENTRY_CACHES_BYTES_MAX, MultiRaftOptions};
 
 /// The services that all replicas of a store share.
 pub(crate) struct StoreContext {
     pub(crate) options: MultiRaftOptions,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) writer: LogWriter,
-    pub(crate) tails: Arc<Tails>,
+    pub(crate) caches: Arc<EntryCaches>,
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) observer: Arc<dyn Observer>,
     pub(crate) metrics: MultiRaftMetrics,
     pub(crate) liveness: Liveness,
     pub(crate) support: Support,
-    pub(crate) quiesce: ColdPolicy,
-    pub(crate) calls: Calls,
-    pub(crate) waves: Arc<Waves>,
-    pub(crate) elections: Elections,
-    pub(crate) rooms: Rooms,
+    pub(crate) quiesce: QuiescePolicy,
+    pub(crate) rpcs: PendingRpcs,
+    pub(crate) group_commit: Arc<GroupCommit>,
+    pub(crate) elections: ElectionLimiter,
+    pub(crate) disks: DiskUsages,
     pub(crate) installations: Installations,
     pub(crate) inconsistent: InconsistentReplicas,
     /// A random number that identifies this run of the process in proposals and liveness heartbeats.
-    pub(crate) nonce: u64,
+    pub(crate) incarnation: u64,
     /// True if the known leader of some range has changed since the ticker last checked.
     leaders_changed: AtomicBool,
     /// The last read of any range, in milliseconds of the runtime clock.
@@ -74,14 +74,17 @@ pub(crate) struct StoreContext {
 
 impl StoreContext {
     pub(crate) fn new(options: MultiRaftOptions, parts: NodeParts) -> Arc<Self> {
-        let nonce = parts.runtime.random_u64();
+        let incarnation = parts.runtime.random_u64();
         let clock = || parts.runtime.clone();
         Arc::new(Self {
-            liveness: Liveness::new(options.store, nonce, options.liveness_timeout, clock()),
-            support: Support::new(nonce, options.lease, options.safe_lease(), clock()),
-            waves: Waves::new(clock()),
-            elections: Elections::new(options.elections_max),
-            tails: Arc::new(Tails::new(options.tail_cache_bytes_max, TAIL_CACHES_BYTES_MAX)),
+            liveness: Liveness::new(options.store, incarnation, options.liveness_timeout, clock()),
+            support: Support::new(incarnation, options.lease, options.safe_lease(), clock()),
+            group_commit: GroupCommit::new(clock()),
+            elections: ElectionLimiter::new(options.elections_max),
+            caches: Arc::new(EntryCaches::new(
+                options.tail_cache_bytes_max,
+                ENTRY_CACHES_BYTES_MAX,
+            )),
             started_at: parts.runtime.now(),
             options,
             engine: parts.engine,
@@ -89,12 +92,12 @@ impl StoreContext {
             runtime: parts.runtime,
             observer: parts.observer,
             metrics: parts.metrics,
-            quiesce: ColdPolicy::default(),
-            calls: Calls::new(nonce),
-            rooms: Rooms::default(),
+            quiesce: QuiescePolicy::default(),
+            rpcs: PendingRpcs::new(incarnation),
+            disks: DiskUsages::default(),
             installations: Installations::default(),
             inconsistent: InconsistentReplicas::default(),
-            nonce,
+            incarnation,
             leaders_changed: AtomicBool::new(true),
             last_read_ms: AtomicU64::new(0),
             features: AtomicU32::new(0),
@@ -169,8 +172,8 @@ impl StoreContext {
     }
 
     /// The liveness message for `peer`.
-    pub(crate) fn say_alive(&self, peer: StoreId) -> Bytes {
-        self.liveness.ping(self.support.word(peer))
+    pub(crate) fn liveness_heartbeat(&self, peer: StoreId) -> Bytes {
+        self.liveness.heartbeat(self.support.heartbeat(peer))
     }
 
     pub(crate) fn next_number(&self) -> u64 {
@@ -211,9 +214,9 @@ impl StoreContext {
 }
 
 impl StoreContext {
-    pub(crate) fn send_leads(&self, to: StoreId, kind: u8, payload: Bytes) {
-        let (range, nobody) = (RangeId::PLACEMENT, ReplicaId(0));
-        let message = Message { range, from: nobody, to: nobody, kind, call: 0, payload };
+    pub(crate) fn send_discovery(&self, to: StoreId, kind: u8, payload: Bytes) {
+        let (range, no_replica) = (RangeId::PLACEMENT, ReplicaId(0));
+        let message = Message { range, from: no_replica, to: no_replica, kind, call: 0, payload };
         self.send(to, Class::Control, message);
     }
 }

@@ -26,12 +26,12 @@ struct Call {
 /// Open calls by number. No number is used twice, so a late answer finds nobody: not by this life of the
 /// process, and not by the next, because each begins at a random one. A peer may have been busy with a question
 /// for so long that whoever asked was restarted meanwhile.
-pub(crate) struct Calls {
+pub(crate) struct PendingRpcs {
     next: AtomicU64,
     open: DashMap<u64, Call>,
 }
 
-impl Calls {
+impl PendingRpcs {
     /// No call is open. `first`, a random number, is the one of the first.
     pub(crate) fn new(first: u64) -> Self {
         Self { next: AtomicU64::new(first), open: DashMap::new() }
@@ -89,15 +89,15 @@ impl StoreContext {
         request: Message,
         limit: Duration,
     ) -> Result<Bytes, &'static str> {
-        let (call, answer) = self.calls.open(to, self.runtime.now());
+        let (call, answer) = self.rpcs.open(to, self.runtime.now());
         if !self.send(to, class, Message { call, ..request }) {
-            self.calls.drop_call(call);
+            self.rpcs.drop_call(call);
             return Err("the peer's queue is full or the peer is unknown");
         }
         match self.runtime.timeout(limit, answer).await {
             Ok(answer) => answer.map_err(|_| "the connection to the peer broke"),
             Err(_) => {
-                self.calls.drop_call(call);
+                self.rpcs.drop_call(call);
                 Err("no answer in time")
             }
         }
@@ -123,19 +123,19 @@ mod tests {
 
     #[test]
     fn calls_are_answered_failed_and_expired() {
-        let calls = Calls::new(u64::MAX);
-        let (one, mut first) = calls.open(StoreId(1), Duration::ZERO);
-        let (_, mut second) = calls.open(StoreId(2), Duration::ZERO);
-        let (_, mut third) = calls.open(StoreId(3), Duration::from_secs(9));
-        calls.answer(StoreId(2), one, Bytes::from_static(b"forged"));
+        let rpcs = PendingRpcs::new(u64::MAX);
+        let (one, mut first) = rpcs.open(StoreId(1), Duration::ZERO);
+        let (_, mut second) = rpcs.open(StoreId(2), Duration::ZERO);
+        let (_, mut third) = rpcs.open(StoreId(3), Duration::from_secs(9));
+        rpcs.answer(StoreId(2), one, Bytes::from_static(b"forged"));
         assert!(first.try_recv().is_err(), "only the peer that was asked may answer");
-        calls.answer(StoreId(1), one, Bytes::from_static(b"yes"));
+        rpcs.answer(StoreId(1), one, Bytes::from_static(b"yes"));
         assert_eq!(&first.try_recv().unwrap()[..], b"yes");
-        calls.fail_all(StoreId(2));
+        rpcs.fail_all(StoreId(2));
         assert_eq!(second.try_recv(), Err(oneshot::error::TryRecvError::Closed));
-        calls.expire(Duration::from_secs(10));
+        rpcs.expire(Duration::from_secs(10));
         assert_eq!(third.try_recv(), Err(oneshot::error::TryRecvError::Empty));
-        calls.expire(Duration::from_secs(12));
+        rpcs.expire(Duration::from_secs(12));
         assert_eq!(third.try_recv(), Err(oneshot::error::TryRecvError::Closed));
     }
 }

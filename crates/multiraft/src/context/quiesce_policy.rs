@@ -8,25 +8,25 @@ use cribwork_types::quirk::{Quirk, at_work};
 use crate::context::StoreContext;
 
 /// After how long without anything to do a replica goes cold, unless another time is set.
-pub const COLD_AFTER: Duration = Duration::from_secs(30);
+pub const QUIESCE_AFTER: Duration = Duration::from_secs(30);
 
 /// A replica goes cold no earlier than this many leases after its last message: every promise that it
 /// gave with it has ended.
 const LEASES_MIN: u32 = 2;
 
 /// What the replicas of a node may do when they are idle.
-pub(crate) struct ColdPolicy {
+pub(crate) struct QuiescePolicy {
     /// Milliseconds; 0 for never.
     after_ms: AtomicU64,
 }
 
-impl Default for ColdPolicy {
+impl Default for QuiescePolicy {
     fn default() -> Self {
-        Self { after_ms: AtomicU64::new(COLD_AFTER.as_millis() as u64) }
+        Self { after_ms: AtomicU64::new(QUIESCE_AFTER.as_millis() as u64) }
     }
 }
 
-impl ColdPolicy {
+impl QuiescePolicy {
     pub(crate) fn set(&self, after: Duration) {
         self.after_ms.store(after.as_millis() as u64, Ordering::Relaxed);
     }
@@ -39,8 +39,8 @@ impl ColdPolicy {
         }
         let after = Duration::from_millis(self.after_ms.load(Ordering::Relaxed));
         let after = if is_unwritten { after.min(least) } else { after };
-        let live = usize::try_from(context.metrics.live_replicas.get()).unwrap_or(0);
-        idle_for(after, least, live > context.options.live_idle_max)
+        let active = usize::try_from(context.metrics.live_replicas.get()).unwrap_or(0);
+        idle_for(after, least, active > context.options.live_idle_max)
     }
 }
 
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn too_many_instances_count_for_more_than_what_is_set() {
+    fn too_many_instances_override_the_configured_delay() {
         let [least, long] = [1, 30].map(Duration::from_secs);
         assert_eq!(idle_for(long, least, false), Some(long));
         assert_eq!(idle_for(Duration::from_millis(1), least, false), Some(least));

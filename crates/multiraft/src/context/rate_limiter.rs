@@ -8,14 +8,14 @@ use parking_lot::Mutex;
 const SLACK: Duration = Duration::from_millis(10);
 
 /// Shared by all who send.
-pub(crate) struct Pace {
+pub(crate) struct RateLimiter {
     /// 0 for no limit.
     bytes_per_second: u64,
     /// When everything that was let through so far has left at that rate; runtime clock.
     left_at: Mutex<Duration>,
 }
 
-impl Pace {
+impl RateLimiter {
     pub(crate) fn new(bytes_per_second: u64) -> Self {
         Self { bytes_per_second, left_at: Mutex::default() }
     }
@@ -39,17 +39,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_waits_as_told_keeps_the_rate() {
-        let pace = Pace::new(10 << 20);
+    fn a_sender_that_waits_keeps_the_rate() {
+        let rate_limiter = RateLimiter::new(10 << 20);
         let mut now = Duration::from_secs(5);
         for _ in 0..1000 {
-            now += pace.take(now, 100 << 10);
+            now += rate_limiter.take(now, 100 << 10);
         }
         let took = (now - Duration::from_secs(5)).as_secs_f64();
         assert!((9.7..9.8).contains(&took), "100 000 KiB at 10 MiB/s took {took} s");
         now += Duration::from_secs(60);
-        assert_eq!(pace.take(now, 1 << 20), Duration::ZERO, "a pause gives no credit");
-        assert_eq!(pace.take(now, 1).as_millis(), 100);
-        assert_eq!(Pace::new(0).take(now, usize::MAX), Duration::ZERO);
+        assert_eq!(rate_limiter.take(now, 1 << 20), Duration::ZERO, "a pause gives no credit");
+        assert_eq!(rate_limiter.take(now, 1).as_millis(), 100);
+        assert_eq!(RateLimiter::new(0).take(now, usize::MAX), Duration::ZERO);
     }
 }

@@ -13,7 +13,7 @@ const RARER_MAX: usize = 10;
 
 /// How long whoever has looked at all `replicas` of a store waits until the next look, if nobody waits for what it
 /// finds: `period` for up to 2,000, and up to ten times as long for more.
-pub fn unhurried(period: Duration, replicas: usize) -> Duration {
+pub fn scan_interval(period: Duration, replicas: usize) -> Duration {
     period * (replicas / FEW).clamp(1, RARER_MAX) as u32
 }
 
@@ -22,8 +22,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn looks_become_rarer_with_thousands_of_replicas_only() {
-        let seconds = |replicas| unhurried(Duration::from_secs(1), replicas).as_secs();
+    fn scans_slow_down_only_with_thousands_of_replicas() {
+        let seconds = |replicas| scan_interval(Duration::from_secs(1), replicas).as_secs();
         assert_eq!([0, 3, 1001, 1999].map(seconds), [1; 4]);
         assert_eq!([2000, 9999, 10_000, 1_000_000].map(seconds), [2, 9, 10, 10]);
     }

@@ -17,24 +17,24 @@ use cribwork_types::{
 };
 
 use crate::format::conditional_delete;
-use crate::format::conditional_delete::StaleRow;
+use crate::format::conditional_delete::ConditionalDelete;
 
 const VERSION: u8 = 1;
 const WRITE: u8 = 1;
 const SPLIT: u8 = 2;
 const BARRIER: u8 = 3;
-const FINGERPRINT: u8 = 4;
-const FREEZE: u8 = 5;
-const PIN: u8 = 6;
-const ABSORB: u8 = 7;
-const ABANDON: u8 = 8;
+const CHECKSUM: u8 = 4;
+const PREPARE_SOURCE: u8 = 5;
+const PREPARE_TARGET: u8 = 6;
+const COMMIT_MERGE: u8 = 7;
+const ROLLBACK_MERGE: u8 = 8;
 const SAFE_POINT: u8 = 9;
-const DELETE_STALE: u8 = 10;
+const CONDITIONAL_DELETE: u8 = 10;
 
 /// Names one proposal in one life of one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ProposalId {
-    pub(crate) nonce: u64,
+    pub(crate) incarnation: u64,
     pub(crate) number: u64,
 }
 
@@ -63,33 +63,33 @@ pub(crate) enum Body {
     /// Nothing: once applied, the proposer's state holds every earlier command.
     Barrier,
     /// Nothing to the data: every replica takes the checksum of what it holds behind this entry.
-    Fingerprint,
+    Checksum,
     /// The range is about to be absorbed by its left neighbour: nothing is read or written from here on.
-    Freeze {
+    PrepareSource {
         merge: u64,
         with: RangeId,
         with_version: u64,
     },
     /// The range is about to absorb its right neighbour: its bounds and members stay as they are.
-    Pin {
+    PrepareTarget {
         merge: u64,
         with: RangeId,
         with_version: u64,
     },
     /// The range absorbs its right neighbour, which is frozen on every store.
-    Absorb {
+    CommitMerge {
         merge: u64,
         right: RangeDescriptor,
     },
     /// The merge does not take place: neither now, nor if what began it comes late.
-    Abandon {
+    RollbackMerge {
         merge: u64,
         planned: RangeEpoch,
     },
     /// From here on, versions at or below it that a newer one at or below it hides may go.
     SafePoint(Timestamp),
     /// These rows go, each if it is still what it was when the leader looked.
-    DeleteStale(Vec<StaleRow>),
+    ConditionalDelete(Vec<ConditionalDelete>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,7 +102,7 @@ impl Command {
     pub(crate) fn encode(&self) -> Bytes {
         let size = match &self.body {
             Body::Write(batch) => batch.size_bytes() + 12 * batch.mutations.len(),
-            Body::DeleteStale(rows) => conditional_delete::size_bytes(rows),
+            Body::ConditionalDelete(rows) => conditional_delete::size_bytes(rows),
             _ => 128,
         };
         let mut out = BytesMut::with_capacity(32 + size);
@@ -110,13 +110,13 @@ impl Command {
             Body::Write(_) => WRITE,
             Body::Split(_) => SPLIT,
             Body::Barrier => BARRIER,
-            Body::Fingerprint => FINGERPRINT,
-            Body::Freeze { .. } => FREEZE,
-            Body::Pin { .. } => PIN,
-            Body::Absorb { .. } => ABSORB,
-            Body::Abandon { .. } => ABANDON,
+            Body::Checksum => CHECKSUM,
+            Body::PrepareSource { .. } => PREPARE_SOURCE,
+            Body::PrepareTarget { .. } => PREPARE_TARGET,
+            Body::CommitMerge { .. } => COMMIT_MERGE,
+            Body::RollbackMerge { .. } => ROLLBACK_MERGE,
             Body::SafePoint(_) => SAFE_POINT,
-            Body::DeleteStale(_) => DELETE_STALE,
+            Body::ConditionalDelete(_) => CONDITIONAL_DELETE,
         });
         out.put_u64(self.evaluated.term);
         out.put_u64(self.evaluated.epoch.conf_ver);
@@ -133,24 +133,24 @@ impl Command {
                     out.put_u64(replica.get());
                 }
             }
-            Body::Barrier | Body::Fingerprint => {}
-            Body::Freeze { merge, with, with_version }
-            | Body::Pin { merge, with, with_version } => {
+            Body::Barrier | Body::Checksum => {}
+            Body::PrepareSource { merge, with, with_version }
+            | Body::PrepareTarget { merge, with, with_version } => {
                 out.put_u64(*merge);
                 out.put_u64(with.get());
                 out.put_u64(*with_version);
             }
-            Body::Absorb { merge, right } => {
+            Body::CommitMerge { merge, right } => {
                 out.put_u64(*merge);
                 put_bytes(&mut out, &right.encode());
             }
-            Body::Abandon { merge, planned } => {
+            Body::RollbackMerge { merge, planned } => {
                 out.put_u64(*merge);
                 out.put_u64(planned.conf_ver);
                 out.put_u64(planned.version);
             }
             Body::SafePoint(ts) => out.put_u64(ts.get()),
-            Body::DeleteStale(rows) => conditional_delete::encode_into(rows, &mut out),
+            Body::ConditionalDelete(rows) => conditional_delete::encode_into(rows, &mut out),
         }
         out.freeze()
     }
@@ -158,11 +158,12 @@ impl Command {
     /// What a build has to know to apply this, if the first did not.
     pub(crate) fn feature(&self) -> Option<Feature> {
         match self.body {
-            Body::Write(_) | Body::Split(_) | Body::Barrier | Body::Fingerprint => None,
-            Body::Freeze { .. } | Body::Pin { .. } | Body::Absorb { .. } | Body::Abandon { .. } => {
-                Some(Feature::Merge)
-            }
-            Body::SafePoint(_) | Body::DeleteStale(_) => Some(Feature::GarbageCollection),
+            Body::Write(_) | Body::Split(_) | Body::Barrier | Body::Checksum => None,
+            Body::PrepareSource { .. }
+            | Body::PrepareTarget { .. }
+            | Body::CommitMerge { .. }
+            | Body::RollbackMerge { .. } => Some(Feature::Merge),
+            Body::SafePoint(_) | Body::ConditionalDelete(_) => Some(Feature::GarbageCollection),
         }
     }
 
@@ -184,26 +185,26 @@ impl Command {
                 Body::Split(SplitCommand { key, right, replicas, leader })
             }
             BARRIER => Body::Barrier,
-            FINGERPRINT => Body::Fingerprint,
-            FREEZE | PIN => {
+            CHECKSUM => Body::Checksum,
+            PREPARE_SOURCE | PREPARE_TARGET => {
                 let (merge, with, with_version) =
                     (reader.u64()?, RangeId(reader.u64()?), reader.u64()?);
                 match kind {
-                    FREEZE => Body::Freeze { merge, with, with_version },
-                    _ => Body::Pin { merge, with, with_version },
+                    PREPARE_SOURCE => Body::PrepareSource { merge, with, with_version },
+                    _ => Body::PrepareTarget { merge, with, with_version },
                 }
             }
-            ABSORB => {
+            COMMIT_MERGE => {
                 let merge = reader.u64()?;
-                Body::Absorb { merge, right: RangeDescriptor::decode(reader.bytes()?)? }
+                Body::CommitMerge { merge, right: RangeDescriptor::decode(reader.bytes()?)? }
             }
-            ABANDON => {
+            ROLLBACK_MERGE => {
                 let merge = reader.u64()?;
                 let planned = RangeEpoch { conf_ver: reader.u64()?, version: reader.u64()? };
-                Body::Abandon { merge, planned }
+                Body::RollbackMerge { merge, planned }
             }
             SAFE_POINT => Body::SafePoint(Timestamp(reader.u64()?)),
-            DELETE_STALE => Body::DeleteStale(conditional_delete::decode(reader)?),
+            CONDITIONAL_DELETE => Body::ConditionalDelete(conditional_delete::decode(reader)?),
             // A newer build wrote this. Skipping it would make this replica differ from the others.
             _ => return Err(reader.malformed("unknown command")),
         };
@@ -216,7 +217,7 @@ pub(crate) fn encode_payload(id: ProposalId, commands: &[Bytes]) -> Bytes {
     let size: usize = commands.iter().map(Bytes::len).sum();
     let mut out = BytesMut::with_capacity(17 + size);
     out.put_u8(VERSION);
-    out.put_u64(id.nonce);
+    out.put_u64(id.incarnation);
     out.put_u64(id.number);
     for command in commands {
         out.put_slice(command);
@@ -228,7 +229,7 @@ pub(crate) fn encode_payload(id: ProposalId, commands: &[Bytes]) -> Bytes {
 pub(crate) fn decode_payload(bytes: Bytes) -> Result<(ProposalId, Vec<Command>), CodecError> {
     let mut reader = Reader::new("commands", bytes);
     reader.version(VERSION)?;
-    let id = ProposalId { nonce: reader.u64()?, number: reader.u64()? };
+    let id = ProposalId { incarnation: reader.u64()?, number: reader.u64()? };
     let mut commands = Vec::new();
     while reader.remaining() > 0 {
         commands.push(Command::decode(&mut reader)?);
@@ -258,17 +259,21 @@ mod tests {
             Body::Write(batch),
             Body::Split(split),
             Body::Barrier,
-            Body::Fingerprint,
-            Body::Freeze { merge: 3, with: RangeId(4), with_version: 5 },
-            Body::Pin { merge: 3, with: RangeId(9), with_version: 6 },
-            Body::Absorb { merge: 3, right },
-            Body::Abandon { merge: 3, planned: evaluated.epoch },
+            Body::Checksum,
+            Body::PrepareSource { merge: 3, with: RangeId(4), with_version: 5 },
+            Body::PrepareTarget { merge: 3, with: RangeId(9), with_version: 6 },
+            Body::CommitMerge { merge: 3, right },
+            Body::RollbackMerge { merge: 3, planned: evaluated.epoch },
             Body::SafePoint(Timestamp(7)),
-            Body::DeleteStale(vec![StaleRow { cf: Cf::Raw, key: "k".into(), head: "v".into() }]),
+            Body::ConditionalDelete(vec![ConditionalDelete {
+                cf: Cf::Raw,
+                key: "k".into(),
+                head: "v".into(),
+            }]),
         ];
         let commands: Vec<Command> = bodies.map(|body| Command { evaluated, body }).into();
         let encoded: Vec<Bytes> = commands.iter().map(Command::encode).collect();
-        let id = ProposalId { nonce: 7, number: 8 };
+        let id = ProposalId { incarnation: 7, number: 8 };
         let payload = encode_payload(id, &encoded);
         assert_eq!(decode_payload(payload.clone()).unwrap(), (id, commands));
         for length in 0..17 {
@@ -278,7 +283,7 @@ mod tests {
 
     #[test]
     fn an_unknown_command_is_refused_not_skipped() {
-        let mut payload = encode_payload(ProposalId { nonce: 1, number: 1 }, &[]).to_vec();
+        let mut payload = encode_payload(ProposalId { incarnation: 1, number: 1 }, &[]).to_vec();
         payload.extend_from_slice(&[200; 40]);
         assert!(decode_payload(Bytes::from(payload)).is_err());
     }

@@ -17,7 +17,7 @@ const ROW_BYTES_MIN: usize = 9;
 
 /// A row that may go while it is what it was.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StaleRow {
+pub struct ConditionalDelete {
     /// Column family.
     pub cf: Cf,
     /// Full key as stored.
@@ -27,12 +27,12 @@ pub struct StaleRow {
 }
 
 /// Bytes of the rows once they are encoded.
-pub(crate) fn size_bytes(rows: &[StaleRow]) -> usize {
+pub(crate) fn size_bytes(rows: &[ConditionalDelete]) -> usize {
     rows.iter().map(|row| ROW_BYTES_MIN + row.key.len() + row.head.len()).sum()
 }
 
 /// Appends `count u32`, then each row as `cf u8, key, head`.
-pub(crate) fn encode_into(rows: &[StaleRow], out: &mut BytesMut) {
+pub(crate) fn encode_into(rows: &[ConditionalDelete], out: &mut BytesMut) {
     out.put_u32(rows.len() as u32);
     for row in rows {
         out.put_u8(row.cf as u8);
@@ -42,12 +42,12 @@ pub(crate) fn encode_into(rows: &[StaleRow], out: &mut BytesMut) {
 }
 
 /// Reads what [`encode_into`] wrote.
-pub(crate) fn decode(reader: &mut Reader) -> Result<Vec<StaleRow>, CodecError> {
+pub(crate) fn decode(reader: &mut Reader) -> Result<Vec<ConditionalDelete>, CodecError> {
     let count = reader.count(ROW_BYTES_MIN)?;
     let mut rows = Vec::with_capacity(count);
     for _ in 0..count {
         let cf = Cf::from_number(reader.u8()?).ok_or(reader.malformed("unknown column family"))?;
-        rows.push(StaleRow { cf, key: reader.bytes()?, head: reader.bytes()? });
+        rows.push(ConditionalDelete { cf, key: reader.bytes()?, head: reader.bytes()? });
     }
     Ok(rows)
 }
@@ -55,7 +55,7 @@ pub(crate) fn decode(reader: &mut Reader) -> Result<Vec<StaleRow>, CodecError> {
 /// The deletion of those of `rows` that still begin as they did, in a store that `below` reads and to which
 /// `written` is about to be added.
 pub(crate) fn unchanged(
-    rows: &[StaleRow],
+    rows: &[ConditionalDelete],
     written: &WriteBatch,
     below: impl Fn(Cf, &[u8]) -> Result<Option<Bytes>, EngineError>,
 ) -> Result<WriteBatch, EngineError> {
@@ -98,8 +98,8 @@ mod tests {
 
     /// Rows `a` to `f` were looked at; some were written since, in the store or in the batch before.
     #[test]
-    fn only_what_nobody_has_written_since_goes() {
-        let rows = ["a", "b", "c", "d", "e", "f"].map(|key| StaleRow {
+    fn only_unchanged_rows_are_deleted() {
+        let rows = ["a", "b", "c", "d", "e", "f"].map(|key| ConditionalDelete {
             cf: Cf::Raw,
             key: key.into(),
             head: "old".into(),

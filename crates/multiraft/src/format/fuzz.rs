@@ -13,14 +13,14 @@ use cribwork_types::{
 use crate::format::command::{
     Body, Command, Evaluated, ProposalId, SplitCommand, decode_payload, encode_payload,
 };
-use crate::format::conditional_delete::StaleRow;
-use crate::format::log_id::{Position, VoteRecord};
+use crate::format::conditional_delete::ConditionalDelete;
+use crate::format::log_id::{HardState, LogId};
 use crate::format::records;
 use crate::format::records::{AppliedRecord, Members, MergeSide, Merging, Payload, ReplicaRecord};
 use crate::lease::liveness::Liveness;
 use crate::lease::support::Support;
 use crate::machine::effect::{Effect, RangeState};
-use crate::machine::outcome::Fate;
+use crate::machine::outcome::ProposalOutcome;
 
 /// Puts the checksum of a sealed record right.
 pub(crate) fn seal(bytes: &mut [u8]) {
@@ -42,20 +42,20 @@ fn commands() -> Vec<Command> {
         replicas: vec![(StoreId(1), ReplicaId(10)), (StoreId(2), ReplicaId(11))],
         leader: StoreId(1),
     };
-    let stale = StaleRow { cf: Cf::Raw, key: "key".into(), head: "va".into() };
+    let stale = ConditionalDelete { cf: Cf::Raw, key: "key".into(), head: "va".into() };
     let bodies = [
         Body::Write(batch),
         Body::Split(split),
         Body::Barrier,
         Body::SafePoint(Timestamp(5)),
-        Body::DeleteStale(vec![stale]),
+        Body::ConditionalDelete(vec![stale]),
     ];
     bodies.map(|body| Command { evaluated, body }).into()
 }
 
 pub(crate) fn payload() -> Bytes {
     let encoded: Vec<Bytes> = commands().iter().map(Command::encode).collect();
-    encode_payload(ProposalId { nonce: 7, number: 8 }, &encoded)
+    encode_payload(ProposalId { incarnation: 7, number: 8 }, &encoded)
 }
 
 pub(crate) fn members() -> Members {
@@ -77,7 +77,7 @@ pub(crate) fn descriptor() -> RangeDescriptor {
 }
 
 pub(crate) fn applied() -> AppliedRecord {
-    let at = |index| Some(Position { term: 5, index });
+    let at = |index| Some(LogId { term: 5, index });
     AppliedRecord {
         position: at(9),
         members_at: at(0),
@@ -89,9 +89,9 @@ pub(crate) fn applied() -> AppliedRecord {
 #[test]
 fn commands_of_an_entry() {
     let whole = payload();
-    let each = commands()
-        .into_iter()
-        .map(|command| encode_payload(ProposalId { nonce: 1, number: 2 }, &[command.encode()]));
+    let each = commands().into_iter().map(|command| {
+        encode_payload(ProposalId { incarnation: 1, number: 2 }, &[command.encode()])
+    });
     target("commands_of_an_entry").seed(&whole).seeds(each).run(|bytes| {
         let decoded = decode_payload(Bytes::copy_from_slice(bytes));
         if let Ok((id, commands)) = &decoded {
@@ -161,7 +161,7 @@ fn log() -> Vec<Bytes> {
     batch.put(Cf::Raw, key::encode(b"b"), "value");
     let commands = |body| {
         let command = Command { evaluated, body }.encode();
-        let payload = encode_payload(ProposalId { nonce: 1, number: 2 }, &[command]);
+        let payload = encode_payload(ProposalId { incarnation: 1, number: 2 }, &[command]);
         records::encode_entry(3, &Payload::Commands(payload))
     };
     vec![
@@ -179,16 +179,20 @@ fn merges() -> Vec<Bytes> {
     let mut right = range_state().descriptor.as_ref().clone();
     right.id = with;
     right.span = KeyRange::new(right.span.end.clone(), key::encode(b"z"));
-    let abandon = Body::Abandon { merge: 8, planned: RangeEpoch { conf_ver: 1, version: 3 } };
+    let rollback_merge =
+        Body::RollbackMerge { merge: 8, planned: RangeEpoch { conf_ver: 1, version: 3 } };
     let bodies = [
-        (RangeEpoch::INITIAL, Body::Pin { merge: 7, with, with_version }),
-        (RangeEpoch::INITIAL, Body::Absorb { merge: 7, right }),
-        (RangeEpoch { conf_ver: 1, version: 2 }, Body::Freeze { merge: 8, with, with_version }),
-        (RangeEpoch::INITIAL, abandon),
+        (RangeEpoch::INITIAL, Body::PrepareTarget { merge: 7, with, with_version }),
+        (RangeEpoch::INITIAL, Body::CommitMerge { merge: 7, right }),
+        (
+            RangeEpoch { conf_ver: 1, version: 2 },
+            Body::PrepareSource { merge: 8, with, with_version },
+        ),
+        (RangeEpoch::INITIAL, rollback_merge),
     ];
     let entry = |(epoch, body)| {
         let command = Command { evaluated: Evaluated { term: 3, epoch }, body }.encode();
-        let payload = encode_payload(ProposalId { nonce: 1, number: 2 }, &[command]);
+        let payload = encode_payload(ProposalId { incarnation: 1, number: 2 }, &[command]);
         records::encode_entry(3, &Payload::Commands(payload))
     };
     bodies.into_iter().map(entry).collect()
@@ -205,7 +209,7 @@ fn range_state() -> RangeState {
 }
 
 /// What one committed entry does to a range, in a word.
-fn apply(state: &mut RangeState, position: Position, payload: Payload) -> String {
+fn apply(state: &mut RangeState, position: LogId, payload: Payload) -> String {
     let before = state.descriptor.clone();
     match payload {
         Payload::Blank => "blank".to_owned(),
@@ -224,14 +228,14 @@ fn apply(state: &mut RangeState, position: Position, payload: Payload) -> String
                 let done =
                     commands.into_iter().map(|command| match state.command(position, command) {
                         Ok(Effect::Nothing) => "nothing",
-                        Ok(Effect::Fingerprint) => "fingerprint",
+                        Ok(Effect::Checksum) => "fingerprint",
                         Ok(Effect::Changed) => "changed",
                         Ok(Effect::Absorbed(right)) => {
                             assert_eq!(right.span.start, before.span.end, "its neighbour");
                             "absorbed"
                         }
                         Ok(Effect::Write(_)) => "write",
-                        Ok(Effect::DeleteStale(_)) => "delete stale",
+                        Ok(Effect::ConditionalDelete(_)) => "delete stale",
                         Ok(Effect::Split(split)) => {
                             assert_eq!(split.left.span.end, split.right.span.start, "no gap");
                             assert_eq!(split.right.span.end, before.span.end, "nothing is lost");
@@ -242,9 +246,9 @@ fn apply(state: &mut RangeState, position: Position, payload: Payload) -> String
                             );
                             "split"
                         }
-                        Err(Fate::StaleEpoch(_)) => "stale epoch",
-                        Err(Fate::StaleLeader) => "stale leader",
-                        Err(Fate::Refused(why)) => why,
+                        Err(ProposalOutcome::StaleEpoch(_)) => "stale epoch",
+                        Err(ProposalOutcome::StaleLeader) => "stale leader",
+                        Err(ProposalOutcome::Refused(why)) => why,
                         Err(other) => panic!("no command ends like this: {other:?}"),
                     });
                 done.collect::<Vec<_>>().join(", ")
@@ -286,7 +290,7 @@ fn committed_entries() {
                 match records::decode_entry(Bytes::copy_from_slice(entry)) {
                     Ok((term, payload)) => {
                         let index = done.len() as u64 + 1;
-                        let position = Position { term, index };
+                        let position = LogId { term, index };
                         done.push(apply(&mut state, position, payload));
                         state.advance(position);
                     }
@@ -300,8 +304,8 @@ fn committed_entries() {
 
 #[test]
 fn votes_and_positions() {
-    let vote = VoteRecord { term: 3, candidate: ReplicaId(4), committed: true };
-    let position = Position { term: 3, index: 9 };
+    let vote = HardState { term: 3, candidate: ReplicaId(4), committed: true };
+    let position = LogId { term: 3, index: 9 };
     let seeds = [records::encode_vote(vote), records::encode_position(position)];
     target("votes_and_positions").seeds(seeds).repair(seal).run(|bytes| {
         let bytes = Bytes::copy_from_slice(bytes);
@@ -349,11 +353,11 @@ fn liveness_messages() {
     let liveness = Liveness::new(StoreId(1), 77, Duration::from_secs(1), Arc::new(Still));
     let lease = Duration::from_millis(300);
     let support = Support::new(77, lease, lease, Arc::new(Still));
-    let first = liveness.ping(support.word(StoreId(2)));
-    liveness.heard(&support, StoreId(2), first.clone()).unwrap();
-    let seeds = [first, liveness.ping(support.word(StoreId(2)))];
+    let first = liveness.heartbeat(support.heartbeat(StoreId(2)));
+    liveness.receive(&support, StoreId(2), first.clone()).unwrap();
+    let seeds = [first, liveness.heartbeat(support.heartbeat(StoreId(2)))];
     target("liveness_messages").seeds(seeds).run(|bytes| {
-        let heard = liveness.heard(&support, StoreId(2), Bytes::copy_from_slice(bytes));
+        let heard = liveness.receive(&support, StoreId(2), Bytes::copy_from_slice(bytes));
         assert!(heard.is_err() || liveness.is_live(StoreId(2)));
         Shape::decoded(&heard, |news| usize::from(*news))
     });

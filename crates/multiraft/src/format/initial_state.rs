@@ -8,12 +8,12 @@
 use bytes::Bytes;
 use cribwork_types::{Cf, ReplicaId, Timestamp, WriteBatch};
 
-use crate::format::log_id::{Position, VoteRecord};
+use crate::format::log_id::{HardState, LogId};
 use crate::format::records::{AppliedRecord, Members, Payload, ReplicaRecord};
 use crate::format::{keys, records};
 
 /// Everything that makes a replica of a new range.
-pub(crate) struct Seed {
+pub(crate) struct InitialState {
     pub(crate) record: ReplicaRecord,
     /// The first leader and its term.
     pub(crate) leader: ReplicaId,
@@ -26,28 +26,28 @@ pub(crate) struct Seed {
 
 /// How a replica begins.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Beginning {
+pub(crate) enum InitialRole {
     /// As the leader.
     Lead,
     /// As the leader, without an instance until there is something to do.
-    LeadCold,
+    LeadQuiesced,
     /// It follows the leader, which leads in this life of its store, or in the first that is heard of.
     Follow(Option<u64>),
     /// Until it hears of a leader.
     Wait,
 }
 
-impl Seed {
+impl InitialState {
     /// The vote that every member begins with: the first leader's, committed.
-    pub(crate) fn vote(&self) -> VoteRecord {
-        VoteRecord { term: self.term, candidate: self.leader, committed: true }
+    pub(crate) fn vote(&self) -> HardState {
+        HardState { term: self.term, candidate: self.leader, committed: true }
     }
 
     /// Adds the replica to `batch` and gives its applied state.
     pub(crate) fn write(&self, batch: &mut WriteBatch) -> AppliedRecord {
         let range = self.record.descriptor.id;
         let members = Members::of(&self.record.descriptor);
-        let start = Position { term: self.term, index: 0 };
+        let start = LogId { term: self.term, index: 0 };
         let entry = records::encode_entry(self.term, &Payload::Members(members.clone()));
         batch.put(Cf::Raft, keys::entry(range, 0), entry);
         if !self.keep_vote {

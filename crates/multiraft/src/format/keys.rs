@@ -9,7 +9,7 @@ const PURGED: u8 = 3;
 const STAGED: u8 = 4;
 
 /// No range has this id: what no group has yet lies under it.
-const NOBODY: RangeId = RangeId(u64::MAX);
+const NO_RANGE: RangeId = RangeId(u64::MAX);
 
 const REPLICA: u8 = b'r';
 const APPLIED: u8 = b'a';
@@ -64,7 +64,7 @@ pub(crate) fn whole_group(range: RangeId) -> KeyRange {
 
 /// `raft`: a part of a snapshot that is not in place yet.
 pub(crate) fn staged(snapshot: u64, number: u64) -> Vec<u8> {
-    let mut key = raft_key(NOBODY, STAGED);
+    let mut key = raft_key(NO_RANGE, STAGED);
     key.extend_from_slice(&snapshot.to_be_bytes());
     key.extend_from_slice(&number.to_be_bytes());
     key
@@ -77,7 +77,7 @@ pub(crate) fn staged_rows(snapshot: u64) -> KeyRange {
 
 /// `raft`: all parts of all such snapshots.
 pub(crate) fn all_staged() -> KeyRange {
-    whole_group(NOBODY)
+    whole_group(NO_RANGE)
 }
 
 fn state_key(kind: u8, range: RangeId) -> Vec<u8> {
@@ -130,7 +130,7 @@ pub(crate) fn applied(range: RangeId) -> Vec<u8> {
 
 /// What belongs to a range: its span in each data family, or the whole `meta` family for the
 /// placement group.
-pub(crate) fn parts(descriptor: &RangeDescriptor) -> Vec<(Cf, KeyRange)> {
+pub(crate) fn data_spans(descriptor: &RangeDescriptor) -> Vec<(Cf, KeyRange)> {
     match descriptor.id {
         RangeId::PLACEMENT => vec![(Cf::Meta, KeyRange::all())],
         _ => Cf::DATA.iter().map(|cf| (*cf, descriptor.span.clone())).collect(),

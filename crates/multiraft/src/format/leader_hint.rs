@@ -11,7 +11,7 @@ pub(crate) const RANGES_MAX: usize = 4096;
 
 /// A replica leads its range in this term, or, if no leader is named, it knows of this term and does not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Claim {
+pub(crate) struct LeaderHint {
     pub(crate) range: RangeId,
     pub(crate) leader: Option<ReplicaId>,
     pub(crate) term: u64,
@@ -19,33 +19,33 @@ pub(crate) struct Claim {
 
 /// A replica does not know its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Lost {
+pub(crate) struct LeaderQuery {
     pub(crate) range: RangeId,
     pub(crate) replica: ReplicaId,
     pub(crate) applied: u64,
 }
 
 /// A question: `version u8, lost: (range u64, replica u64, applied index u64)*`.
-pub(crate) fn encode_question(lost: &[Lost]) -> Bytes {
+pub(crate) fn encode_query(lost: &[LeaderQuery]) -> Bytes {
     encode(lost.iter().map(|it| [it.range.get(), it.replica.get(), it.applied]))
 }
 
-pub(crate) fn decode_question(payload: Bytes) -> Result<Vec<Lost>, CodecError> {
-    decode("question", payload, |[range, replica, applied]| Lost {
+pub(crate) fn decode_query(payload: Bytes) -> Result<Vec<LeaderQuery>, CodecError> {
+    decode("question", payload, |[range, replica, applied]| LeaderQuery {
         range: RangeId(range),
         replica: ReplicaId(replica),
         applied,
     })
 }
 
-/// The answer: `version u8, claims: (range u64, leader u64 or 0 for not the sender, term u64)*`.
-pub(crate) fn encode_claims(claims: &[Claim]) -> Bytes {
-    let leader = |claim: &Claim| claim.leader.map_or(0, ReplicaId::get);
-    encode(claims.iter().map(|it| [it.range.get(), leader(it), it.term]))
+/// The answer: `version u8, hints: (range u64, leader u64 or 0 for not the sender, term u64)*`.
+pub(crate) fn encode_hints(hints: &[LeaderHint]) -> Bytes {
+    let leader = |hint: &LeaderHint| hint.leader.map_or(0, ReplicaId::get);
+    encode(hints.iter().map(|it| [it.range.get(), leader(it), it.term]))
 }
 
-pub(crate) fn decode_claims(payload: Bytes) -> Result<Vec<Claim>, CodecError> {
-    decode("claims", payload, |[range, leader, term]| Claim {
+pub(crate) fn decode_hints(payload: Bytes) -> Result<Vec<LeaderHint>, CodecError> {
+    decode("claims", payload, |[range, leader, term]| LeaderHint {
         range: RangeId(range),
         leader: (leader != 0).then_some(ReplicaId(leader)),
         term,
@@ -83,34 +83,34 @@ mod tests {
 
     #[test]
     fn leads_messages() {
-        let lost = Lost { range: RangeId(1), replica: ReplicaId(9), applied: 5 };
-        let claim = Claim { range: RangeId(7), leader: Some(ReplicaId(71)), term: 3 };
-        let seeds = [encode_question(&[lost, lost]), encode_claims(&[claim, claim])];
+        let lost = LeaderQuery { range: RangeId(1), replica: ReplicaId(9), applied: 5 };
+        let hint = LeaderHint { range: RangeId(7), leader: Some(ReplicaId(71)), term: 3 };
+        let seeds = [encode_query(&[lost, lost]), encode_hints(&[hint, hint])];
         target("leads_messages").seeds(seeds).run(|bytes| {
-            let question = decode_question(Bytes::copy_from_slice(bytes));
-            let claims = decode_claims(Bytes::copy_from_slice(bytes));
+            let question = decode_query(Bytes::copy_from_slice(bytes));
+            let hints = decode_hints(Bytes::copy_from_slice(bytes));
             if let Ok(lost) = &question {
-                assert_eq!(encode_question(lost), bytes);
+                assert_eq!(encode_query(lost), bytes);
             }
-            if let Ok(claims) = &claims {
-                assert_eq!(encode_claims(claims), bytes);
+            if let Ok(hints) = &hints {
+                assert_eq!(encode_hints(hints), bytes);
             }
-            let lengths = (question.map(|it| it.len().min(3)), claims.map(|it| it.len().min(3)));
+            let lengths = (question.map(|it| it.len().min(3)), hints.map(|it| it.len().min(3)));
             Shape::of(&(lengths.0.ok(), lengths.1.ok()))
         });
     }
 
     #[test]
-    fn questions_and_claims_survive_the_wire() {
-        let lost = Lost { range: RangeId(u64::MAX), replica: ReplicaId(9), applied: 5 };
-        assert_eq!(decode_question(encode_question(&[lost; 3])), Ok(vec![lost; 3]));
-        let claim = Claim { range: RangeId(7), leader: Some(ReplicaId(71)), term: 3 };
-        let none = Claim { leader: None, ..claim };
-        assert_eq!(decode_claims(encode_claims(&[claim, none])), Ok(vec![claim, none]));
+    fn queries_and_hints_round_trip() {
+        let lost = LeaderQuery { range: RangeId(u64::MAX), replica: ReplicaId(9), applied: 5 };
+        assert_eq!(decode_query(encode_query(&[lost; 3])), Ok(vec![lost; 3]));
+        let hint = LeaderHint { range: RangeId(7), leader: Some(ReplicaId(71)), term: 3 };
+        let none = LeaderHint { leader: None, ..hint };
+        assert_eq!(decode_hints(encode_hints(&[hint, none])), Ok(vec![hint, none]));
         for damaged in [&b""[..], &[2], &[VERSION, 1, 2]] {
             let damaged = Bytes::copy_from_slice(damaged);
-            assert!(decode_question(damaged.clone()).is_err());
-            assert!(decode_claims(damaged).is_err());
+            assert!(decode_query(damaged.clone()).is_err());
+            assert!(decode_hints(damaged).is_err());
         }
     }
 }

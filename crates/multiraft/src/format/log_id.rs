@@ -9,18 +9,18 @@ use cribwork_types::{CodecError, ReplicaId};
 
 /// An entry's identity: the term in which it was appended, and its index from 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Position {
+pub(crate) struct LogId {
     pub(crate) term: u64,
     pub(crate) index: u64,
 }
 
-impl fmt::Display for Position {
+impl fmt::Display for LogId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.term, self.index)
     }
 }
 
-impl Position {
+impl LogId {
     pub(crate) fn encode_into(self, out: &mut BytesMut) {
         out.put_u64(self.term);
         out.put_u64(self.index);
@@ -44,7 +44,7 @@ impl Position {
     pub(crate) fn decode_option(reader: &mut Reader) -> Result<Option<Self>, CodecError> {
         match reader.u8()? {
             0 => Ok(None),
-            1 => Position::decode(reader).map(Some),
+            1 => LogId::decode(reader).map(Some),
             _ => Err(reader.malformed("bad option marker")),
         }
     }
@@ -52,13 +52,13 @@ impl Position {
 
 /// Who this replica voted for; `committed` once that candidate is known to lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct VoteRecord {
+pub(crate) struct HardState {
     pub(crate) term: u64,
     pub(crate) candidate: ReplicaId,
     pub(crate) committed: bool,
 }
 
-impl VoteRecord {
+impl HardState {
     pub(crate) fn encode_into(self, out: &mut BytesMut) {
         out.put_u64(self.term);
         out.put_u64(self.candidate.get());

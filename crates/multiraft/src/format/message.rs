@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_types::CodecError;
 use cribwork_types::codec::Reader;
 
-use crate::format::log_id::{Position, VoteRecord};
+use crate::format::log_id::{HardState, LogId};
 
 const VERSION: u8 = 1;
 
@@ -24,9 +24,9 @@ pub(crate) fn open(what: &'static str, bytes: Bytes) -> Result<Reader, CodecErro
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Candidacy {
     /// The vote that is asked for.
-    pub(crate) vote: VoteRecord,
+    pub(crate) vote: HardState,
     /// Where the candidate's log ends.
-    pub(crate) last: Option<Position>,
+    pub(crate) last: Option<LogId>,
     /// The leader wants this election, to hand over.
     pub(crate) transfer: bool,
 }
@@ -35,15 +35,15 @@ impl Candidacy {
     pub(crate) fn encode(self) -> Bytes {
         let mut out = start(40);
         self.vote.encode_into(&mut out);
-        Position::encode_option_into(self.last, &mut out);
+        LogId::encode_option_into(self.last, &mut out);
         out.put_u8(self.transfer as u8);
         out.freeze()
     }
 
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, CodecError> {
         let mut reader = open("vote request", bytes)?;
-        let vote = VoteRecord::decode(&mut reader)?;
-        let (last, transfer) = (Position::decode_option(&mut reader)?, reader.flag()?);
+        let vote = HardState::decode(&mut reader)?;
+        let (last, transfer) = (LogId::decode_option(&mut reader)?, reader.flag()?);
         reader.finish()?;
         Ok(Self { vote, last, transfer })
     }
@@ -53,10 +53,10 @@ impl Candidacy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ballot {
     /// The vote that the voter has stored now.
-    pub(crate) vote: VoteRecord,
+    pub(crate) vote: HardState,
     pub(crate) granted: bool,
     /// Where the voter's log ends.
-    pub(crate) last: Option<Position>,
+    pub(crate) last: Option<LogId>,
 }
 
 impl Ballot {
@@ -64,14 +64,14 @@ impl Ballot {
         let mut out = start(40);
         self.vote.encode_into(&mut out);
         out.put_u8(self.granted as u8);
-        Position::encode_option_into(self.last, &mut out);
+        LogId::encode_option_into(self.last, &mut out);
         out.freeze()
     }
 
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, CodecError> {
         let mut reader = open("vote response", bytes)?;
-        let (vote, granted) = (VoteRecord::decode(&mut reader)?, reader.flag()?);
-        let last = Position::decode_option(&mut reader)?;
+        let (vote, granted) = (HardState::decode(&mut reader)?, reader.flag()?);
+        let last = LogId::decode_option(&mut reader)?;
         reader.finish()?;
         Ok(Self { vote, granted, last })
     }

@@ -8,7 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_types::codec::{Reader, put_bytes};
 use cribwork_types::{CodecError, RangeDescriptor, RangeId, ReplicaId, StoreId, Timestamp};
 
-use crate::format::log_id::{Position, VoteRecord};
+use crate::format::log_id::{HardState, LogId};
 
 const VERSION: u8 = 1;
 
@@ -151,28 +151,28 @@ pub(crate) fn decode_entry(bytes: Bytes) -> Result<(u64, Payload), CodecError> {
     Ok((term, payload))
 }
 
-pub(crate) fn encode_vote(vote: VoteRecord) -> Bytes {
+pub(crate) fn encode_vote(vote: HardState) -> Bytes {
     let mut body = BytesMut::with_capacity(17);
     vote.encode_into(&mut body);
     seal(&body)
 }
 
-pub(crate) fn decode_vote(bytes: Bytes) -> Result<VoteRecord, CodecError> {
+pub(crate) fn decode_vote(bytes: Bytes) -> Result<HardState, CodecError> {
     let mut reader = open("vote", bytes)?;
-    let vote = VoteRecord::decode(&mut reader)?;
+    let vote = HardState::decode(&mut reader)?;
     reader.finish()?;
     Ok(vote)
 }
 
-pub(crate) fn encode_position(position: Position) -> Bytes {
+pub(crate) fn encode_position(position: LogId) -> Bytes {
     let mut body = BytesMut::with_capacity(16);
     position.encode_into(&mut body);
     seal(&body)
 }
 
-pub(crate) fn decode_position(bytes: Bytes) -> Result<Position, CodecError> {
+pub(crate) fn decode_position(bytes: Bytes) -> Result<LogId, CodecError> {
     let mut reader = open("log position", bytes)?;
-    let position = Position::decode(&mut reader)?;
+    let position = LogId::decode(&mut reader)?;
     reader.finish()?;
     Ok(position)
 }
@@ -210,9 +210,9 @@ impl ReplicaRecord {
 /// How far a range is applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AppliedRecord {
-    pub(crate) position: Option<Position>,
+    pub(crate) position: Option<LogId>,
     /// Where the members below were set.
-    pub(crate) members_at: Option<Position>,
+    pub(crate) members_at: Option<LogId>,
     /// Shared: each round of applying copies this record.
     pub(crate) members: Arc<Members>,
     /// The merge that the range takes part in.
@@ -250,8 +250,8 @@ impl AppliedRecord {
 
     pub(crate) fn encode(&self) -> Bytes {
         let mut body = BytesMut::with_capacity(128);
-        Position::encode_option_into(self.position, &mut body);
-        Position::encode_option_into(self.members_at, &mut body);
+        LogId::encode_option_into(self.position, &mut body);
+        LogId::encode_option_into(self.members_at, &mut body);
         self.members.encode_into(&mut body);
         // Nothing, as ever, if there is no merge.
         if let Some(Merging { id, with, with_version, side }) = self.merging {
@@ -269,8 +269,8 @@ impl AppliedRecord {
 
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, CodecError> {
         let mut reader = open("applied record", bytes)?;
-        let position = Position::decode_option(&mut reader)?;
-        let members_at = Position::decode_option(&mut reader)?;
+        let position = LogId::decode_option(&mut reader)?;
+        let members_at = LogId::decode_option(&mut reader)?;
         let members = Arc::new(Members::decode(&mut reader)?);
         let (mut merging, mut safe_point) = (None, Timestamp::ZERO);
         while reader.remaining() > 0 {
@@ -329,7 +329,7 @@ mod tests {
         let entry = encode_entry(2, &Payload::Commands(Bytes::from_static(b"x")));
         assert_eq!(&hex(&entry)[..2], "01");
         assert_eq!(&hex(&entry)[10..], "00000000000000020178");
-        let vote = VoteRecord { term: 3, candidate: ReplicaId(4), committed: true };
+        let vote = HardState { term: 3, candidate: ReplicaId(4), committed: true };
         assert_eq!(&hex(&encode_vote(vote))[10..], "0000000000000003000000000000000401");
         assert_eq!(decode_vote(encode_vote(vote)).unwrap(), vote);
     }
@@ -354,8 +354,8 @@ mod tests {
     fn applied_records_round_trip() {
         let mut record = AppliedRecord::default();
         assert_eq!(AppliedRecord::decode(record.encode()).unwrap(), record);
-        record.position = Some(Position { term: 5, index: 9 });
-        record.members_at = Some(Position { term: 1, index: 0 });
+        record.position = Some(LogId { term: 5, index: 9 });
+        record.members_at = Some(LogId { term: 1, index: 0 });
         record.members = Arc::new(Members {
             voter_sets: vec![[ReplicaId(1), ReplicaId(2)].into()],
             stores: [1, 2].map(|id| (ReplicaId(id), StoreId(id + 2))).into(),

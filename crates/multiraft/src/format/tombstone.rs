@@ -57,14 +57,14 @@ fn decode(bytes: Bytes) -> Result<ReplicaId, CodecError> {
 }
 
 /// Removes what the log of a range that a store was rid of still holds.
-pub(crate) fn sweep(engine: &dyn Engine, range: RangeId) -> Result<(), RaftError> {
+pub(crate) fn delete_log(engine: &dyn Engine, range: RangeId) -> Result<(), RaftError> {
     let mut batch = WriteBatch::new();
     batch.delete_range(Cf::Raft, keys::whole_group(range));
     Ok(engine.write(&batch)?)
 }
 
 /// All that a store keeps of a replica but its data goes; its tombstone comes.
-pub(crate) fn bury(batch: &mut WriteBatch, range: RangeId, id: ReplicaId) {
+pub(crate) fn write_tombstone(batch: &mut WriteBatch, range: RangeId, id: ReplicaId) {
     if !has(Bug::RemovalLeavesLog) {
         batch.delete_range(Cf::Raft, keys::whole_group(range));
     }

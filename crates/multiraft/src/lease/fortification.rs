@@ -21,21 +21,21 @@ use parking_lot::Mutex;
 use crate::lease::support::Support;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Bound {
+struct FortifiedLeader {
     store: StoreId,
     /// The life of that store in which it was supported when it was acknowledged.
-    life: u64,
+    incarnation: u64,
 }
 
 /// One replica's bond.
 #[derive(Default)]
-pub(crate) struct Bond {
+pub(crate) struct Fortification {
     /// The newest term in which the replica gave its vote or acknowledged a leader. Changed under the lock.
     term: AtomicU64,
-    to: Mutex<Option<Bound>>,
+    to: Mutex<Option<FortifiedLeader>>,
 }
 
-impl Bond {
+impl Fortification {
     /// The newest term in which the replica gave its vote or acknowledged a leader: it leads in no
     /// earlier one.
     pub(crate) fn term(&self) -> u64 {
@@ -52,7 +52,8 @@ impl Bond {
         self.term.store(term, Ordering::SeqCst);
         // Each time anew: the store may have been supported in an earlier life until now. Without support
         // there is nothing that the leader could count on.
-        *to = support.given_to(store).map(|(life, _)| Bound { store, life });
+        *to =
+            support.given_to(store).map(|(incarnation, _)| FortifiedLeader { store, incarnation });
         if has(Bug::BondForgotten) {
             *to = None;
         }
@@ -61,7 +62,13 @@ impl Bond {
 
     /// The replica is about to give its vote of `term` to a candidate on `store`. False if it must not.
     /// A vote that the leader itself asked for, to hand over, ends any bond.
-    pub(crate) fn part(&self, support: &Support, term: u64, store: StoreId, asked: bool) -> bool {
+    pub(crate) fn grant_vote(
+        &self,
+        support: &Support,
+        term: u64,
+        store: StoreId,
+        asked: bool,
+    ) -> bool {
         let mut to = self.to.lock();
         if !asked && Self::held(*to, support, store).is_some() && !has(Bug::SupportUnchecked) {
             return false;
@@ -74,7 +81,7 @@ impl Bond {
     }
 
     /// `store` says that it leads in no term before `term`, or somebody else that it leads in `term`.
-    pub(crate) fn is_over(&self, term: u64, store: Option<StoreId>) {
+    pub(crate) fn release(&self, term: u64, store: Option<StoreId>) {
         let mut to = self.to.lock();
         let meant = to.is_some_and(|bound| store.is_none_or(|store| store == bound.store));
         if meant && term > self.term.load(Ordering::SeqCst) {
@@ -84,18 +91,22 @@ impl Bond {
 
     /// For whom a candidate on `store` is refused the vote, and until when at least (runtime clock); none
     /// if it is not.
-    pub(crate) fn bars(&self, support: &Support, store: StoreId) -> Option<(StoreId, Duration)> {
+    pub(crate) fn blocks_vote(
+        &self,
+        support: &Support,
+        store: StoreId,
+    ) -> Option<(StoreId, Duration)> {
         Self::held(*self.to.lock(), support, store).filter(|_| !has(Bug::SupportUnchecked))
     }
 
     fn held(
-        to: Option<Bound>,
+        to: Option<FortifiedLeader>,
         support: &Support,
         candidate: StoreId,
     ) -> Option<(StoreId, Duration)> {
         let bound = to.filter(|bound| bound.store != candidate)?;
-        let (life, until) = support.given_to(bound.store)?;
-        (life == bound.life).then_some((bound.store, until))
+        let (incarnation, until) = support.given_to(bound.store)?;
+        (incarnation == bound.incarnation).then_some((bound.store, until))
     }
 }
 

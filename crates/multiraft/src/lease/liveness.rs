@@ -8,16 +8,16 @@ use cribwork_types::codec::Reader;
 use cribwork_types::{CodecError, StoreId};
 use dashmap::DashMap;
 
-use crate::lease::support::{Support, Word};
+use crate::lease::support::{Support, SupportHeartbeat};
 
 /// Version 1 said nothing of support.
 const VERSION: u8 = 2;
 
 #[derive(Clone, Copy, Debug)]
 struct Peer {
-    heard: Duration,
-    /// See [`Liveness::last_word`].
-    last_word: Option<Duration>,
+    received_at: Duration,
+    /// See [`Liveness::last_message`].
+    last_message: Option<Duration>,
     incarnation: u64,
 }
 
@@ -40,18 +40,18 @@ impl Liveness {
         Self { store, incarnation, timeout, peers: DashMap::new(), clock }
     }
 
-    /// The message that this node sends: `version u8, life u64`, a random number drawn at start, and a
+    /// The message that this node sends: `version u8, incarnation u64`, a random number drawn at start, and a
     /// word about support.
-    pub(crate) fn ping(&self, word: Word) -> Bytes {
+    pub(crate) fn heartbeat(&self, heartbeat: SupportHeartbeat) -> Bytes {
         let mut out = BytesMut::with_capacity(42);
         out.put_u8(VERSION);
         out.put_u64(self.incarnation);
-        word.encode_into(&mut out);
+        heartbeat.encode_into(&mut out);
         out.freeze()
     }
 
     /// Takes a peer's message. True if the peer was dead, or lives a new life.
-    pub(crate) fn heard(
+    pub(crate) fn receive(
         &self,
         support: &Support,
         from: StoreId,
@@ -60,11 +60,12 @@ impl Liveness {
         let mut reader = Reader::new("liveness", payload);
         reader.version(VERSION)?;
         let incarnation = reader.u64()?;
-        let word = Word::decode(&mut reader)?;
+        let heartbeat = SupportHeartbeat::decode(&mut reader)?;
         reader.finish()?;
-        support.heard(from, incarnation, word);
+        support.receive(from, incarnation, heartbeat);
         let was = self.incarnation(from);
-        self.peers.insert(from, Peer { heard: self.clock.now(), last_word: None, incarnation });
+        self.peers
+            .insert(from, Peer { received_at: self.clock.now(), last_message: None, incarnation });
         Ok(was != Some(incarnation))
     }
 
@@ -72,26 +73,26 @@ impl Liveness {
     /// heard from again. `led`: when it was last heard as the leader of a range.
     pub(crate) fn reset(&self, peer: StoreId, led: Duration) {
         if let Some(mut entry) = self.peers.get_mut(&peer) {
-            entry.last_word = entry.last_word.or(Some(entry.heard.max(led)));
-            entry.heard = self.clock.now().saturating_sub(self.timeout);
+            entry.last_message = entry.last_message.or(Some(entry.received_at.max(led)));
+            entry.received_at = self.clock.now().saturating_sub(self.timeout);
         }
     }
 
     /// When anything last came from a peer whose connection was reset since; runtime clock. The reset itself comes later:
     /// the kernel first frees the memory of a process.
-    pub(crate) fn last_word(&self, peer: StoreId) -> Option<Duration> {
-        self.peers.get(&peer)?.last_word
+    pub(crate) fn last_message(&self, peer: StoreId) -> Option<Duration> {
+        self.peers.get(&peer)?.last_message
     }
 
     /// This node itself slept for `gap` between two sweeps (a stopped process, a starved machine): it
     /// heard nobody in that time, which says nothing about the others.
-    pub(crate) fn excuse(&self, gap: Duration, period: Duration) {
+    pub(crate) fn discount_pause(&self, gap: Duration, period: Duration) {
         if gap < period * 2 {
             return;
         }
         let now = self.clock.now();
         for mut peer in self.peers.iter_mut() {
-            peer.heard = (peer.heard + gap - period).min(now);
+            peer.received_at = (peer.received_at + gap - period).min(now);
         }
     }
 
@@ -106,7 +107,7 @@ impl Liveness {
             return Some(self.incarnation);
         }
         let peer = *self.peers.get(&store)?;
-        let silent = self.clock.now().saturating_sub(peer.heard);
+        let silent = self.clock.now().saturating_sub(peer.received_at);
         (silent < self.timeout).then_some(peer.incarnation)
     }
 }

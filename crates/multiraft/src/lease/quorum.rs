@@ -16,7 +16,7 @@ use cribwork_types::{ReplicaId, Runtime, StoreId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::lease::support::{Stamp, Support};
+use crate::lease::support::{Support, SupportEpoch};
 
 /// What an acknowledgement is worth, from when it is asked for.
 #[derive(Clone, Copy)]
@@ -26,13 +26,13 @@ pub(crate) struct Asked {
     /// Runtime clock before the request is handed to the transport.
     pub(crate) sent: Duration,
     /// The support that the member's store gives this one, as far as is known before that.
-    support: Option<(StoreId, Stamp)>,
+    support: Option<(StoreId, SupportEpoch)>,
 }
 
 impl Asked {
     /// A request under this leader's vote of `term` is about to leave for a member on `store`.
     pub(crate) fn now(clock: &dyn Runtime, support: &Support, term: u64, store: StoreId) -> Self {
-        let support = support.stamp_of(store).map(|stamp| (store, stamp));
+        let support = support.epoch_of(store).map(|epoch_id| (store, epoch_id));
         Self { term, sent: clock.now(), support }
     }
 }
@@ -53,12 +53,12 @@ struct Ack {
 
 /// The acknowledgements of one replica's leadership.
 #[derive(Default)]
-pub(crate) struct Acks {
+pub(crate) struct QuorumTracker {
     table: Mutex<Table>,
     news: Notify,
 }
 
-impl Acks {
+impl QuorumTracker {
     /// `member` accepted what it was asked, which took so long.
     pub(crate) fn record(&self, member: ReplicaId, asked: Asked, took: Duration) {
         let Asked { term, sent, support } = asked;
@@ -132,11 +132,11 @@ impl Acks {
         term: u64,
         me: ReplicaId,
         voter_sets: &[BTreeSet<ReplicaId>],
-        holds: impl Fn(StoreId, Stamp) -> bool,
+        holds: impl Fn(StoreId, SupportEpoch) -> bool,
     ) -> bool {
         let table = self.table.lock();
         let supports =
-            |ack: &Ack| ack.newest.support.is_some_and(|(store, stamp)| holds(store, stamp));
+            |ack: &Ack| ack.newest.support.is_some_and(|(store, epoch_id)| holds(store, epoch_id));
         let agrees = |voters: &BTreeSet<ReplicaId>| {
             let others = table.acks.iter().filter(|ack| {
                 let member = ack.member;
@@ -171,8 +171,8 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_counts_by_when_it_was_asked() {
-        let acks = Acks::default();
+    fn a_quorum_is_dated_by_when_its_requests_were_sent() {
+        let acks = QuorumTracker::default();
         let quorum = |term, sets: &[BTreeSet<ReplicaId>]| {
             acks.quorum_sent(term, ReplicaId(1), at(100), sets)
         };
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn terms_do_not_mix() {
-        let acks = Acks::default();
+        let acks = QuorumTracker::default();
         let three = [set(&[1, 2, 3])];
         acks.record(ReplicaId(2), asked(4, 10), at(1));
         acks.record(ReplicaId(3), asked(6, 20), at(1));
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn it_is_known_how_long_a_member_takes() {
-        let acks = Acks::default();
+        let acks = QuorumTracker::default();
         assert_eq!(acks.took(ReplicaId(2)), None);
         acks.record(ReplicaId(2), asked(4, 10), at(8));
         acks.record(ReplicaId(2), asked(4, 20), at(16));
@@ -215,20 +215,20 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledgement_rests_on_the_support_that_it_was_asked_for_under() {
-        let (acks, me, member) = (Acks::default(), ReplicaId(1), ReplicaId(2));
+    fn an_acknowledgement_is_tied_to_the_support_epoch_of_its_request() {
+        let (acks, me, member) = (QuorumTracker::default(), ReplicaId(1), ReplicaId(2));
         let (leader, its) = support::store(11);
         let (other, theirs) = support::store(22);
         let three = [set(&[1, 2, 3])];
         let supported = |term| {
-            acks.are_supported(term, me, &three, |store, stamp| {
-                leader.holds(store, stamp, its.now())
+            acks.are_supported(term, me, &three, |store, epoch_id| {
+                leader.holds(store, epoch_id, its.now())
             })
         };
         let ask = |term| Asked::now(&*its, &leader, term, StoreId(2));
         let hear = || {
             support::hear(&other, &leader, 11);
-            leader.heard(StoreId(2), 22, other.word(StoreId(1)));
+            leader.receive(StoreId(2), 22, other.heartbeat(StoreId(1)));
         };
         acks.record(member, ask(5), at(1));
         hear();

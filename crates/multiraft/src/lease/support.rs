@@ -28,85 +28,85 @@ use parking_lot::Mutex;
 
 /// Names an uninterrupted time of support by one store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stamp {
+pub(crate) struct SupportEpoch {
     /// The life of the store that supports: one that starts again has forgotten.
-    life: u64,
+    incarnation: u64,
     /// Counted by that store.
     epoch: u64,
 }
 
-impl Stamp {
+impl SupportEpoch {
     fn is_same(self, other: Self) -> bool {
-        let life = self.life == other.life || has(Bug::SupportOfAnotherLife);
-        life && self.epoch == other.epoch || has(Bug::SupportEpochIgnored)
+        let incarnation = self.incarnation == other.incarnation || has(Bug::SupportOfAnotherLife);
+        incarnation && self.epoch == other.epoch || has(Bug::SupportEpochIgnored)
     }
 }
 
 /// What is promised to a peer.
 #[derive(Clone, Copy, Debug)]
 struct Given {
-    life: u64,
+    incarnation: u64,
     epoch: u64,
     until: Duration,
     /// The peer's clock in its newest message of this life.
-    heard: Duration,
+    peer_sent: Duration,
 }
 
 /// What a peer has promised.
 #[derive(Clone, Copy, Debug)]
 struct Taken {
-    stamp: Stamp,
+    epoch_id: SupportEpoch,
     until: Duration,
 }
 
 /// The part of a liveness message that is about support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Word {
+pub(crate) struct SupportHeartbeat {
     /// The sender's clock.
     sent: Duration,
     /// What the sender promises to whom it writes to, if anything.
-    promise: Option<Promise>,
+    grant: Option<SupportGrant>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Promise {
+struct SupportGrant {
     /// Of the store that is supported.
-    life: u64,
+    incarnation: u64,
     epoch: u64,
     /// The clock of that store, as it was heard.
-    heard: Duration,
+    peer_sent: Duration,
 }
 
-impl Word {
-    /// `sent u64, promise u8 [life u64, epoch u64, heard u64]`; times in nanoseconds of a runtime clock.
+impl SupportHeartbeat {
+    /// `sent u64, grant u8 [incarnation u64, epoch u64, peer_sent u64]`; times in nanoseconds of a runtime clock.
     pub(crate) fn encode_into(&self, out: &mut BytesMut) {
         out.put_u64(self.sent.as_nanos() as u64);
-        out.put_u8(u8::from(self.promise.is_some()));
-        if let Some(promise) = self.promise {
-            out.put_u64(promise.life);
-            out.put_u64(promise.epoch);
-            out.put_u64(promise.heard.as_nanos() as u64);
+        out.put_u8(u8::from(self.grant.is_some()));
+        if let Some(grant) = self.grant {
+            out.put_u64(grant.incarnation);
+            out.put_u64(grant.epoch);
+            out.put_u64(grant.peer_sent.as_nanos() as u64);
         }
     }
 
     pub(crate) fn decode(reader: &mut Reader) -> Result<Self, CodecError> {
         let sent = Duration::from_nanos(reader.u64()?);
-        let promise = match reader.flag()? {
+        let grant = match reader.flag()? {
             false => None,
-            true => Some(Promise {
-                life: reader.u64()?,
+            true => Some(SupportGrant {
+                incarnation: reader.u64()?,
                 epoch: reader.u64()?,
-                heard: Duration::from_nanos(reader.u64()?),
+                peer_sent: Duration::from_nanos(reader.u64()?),
             }),
         };
-        Ok(Self { sent, promise })
+        Ok(Self { sent, grant })
     }
 }
 
 /// Support given to and taken from a node's peers.
 pub(crate) struct Support {
     /// This node's own life.
-    life: u64,
+    incarnation: u64,
     /// For how long one message is a promise.
     lease: Duration,
     /// For how long the other side counts on it.
@@ -118,59 +118,63 @@ pub(crate) struct Support {
 
 impl Support {
     pub(crate) fn new(
-        life: u64,
+        incarnation: u64,
         lease: Duration,
         safe_lease: Duration,
         clock: Arc<dyn Runtime>,
     ) -> Self {
         let (given, taken) = (Mutex::default(), DashMap::new());
-        Self { life, lease, safe_lease, clock, given, taken }
+        Self { incarnation, lease, safe_lease, clock, given, taken }
     }
 
     /// What to tell `peer`.
-    pub(crate) fn word(&self, peer: StoreId) -> Word {
+    pub(crate) fn heartbeat(&self, peer: StoreId) -> SupportHeartbeat {
         let given = self.given.lock();
         let now = self.clock.now();
         let held = given.get(&peer).filter(|it| now < it.until);
-        let promise = held.map(|it| Promise { life: it.life, epoch: it.epoch, heard: it.heard });
-        Word { sent: now, promise }
+        let grant = held.map(|it| SupportGrant {
+            incarnation: it.incarnation,
+            epoch: it.epoch,
+            peer_sent: it.peer_sent,
+        });
+        SupportHeartbeat { sent: now, grant }
     }
 
-    /// `peer`, which is in its life `life`, has said `word`.
-    pub(crate) fn heard(&self, peer: StoreId, life: u64, word: Word) {
-        self.give(peer, life, word.sent);
-        if let Some(promise) = word.promise.filter(|it| it.life == self.life) {
-            self.take(peer, Stamp { life, epoch: promise.epoch }, promise.heard);
+    /// `peer`, which is in its life `incarnation`, has said `heartbeat`.
+    pub(crate) fn receive(&self, peer: StoreId, incarnation: u64, heartbeat: SupportHeartbeat) {
+        self.give(peer, incarnation, heartbeat.sent);
+        if let Some(grant) = heartbeat.grant.filter(|it| it.incarnation == self.incarnation) {
+            self.take(peer, SupportEpoch { incarnation, epoch: grant.epoch }, grant.peer_sent);
         }
     }
 
-    fn give(&self, peer: StoreId, life: u64, sent: Duration) {
+    fn give(&self, peer: StoreId, incarnation: u64, sent: Duration) {
         let mut given = self.given.lock();
         let now = self.clock.now();
         let until = now + self.lease;
         let before = given.get(&peer).copied();
         let lapsed = |it: &Given| now >= it.until && !has(Bug::SupportGoesOn);
         let next = match before {
-            Some(it) if it.life == life && !lapsed(&it) => {
-                Given { until, heard: it.heard.max(sent), ..it }
+            Some(it) if it.incarnation == incarnation && !lapsed(&it) => {
+                Given { until, peer_sent: it.peer_sent.max(sent), ..it }
             }
             other => {
                 let epoch = other.map_or(0, |it| it.epoch) + 1;
-                Given { life, epoch, until, heard: sent }
+                Given { incarnation, epoch, until, peer_sent: sent }
             }
         };
         given.insert(peer, next);
     }
 
-    fn take(&self, peer: StoreId, stamp: Stamp, heard: Duration) {
+    fn take(&self, peer: StoreId, epoch_id: SupportEpoch, peer_sent: Duration) {
         let now = self.clock.now();
-        let counted_from = if has(Bug::SupportFromReceipt) { now } else { heard.min(now) };
+        let counted_from = if has(Bug::SupportFromReceipt) { now } else { peer_sent.min(now) };
         let until = counted_from + self.safe_lease;
-        let mut taken = self.taken.entry(peer).or_insert(Taken { stamp, until });
-        if taken.stamp == stamp {
+        let mut taken = self.taken.entry(peer).or_insert(Taken { epoch_id, until });
+        if taken.epoch_id == epoch_id {
             taken.until = taken.until.max(until);
         } else {
-            *taken = Taken { stamp, until };
+            *taken = Taken { epoch_id, until };
         }
     }
 
@@ -179,18 +183,18 @@ impl Support {
         let given = self.given.lock();
         let now = self.clock.now();
         let held = given.get(&store).filter(|it| now < it.until);
-        held.map(|it| (it.life, it.until))
+        held.map(|it| (it.incarnation, it.until))
     }
 
     /// What an acknowledgement that `store` is asked for now will rest on.
-    pub(crate) fn stamp_of(&self, store: StoreId) -> Option<Stamp> {
-        self.taken.get(&store).map(|it| it.stamp)
+    pub(crate) fn epoch_of(&self, store: StoreId) -> Option<SupportEpoch> {
+        self.taken.get(&store).map(|it| it.epoch_id)
     }
 
-    /// True if `store` has supported this one without a gap since `stamp` was taken down, and still does
+    /// True if `store` has supported this one without a gap since `epoch_id` was taken down, and still does
     /// at `now`.
-    pub(crate) fn holds(&self, store: StoreId, stamp: Stamp, now: Duration) -> bool {
-        self.taken.get(&store).is_some_and(|it| it.stamp.is_same(stamp) && now < it.until)
+    pub(crate) fn holds(&self, store: StoreId, epoch_id: SupportEpoch, now: Duration) -> bool {
+        self.taken.get(&store).is_some_and(|it| it.epoch_id.is_same(epoch_id) && now < it.until)
     }
 }
 

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::Inner;
 
 /// Shared by all logs of a node.
-pub(crate) struct Tails {
+pub(crate) struct EntryCaches {
     /// Bytes of entries that one log may keep.
     pub(super) each_max: usize,
     /// The same of all together.
@@ -28,17 +28,17 @@ struct Held {
     bytes: usize,
     /// Counts appends.
     turn: u64,
-    tails: BTreeMap<RangeId, Tail>,
+    caches: BTreeMap<RangeId, CacheSize>,
 }
 
 /// What a log kept after its last append.
-struct Tail {
+struct CacheSize {
     bytes: usize,
     turn: u64,
     log: Weak<Mutex<Inner>>,
 }
 
-impl Tails {
+impl EntryCaches {
     pub(crate) fn new(each_max: usize, all_max: usize) -> Self {
         Self { each_max, all_max, held: Mutex::default() }
     }
@@ -53,10 +53,10 @@ impl Tails {
     ) -> Vec<Arc<Mutex<Inner>>> {
         let mut held = self.held.lock();
         held.turn += 1;
-        let tail = Tail { bytes, turn: held.turn, log: Arc::downgrade(log) };
+        let tail = CacheSize { bytes, turn: held.turn, log: Arc::downgrade(log) };
         held.take(range);
         held.bytes += bytes;
-        held.tails.insert(range, tail);
+        held.caches.insert(range, tail);
         match held.bytes > self.all_max {
             // Some more than necessary, so that not every append has to look for them.
             true => held.take_oldest(self.all_max / 8 * 7),
@@ -71,15 +71,15 @@ impl Tails {
 }
 
 impl Held {
-    fn take(&mut self, range: RangeId) -> Option<Tail> {
-        let tail = self.tails.remove(&range)?;
+    fn take(&mut self, range: RangeId) -> Option<CacheSize> {
+        let tail = self.caches.remove(&range)?;
         self.bytes -= tail.bytes;
         Some(tail)
     }
 
     /// Takes out those that were appended to longest ago, until the others keep no more than `bytes`.
     fn take_oldest(&mut self, bytes: usize) -> Vec<Arc<Mutex<Inner>>> {
-        let turns = self.tails.iter().map(|(range, tail)| (tail.turn, *range));
+        let turns = self.caches.iter().map(|(range, tail)| (tail.turn, *range));
         let mut by_turn: Vec<(u64, RangeId)> = turns.collect();
         by_turn.sort_unstable();
         let mut oldest = Vec::new();
@@ -103,20 +103,20 @@ mod tests {
 
     #[tokio::test]
     async fn all_logs_together_keep_no_more_than_a_node_may() {
-        let (engine, tails) = (MemoryEngine::new(), Arc::new(Tails::new(1 << 20, 400)));
+        let (engine, caches) = (MemoryEngine::new(), Arc::new(EntryCaches::new(1 << 20, 400)));
         let kept = |log: &Arc<RangeLog>| log.inner.lock().tail_bytes;
         let mut logs = Vec::new();
         for range in 1..=40 {
-            logs.push(grown_among(&tails, RangeId(range), &engine, 3).await);
+            logs.push(grown_among(&caches, RangeId(range), &engine, 3).await);
             let all: usize = logs.iter().map(kept).sum();
             assert!(all <= 400, "{all} bytes in {range} logs");
-            assert_eq!(all, tails.held.lock().bytes);
+            assert_eq!(all, caches.held.lock().bytes);
         }
         let (oldest, newest) = (&logs[0], &logs[39]);
         assert_eq!((kept(oldest), kept(newest) > 0), (0, true));
         let read = |log: &Arc<RangeLog>| log.read(0, u64::MAX).unwrap();
         assert_eq!(read(oldest), read(newest), "nothing is lost");
         logs.iter().for_each(|log| log.close());
-        assert!(tails.held.lock().tails.is_empty(), "who is closed is forgotten");
+        assert!(caches.held.lock().caches.is_empty(), "who is closed is forgotten");
     }
 }

@@ -21,11 +21,11 @@ use cribwork_types::{Cf, RangeId, WriteBatch};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::format::log_id::{Position, VoteRecord};
+use crate::format::log_id::{HardState, LogId};
 use crate::format::{keys, records};
 use crate::options::LOG_READ_BYTES_MAX;
 
-pub(crate) use entry_cache::Tails;
+pub(crate) use entry_cache::EntryCaches;
 
 /// Most entries, and bytes of them, that are read into memory when a log is opened. openraft looks for the ends of each
 /// term when an instance is built, one read after the other; of a short log, these need no cursor each.
@@ -39,26 +39,26 @@ pub(crate) struct RangeLog {
     range: RangeId,
     engine: Arc<dyn Engine>,
     writer: LogWriter,
-    tails: Arc<Tails>,
+    caches: Arc<EntryCaches>,
     inner: Arc<Mutex<Inner>>,
 }
 
 #[derive(Default)]
 struct Inner {
     closed: bool,
-    vote: Option<VoteRecord>,
+    vote: Option<HardState>,
     /// The last vote that this log was told to keep and has kept.
-    saved_vote: Option<VoteRecord>,
-    purged: Option<Position>,
-    last: Option<Position>,
+    saved_vote: Option<HardState>,
+    purged: Option<LogId>,
+    last: Option<LogId>,
     /// Index up to which entries are durable.
     durable: Option<u64>,
     /// Up to where the leader was told, since this log was opened, that entries are durable.
-    acked: Option<Position>,
+    acked: Option<LogId>,
     /// How often the end of the log was dropped.
     truncations: u64,
     /// The newest entries, contiguous, ending at `last`.
-    tail: VecDeque<(Position, Bytes)>,
+    tail: VecDeque<(LogId, Bytes)>,
     tail_bytes: usize,
     /// See [`RangeLog::unpurged_bytes`].
     unpurged_bytes: u64,
@@ -82,7 +82,7 @@ impl Inner {
             let bytes = Bytes::copy_from_slice(cursor.value());
             let (term, _) = records::decode_entry(bytes.clone()).map_err(io::Error::other)?;
             self.tail_bytes += bytes.len();
-            self.tail.push_front((Position { term, index }, bytes));
+            self.tail.push_front((LogId { term, index }, bytes));
             // Below lies what was purged, which a cursor would have to step over.
             if index == first || !cursor.prev().map_err(io::Error::other)? {
                 break;
@@ -107,7 +107,7 @@ impl Inner {
     }
 
     /// Keeps nothing in memory that is durable.
-    fn give_up_tail(&mut self) {
+    fn drop_cache(&mut self) {
         self.evict(0);
         self.tail.shrink_to_fit();
     }
@@ -127,10 +127,10 @@ impl RangeLog {
         range: RangeId,
         engine: Arc<dyn Engine>,
         writer: LogWriter,
-        tails: Arc<Tails>,
+        caches: Arc<EntryCaches>,
     ) -> io::Result<Arc<Self>> {
         let inner = Arc::new(Mutex::new(Self::load(range, engine.as_ref())?));
-        Ok(Arc::new(Self { range, engine, writer, tails, inner }))
+        Ok(Arc::new(Self { range, engine, writer, caches, inner }))
     }
 
     fn load(range: RangeId, engine: &dyn Engine) -> io::Result<Inner> {
@@ -148,7 +148,7 @@ impl RangeLog {
             let index = index_of(cursor.key())?;
             let (term, _) = records::decode_entry(Bytes::copy_from_slice(cursor.value()))
                 .map_err(io::Error::other)?;
-            inner.last = inner.last.max(Some(Position { term, index }));
+            inner.last = inner.last.max(Some(LogId { term, index }));
             if !has(Bug::LogReadWithAHole) {
                 inner.load_tail(&mut *cursor)?;
             }
@@ -163,28 +163,28 @@ impl RangeLog {
         Ok(inner)
     }
 
-    pub(crate) fn vote(&self) -> Option<VoteRecord> {
+    pub(crate) fn vote(&self) -> Option<HardState> {
         self.inner.lock().vote
     }
 
     /// The last vote that was made durable since this log was opened.
-    pub(crate) fn saved_vote(&self) -> Option<VoteRecord> {
+    pub(crate) fn saved_vote(&self) -> Option<HardState> {
         self.inner.lock().saved_vote
     }
 
     /// Up to where this replica's leader was told, since this log was opened, that everything is durable.
-    pub(crate) fn acked(&self) -> Option<Position> {
+    pub(crate) fn acked(&self) -> Option<LogId> {
         self.inner.lock().acked
     }
 
     /// A snapshot up to `position` is durable.
-    pub(crate) fn note_snapshot(&self, position: Option<Position>) {
+    pub(crate) fn note_snapshot(&self, position: Option<LogId>) {
         let mut inner = self.inner.lock();
         inner.acked = inner.acked.max(position);
     }
 
     /// Last purged position and last position.
-    pub(crate) fn bounds(&self) -> (Option<Position>, Option<Position>) {
+    pub(crate) fn bounds(&self) -> (Option<LogId>, Option<LogId>) {
         let inner = self.inner.lock();
         (inner.purged, inner.last.max(inner.purged))
     }
@@ -195,7 +195,7 @@ impl RangeLog {
     }
 
     /// Makes `vote` durable.
-    pub(crate) async fn save_vote(&self, vote: VoteRecord) -> io::Result<()> {
+    pub(crate) async fn save_vote(&self, vote: HardState) -> io::Result<()> {
         {
             let mut inner = self.inner.lock();
             if inner.closed {
@@ -223,7 +223,7 @@ impl RangeLog {
     /// when they are durable.
     pub(crate) async fn append(
         &self,
-        entries: Vec<(Position, Bytes)>,
+        entries: Vec<(LogId, Bytes)>,
         flushed: Flushed,
     ) -> io::Result<()> {
         let Some(last) = entries.last().map(|(position, _)| *position) else {
@@ -252,7 +252,7 @@ impl RangeLog {
                 inner.tail.push_back((position, bytes));
             }
         }
-        let (range, log, tails) = (self.range, self.inner.clone(), self.tails.clone());
+        let (range, log, caches) = (self.range, self.inner.clone(), self.caches.clone());
         let truncations = log.lock().truncations;
         let done = Box::new(move |result: Result<(), EngineError>| {
             if result.is_ok() {
@@ -262,13 +262,13 @@ impl RangeLog {
                     inner.durable = inner.durable.max(Some(last.index));
                     inner.acked = inner.acked.max(Some(last));
                 }
-                inner.evict(tails.each_max);
+                inner.evict(caches.each_max);
                 let crowded_out = match inner.closed {
                     true => Vec::new(),
-                    false => tails.note(range, &log, inner.tail_bytes),
+                    false => caches.note(range, &log, inner.tail_bytes),
                 };
                 drop(inner);
-                crowded_out.iter().for_each(|log| log.lock().give_up_tail());
+                crowded_out.iter().for_each(|log| log.lock().drop_cache());
             }
             flushed(result);
         });
@@ -276,7 +276,7 @@ impl RangeLog {
     }
 
     /// Drops every entry behind `keep`.
-    pub(crate) async fn truncate_after(&self, keep: Option<Position>) -> io::Result<()> {
+    pub(crate) async fn truncate_after(&self, keep: Option<LogId>) -> io::Result<()> {
         let first = keep.map_or(0, |keep| keep.index + 1);
         let mut batch = WriteBatch::new();
         {
@@ -311,7 +311,7 @@ impl RangeLog {
 
     /// Drops every entry up to and including `upto`, whose effects survive a crash without it: they
     /// were written to the same write-ahead log before this.
-    pub(crate) async fn purge(&self, upto: Position) -> io::Result<()> {
+    pub(crate) async fn purge(&self, upto: LogId) -> io::Result<()> {
         let mut batch = WriteBatch::new();
         {
             let mut inner = self.inner.lock();
@@ -342,7 +342,7 @@ impl RangeLog {
 
     /// Makes up for the purge behind a snapshot up to `applied`, which a crash may have undone. openraft does so itself,
     /// unless the log ends in a later term.
-    pub(crate) async fn catch_up_with(&self, applied: Option<Position>) -> io::Result<()> {
+    pub(crate) async fn catch_up_with(&self, applied: Option<LogId>) -> io::Result<()> {
         match (self.bounds().1, applied) {
             (Some(last), Some(at)) if last.index < at.index && last.term > at.term => {
                 self.purge(at).await
@@ -353,7 +353,7 @@ impl RangeLog {
 
     /// Entries from `start` up to, not including, `end`: at least one if there is any, cut short at
     /// [`LOG_READ_BYTES_MAX`].
-    pub(crate) fn read(&self, start: u64, end: u64) -> io::Result<Vec<(Position, Bytes)>> {
+    pub(crate) fn read(&self, start: u64, end: u64) -> io::Result<Vec<(LogId, Bytes)>> {
         let (cached_from, mut cached) = {
             let inner = self.inner.lock();
             if start < inner.purged.map_or(0, |purged| purged.index + 1) {
@@ -388,12 +388,12 @@ impl RangeLog {
     }
 
     /// True if that very entry can be read here.
-    pub(crate) fn holds(&self, position: Position) -> bool {
+    pub(crate) fn holds(&self, position: LogId) -> bool {
         let read = self.read(position.index, position.index.saturating_add(1));
         read.is_ok_and(|entries| entries.first().is_some_and(|(at, _)| *at == position))
     }
 
-    fn read_engine(&self, start: u64, end: u64) -> io::Result<Vec<(Position, Bytes)>> {
+    fn read_engine(&self, start: u64, end: u64) -> io::Result<Vec<(LogId, Bytes)>> {
         let snapshot = self.engine.snapshot();
         let mut cursor = snapshot.cursor(Cf::Raft, &keys::entries(self.range, start, end));
         let mut entries = Vec::new();
@@ -404,13 +404,13 @@ impl RangeLog {
             bytes += value.len();
             let index = index_of(cursor.key())?;
             let (term, _) = records::decode_entry(value.clone()).map_err(io::Error::other)?;
-            entries.push((Position { term, index }, value));
+            entries.push((LogId { term, index }, value));
             found = cursor.next().map_err(io::Error::other)?;
         }
         Ok(entries)
     }
 
-    fn check_contiguous(&self, start: u64, entries: &[(Position, Bytes)]) -> io::Result<()> {
+    fn check_contiguous(&self, start: u64, entries: &[(LogId, Bytes)]) -> io::Result<()> {
         let whole =
             entries.iter().zip(start..).all(|((position, _), index)| position.index == index);
         match whole {
@@ -431,7 +431,7 @@ impl RangeLog {
         let mut inner = self.inner.lock();
         inner.closed = true;
         // Under the lock: an append that is still on its way is not noted afterwards.
-        self.tails.forget(self.range);
+        self.caches.forget(self.range);
     }
 
     async fn submit(&self, batch: WriteBatch, sync: bool, done: Flushed) -> io::Result<()> {

@@ -49,18 +49,18 @@ impl Runtime for OneThread {
 
 const RANGE: RangeId = RangeId(1);
 
-fn at(index: u64) -> Position {
-    Position { term: 1, index }
+fn at(index: u64) -> LogId {
+    LogId { term: 1, index }
 }
 
 /// The log of `engine`, with `count` more entries that are durable.
 async fn grown(engine: &Arc<MemoryEngine>, count: u64) -> Arc<RangeLog> {
-    grown_among(&Arc::new(Tails::new(1 << 20, 1 << 20)), RANGE, engine, count).await
+    grown_among(&Arc::new(EntryCaches::new(1 << 20, 1 << 20)), RANGE, engine, count).await
 }
 
-/// The same of `range`, as one of the logs that share `tails`.
+/// The same of `range`, as one of the logs that share `caches`.
 pub(crate) async fn grown_among(
-    tails: &Arc<Tails>,
+    caches: &Arc<EntryCaches>,
     range: RangeId,
     engine: &Arc<MemoryEngine>,
     count: u64,
@@ -72,7 +72,7 @@ pub(crate) async fn grown_among(
         LogWriterMetrics::register(&mut Default::default()),
         Arc::new(|error| panic!("{error}")),
     );
-    let log = RangeLog::open(range, engine.clone(), writer, tails.clone()).unwrap();
+    let log = RangeLog::open(range, engine.clone(), writer, caches.clone()).unwrap();
     let first = log.inner.lock().next_index();
     let entry = |index| (at(index), records::encode_entry(1, &Payload::Blank));
     let (told, durable) = oneshot::channel();
@@ -97,7 +97,7 @@ async fn a_truncation_is_written_before_it_returns() {
 
 /// Indexes of what is in memory, and of what a read from `first` on finds.
 fn held(log: &RangeLog, first: u64) -> (Vec<u64>, Vec<u64>) {
-    let index = |(position, _): &(Position, Bytes)| position.index;
+    let index = |(position, _): &(LogId, Bytes)| position.index;
     let tail = log.inner.lock().tail.iter().map(index).collect();
     (tail, log.read(first, u64::MAX).unwrap().iter().map(index).collect())
 }
@@ -109,7 +109,7 @@ async fn what_is_not_on_disk_stays_in_memory_whatever_was_dropped() {
     let log = grown(&engine, 3).await;
     let append = async |term| {
         let entry = |index| {
-            let position = Position { term, index };
+            let position = LogId { term, index };
             (position, records::encode_entry(term, &Payload::Blank))
         };
         log.append((3..6).map(entry).collect(), Box::new(|_| {})).await.unwrap();
@@ -117,7 +117,7 @@ async fn what_is_not_on_disk_stays_in_memory_whatever_was_dropped() {
     append(1).await;
     log.truncate_after(Some(at(2))).await.unwrap();
     append(2).await;
-    log.inner.lock().give_up_tail();
+    log.inner.lock().drop_cache();
     assert_eq!(held(&log, 0), (vec![3, 4, 5], vec![0, 1, 2, 3, 4, 5]));
 }
 
@@ -143,17 +143,17 @@ async fn a_snapshot_replaces_a_shorter_log_of_a_later_term() {
     let engine = MemoryEngine::new();
     let log = grown(&engine, 3).await;
     let append = async |term, index| {
-        let entry = (Position { term, index }, records::encode_entry(term, &Payload::Blank));
+        let entry = (LogId { term, index }, records::encode_entry(term, &Payload::Blank));
         log.append(vec![entry], Box::new(|_| {})).await.unwrap();
         log.writer.barrier().await.unwrap();
     };
     append(3, 3).await;
-    log.catch_up_with(Some(Position { term: 1, index: 2 })).await.unwrap();
+    log.catch_up_with(Some(LogId { term: 1, index: 2 })).await.unwrap();
     assert_eq!(log.bounds().0, None, "a log that reaches what is applied stays");
-    let snapshot = Some(Position { term: 2, index: 5 });
+    let snapshot = Some(LogId { term: 2, index: 5 });
     log.catch_up_with(snapshot).await.unwrap();
     assert_eq!(log.bounds(), (snapshot, snapshot));
     append(4, 6).await;
     let last = RangeLog::load(RANGE, engine.as_ref()).unwrap().last;
-    assert_eq!(last, Some(Position { term: 4, index: 6 }));
+    assert_eq!(last, Some(LogId { term: 4, index: 6 }));
 }

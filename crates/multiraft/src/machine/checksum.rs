@@ -10,18 +10,18 @@ use cribwork_types::{Cf, RangeDescriptor, RangeId, ReplicaId};
 
 use crate::error::RaftError;
 use crate::format::keys;
-use crate::format::keys::parts;
+use crate::format::keys::data_spans;
 use crate::format::records::{AppliedRecord, ReplicaRecord};
 use crate::machine::overlay::Overlay;
 
 /// A running sum over rows, which come in order.
 #[derive(Default)]
-pub(crate) struct RowSum {
+pub(crate) struct RowChecksum {
     sum: u32,
     count: u32,
 }
 
-impl RowSum {
+impl RowChecksum {
     pub(crate) fn row(&mut self, key: &[u8], value: &[u8]) {
         for part in [key, value] {
             self.sum = crc32c::crc32c_append(self.sum, &(part.len() as u64).to_be_bytes());
@@ -38,7 +38,7 @@ impl RowSum {
 
 /// What one replica holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fingerprint {
+pub struct Checksum {
     /// Its range, as this replica knows it.
     pub descriptor: RangeDescriptor,
     /// The replica.
@@ -51,7 +51,7 @@ pub struct Fingerprint {
     pub hash: u64,
 }
 
-impl Fingerprint {
+impl Checksum {
     /// The range.
     pub fn range(&self) -> RangeId {
         self.descriptor.id
@@ -67,10 +67,10 @@ impl Fingerprint {
 ///
 /// # Errors
 /// [`RaftError::Engine`] if the store cannot be read or a record in it is damaged.
-pub fn fingerprints(snapshot: &dyn EngineSnapshot) -> Result<Vec<Fingerprint>, RaftError> {
+pub fn checksums(snapshot: &dyn EngineSnapshot) -> Result<Vec<Checksum>, RaftError> {
     let view = Overlay::over(snapshot);
     let records = all_records(snapshot)?.into_iter().filter(|record| record.initialised);
-    records.map(|record| fingerprint(&view, record)).collect()
+    records.map(|record| checksum(&view, record)).collect()
 }
 
 /// Records of all replicas of a store, with data or without.
@@ -91,19 +91,16 @@ pub(crate) fn applied(view: &Overlay<'_>, range: RangeId) -> Result<AppliedRecor
     Ok(applied.map(AppliedRecord::decode).transpose()?.unwrap_or_default())
 }
 
-pub(crate) fn fingerprint(
-    view: &Overlay<'_>,
-    record: ReplicaRecord,
-) -> Result<Fingerprint, RaftError> {
+pub(crate) fn checksum(view: &Overlay<'_>, record: ReplicaRecord) -> Result<Checksum, RaftError> {
     let at = applied(view, record.descriptor.id)?.position.unwrap_or_default();
-    let mut sum = RowSum::default();
-    for (cf, span) in parts(&record.descriptor) {
+    let mut sum = RowChecksum::default();
+    for (cf, span) in data_spans(&record.descriptor) {
         let mut rows = view.rows(cf, &span);
         while let Some((key, value)) = rows.next()? {
             sum.row(key, value);
         }
     }
-    Ok(Fingerprint {
+    Ok(Checksum {
         descriptor: record.descriptor,
         replica: record.id,
         applied_index: at.index,

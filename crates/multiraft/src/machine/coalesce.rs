@@ -9,7 +9,7 @@ use cribwork_types::Mutation;
 
 /// Drops those of the mutations from `first` on that a later one of the same key replaces. Together, the others do the
 /// same.
-pub(crate) fn drop_overwritten(mutations: &mut Vec<Mutation>, first: usize) {
+pub(crate) fn coalesce_writes(mutations: &mut Vec<Mutation>, first: usize) {
     let mut stays = Vec::with_capacity(mutations.len() - first);
     {
         let mut written = HashSet::with_capacity(mutations.len() - first);
@@ -38,14 +38,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_last_word_on_a_key_stays() {
+    fn only_the_last_write_of_a_key_stays() {
         let mut batch = WriteBatch::new();
         batch.put(Cf::Lock, "k", "of an earlier step");
         batch.put(Cf::Lock, "k", "lock");
         batch.put(Cf::Lock, "other", "lock");
         batch.put(Cf::Write, "k", "commit");
         batch.delete(Cf::Lock, "k");
-        drop_overwritten(&mut batch.mutations, 1);
+        coalesce_writes(&mut batch.mutations, 1);
         let mut left = WriteBatch::new();
         left.put(Cf::Lock, "k", "of an earlier step");
         left.put(Cf::Lock, "other", "lock");
@@ -76,7 +76,7 @@ mod tests {
             let (all, few) = (MemoryEngine::new(), MemoryEngine::new());
             all.write(&batch).unwrap();
             let first = first.min(batch.mutations.len());
-            drop_overwritten(&mut batch.mutations, first);
+            coalesce_writes(&mut batch.mutations, first);
             few.write(&batch).unwrap();
             for number in 0..4 {
                 let of = |engine: &MemoryEngine| engine.get(Cf::Lock, &key(number)).unwrap();

@@ -11,12 +11,12 @@ use cribwork_types::{
 };
 
 use crate::format::command::{Body, Command, SplitCommand};
-use crate::format::conditional_delete::StaleRow;
-use crate::format::initial_state::Seed;
-use crate::format::log_id::Position;
+use crate::format::conditional_delete::ConditionalDelete;
+use crate::format::initial_state::InitialState;
+use crate::format::log_id::LogId;
 use crate::format::membership::with_members;
 use crate::format::records::{AppliedRecord, Members, MergeSide, Merging, ReplicaRecord};
-use crate::machine::outcome::Fate;
+use crate::machine::outcome::ProposalOutcome;
 
 /// A range as of its last applied entry.
 #[derive(Clone, Debug)]
@@ -31,9 +31,9 @@ pub(crate) enum Effect {
     Nothing,
     Write(WriteBatch),
     /// Those of these rows go that are still what they were.
-    DeleteStale(Vec<StaleRow>),
+    ConditionalDelete(Vec<ConditionalDelete>),
     Split(Box<SplitEffect>),
-    Fingerprint,
+    Checksum,
     /// Only the range itself is another one.
     Changed,
     /// The range holds the keys of this one, too, which is no more.
@@ -55,25 +55,25 @@ pub(crate) struct SplitEffect {
 
 impl SplitEffect {
     /// What makes the right side's replica on `store`, if it has one there.
-    pub(crate) fn seed(&self, store: StoreId, keep_vote: bool) -> Option<Seed> {
+    pub(crate) fn seed(&self, store: StoreId, keep_vote: bool) -> Option<InitialState> {
         let (mine, first) = (self.right.replica_on(store)?, self.right.replica_on(self.leader)?);
         let record =
             ReplicaRecord { id: mine.id, initialised: true, descriptor: self.right.clone() };
         let safe_point = self.safe_point;
-        Some(Seed { record, leader: first.id, term: self.term, keep_vote, safe_point })
+        Some(InitialState { record, leader: first.id, term: self.term, keep_vote, safe_point })
     }
 }
 
 impl RangeState {
     /// The group has other members from now on, and the descriptor follows.
-    pub(crate) fn members(&mut self, position: Position, members: Members) {
+    pub(crate) fn members(&mut self, position: LogId, members: Members) {
         self.descriptor = Arc::new(with_members(&self.descriptor, &members));
         self.applied.members = members.into();
         self.applied.members_at = Some(position);
     }
 
     /// Everything of the entry at `position` is done.
-    pub(crate) fn advance(&mut self, position: Position) {
+    pub(crate) fn advance(&mut self, position: LogId) {
         self.applied.position = self.applied.position.max(Some(position));
     }
 
@@ -81,45 +81,52 @@ impl RangeState {
     ///
     /// # Errors
     /// Why it has no effect.
-    pub(crate) fn command(&mut self, position: Position, command: Command) -> Result<Effect, Fate> {
+    pub(crate) fn command(
+        &mut self,
+        position: LogId,
+        command: Command,
+    ) -> Result<Effect, ProposalOutcome> {
         let Command { evaluated, body } = command;
         if evaluated.term != position.term && !has(Bug::StaleEvaluation) {
-            return Err(Fate::StaleLeader);
+            return Err(ProposalOutcome::StaleLeader);
         }
         let now = self.descriptor.epoch;
         let stale = match &body {
             Body::Write(_) if has(Bug::SkipEpochCheck) => false,
             // What was evaluated before the freeze has its version from before, too.
-            Body::Write(_) | Body::SafePoint(_) | Body::DeleteStale(_) => {
+            Body::Write(_) | Body::SafePoint(_) | Body::ConditionalDelete(_) => {
                 evaluated.epoch.version != now.version || self.applied.is_frozen()
             }
             Body::Split(_) => evaluated.epoch != now,
-            Body::Freeze { merge, .. } | Body::Pin { merge, .. } => {
+            Body::PrepareSource { merge, .. } | Body::PrepareTarget { merge, .. } => {
                 evaluated.epoch != now && !self.takes_part_in(*merge)
             }
-            Body::Barrier | Body::Fingerprint | Body::Absorb { .. } | Body::Abandon { .. } => false,
+            Body::Barrier
+            | Body::Checksum
+            | Body::CommitMerge { .. }
+            | Body::RollbackMerge { .. } => false,
         };
         if stale {
-            return Err(Fate::StaleEpoch(Box::new(self.descriptor.as_ref().clone())));
+            return Err(ProposalOutcome::StaleEpoch(Box::new(self.descriptor.as_ref().clone())));
         }
         match body {
             Body::Write(write) => Ok(Effect::Write(write)),
-            Body::DeleteStale(rows) => Ok(Effect::DeleteStale(rows)),
+            Body::ConditionalDelete(rows) => Ok(Effect::ConditionalDelete(rows)),
             Body::SafePoint(ts) => {
                 self.raise_safe_point(ts);
                 Ok(Effect::Nothing)
             }
             Body::Split(split) => self.split(position, &split),
             Body::Barrier => Ok(Effect::Nothing),
-            Body::Fingerprint => Ok(Effect::Fingerprint),
-            Body::Freeze { merge: id, with, with_version } => {
+            Body::Checksum => Ok(Effect::Checksum),
+            Body::PrepareSource { merge: id, with, with_version } => {
                 self.begin_merge(Merging { id, with, with_version, side: MergeSide::Source })
             }
-            Body::Pin { merge: id, with, with_version } => {
+            Body::PrepareTarget { merge: id, with, with_version } => {
                 self.begin_merge(Merging { id, with, with_version, side: MergeSide::Target })
             }
-            Body::Absorb { merge, right } => self.absorb(merge, right),
-            Body::Abandon { merge, planned } => Ok(self.abandon(merge, planned)),
+            Body::CommitMerge { merge, right } => self.commit_merge(merge, right),
+            Body::RollbackMerge { merge, planned } => Ok(self.rollback_merge(merge, planned)),
         }
     }
 
@@ -138,15 +145,17 @@ impl RangeState {
         self.descriptor = Arc::new(descriptor);
     }
 
-    fn begin_merge(&mut self, merge: Merging) -> Result<Effect, Fate> {
+    fn begin_merge(&mut self, merge: Merging) -> Result<Effect, ProposalOutcome> {
         match self.applied.merging {
             Some(merging) if merging.id == merge.id => return Ok(Effect::Nothing),
-            Some(_) => return Err(Fate::Refused("the range takes part in another merge")),
+            Some(_) => {
+                return Err(ProposalOutcome::Refused("the range takes part in another merge"));
+            }
             None => {}
         }
         let votes = |it: &ReplicaDescriptor| it.role == ReplicaRole::Voter;
         if !self.descriptor.replicas.iter().all(votes) {
-            return Err(Fate::Refused("the range is changing its members"));
+            return Err(ProposalOutcome::Refused("the range is changing its members"));
         }
         self.applied.merging = Some(merge);
         if merge.side == MergeSide::Source {
@@ -156,12 +165,16 @@ impl RangeState {
         Ok(Effect::Changed)
     }
 
-    fn absorb(&mut self, merge: u64, right: RangeDescriptor) -> Result<Effect, Fate> {
+    fn commit_merge(
+        &mut self,
+        merge: u64,
+        right: RangeDescriptor,
+    ) -> Result<Effect, ProposalOutcome> {
         if !self.takes_part_in(merge) {
-            return Err(Fate::Refused("the range takes no part in this merge"));
+            return Err(ProposalOutcome::Refused("the range takes no part in this merge"));
         }
         let merged = cribwork_router::merge(&self.descriptor, &right)
-            .map_err(|_| Fate::Refused("the ranges cannot be merged"))?;
+            .map_err(|_| ProposalOutcome::Refused("the ranges cannot be merged"))?;
         self.descriptor = Arc::new(merged);
         self.applied.merging = None;
         Ok(Effect::Absorbed(Box::new(right)))
@@ -169,7 +182,7 @@ impl RangeState {
 
     /// Lets the range go on. Even if nothing of the merge had come here yet, its epoch is another one
     /// afterwards, so that what comes late has no effect.
-    fn abandon(&mut self, merge: u64, planned: RangeEpoch) -> Effect {
+    fn rollback_merge(&mut self, merge: u64, planned: RangeEpoch) -> Effect {
         if self.takes_part_in(merge) {
             self.applied.merging = None;
         } else if self.descriptor.epoch != planned || self.applied.merging.is_some() {
@@ -179,21 +192,23 @@ impl RangeState {
         Effect::Changed
     }
 
-    fn split(&mut self, position: Position, split: &SplitCommand) -> Result<Effect, Fate> {
+    fn split(&mut self, position: LogId, split: &SplitCommand) -> Result<Effect, ProposalOutcome> {
         if self.applied.merging.is_some() && !has(Bug::SplitWhilePinned) {
-            return Err(Fate::Refused("the range is about to be merged"));
+            return Err(ProposalOutcome::Refused("the range is about to be merged"));
         }
         if self.applied.members.voter_sets.len() != 1 && !has(Bug::SplitWhileJoint) {
-            return Err(Fate::Refused("the range is changing its members"));
+            return Err(ProposalOutcome::Refused("the range is changing its members"));
         }
         let proposer = self.descriptor.replica_on(split.leader);
         if proposer.is_none_or(|proposer| proposer.role != ReplicaRole::Voter) {
-            return Err(Fate::Refused("the proposer is no voter of the range"));
+            return Err(ProposalOutcome::Refused("the proposer is no voter of the range"));
         }
         let made =
             cribwork_router::split(&self.descriptor, &split.key, split.right, &split.replicas);
         let Ok((left, right)) = made else {
-            return Err(Fate::Refused("the split key or the new ids do not fit the range"));
+            return Err(ProposalOutcome::Refused(
+                "the split key or the new ids do not fit the range",
+            ));
         };
         self.descriptor = Arc::new(left.clone());
         let (leader, term) = (split.leader, position.term);

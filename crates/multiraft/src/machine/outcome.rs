@@ -11,7 +11,7 @@ pub struct Applied {
 
 /// What apply, or its absence, says about one command.
 #[derive(Clone, Debug)]
-pub(crate) enum Fate {
+pub(crate) enum ProposalOutcome {
     Applied(Applied),
     /// Applied, and it split the range: left and right.
     Split(Box<(RangeDescriptor, RangeDescriptor)>),

@@ -17,11 +17,11 @@ use cribwork_types::{Cf, RangeId, StoreId, WriteBatch};
 use crate::error::RaftError;
 use crate::format::command::decode_payload;
 use crate::format::initial_state::put_record;
-use crate::format::keys::parts;
-use crate::format::log_id::Position;
+use crate::format::keys::data_spans;
+use crate::format::log_id::LogId;
 use crate::format::records::{Payload, ReplicaRecord, decode_entry};
 use crate::format::{conditional_delete, keys, tombstone};
-use crate::machine::checksum::{Fingerprint, all_records, applied, fingerprint};
+use crate::machine::checksum::{Checksum, all_records, applied, checksum};
 use crate::machine::effect::{Effect, RangeState};
 use crate::machine::overlay::{Overlay, Row};
 
@@ -63,7 +63,7 @@ pub struct ReplicaComparison {
     /// Entries that were applied to it in memory, to bring it up to the others.
     pub replayed: u64,
     /// What it holds then.
-    pub fingerprint: Fingerprint,
+    pub fingerprint: Checksum,
 }
 
 /// What comparing the replicas of a range showed.
@@ -107,7 +107,7 @@ pub(crate) struct Replica {
     applied_index: Option<u64>,
     replayed: u64,
     /// Why its data says nothing: it applied something that is not in the log of the others, say.
-    pub(crate) strayed: Option<Outcome>,
+    pub(crate) diverged: Option<Outcome>,
 }
 
 impl Replica {
@@ -116,7 +116,7 @@ impl Replica {
     }
 }
 
-type Entries = Vec<(Position, Payload)>;
+type Entries = Vec<(LogId, Payload)>;
 
 impl<'a> Held<'a> {
     pub(crate) fn new(store: StoreId, snapshot: &'a dyn EngineSnapshot) -> Result<Self, RaftError> {
@@ -133,16 +133,16 @@ impl<'a> Held<'a> {
         let applied = applied(&self.view, range)?;
         let applied_index = on_disk.then(|| applied.position.map_or(0, |at| at.index));
         let state = RangeState { descriptor: Arc::new(record.descriptor.clone()), applied };
-        let replica = Replica { record, state, applied_index, replayed: 0, strayed: None };
+        let replica = Replica { record, state, applied_index, replayed: 0, diverged: None };
         self.replicas.insert(range, replica);
         Ok(())
     }
 
     /// Ranges that another store has applied further.
-    fn behind(&self, newest: &BTreeMap<RangeId, Position>) -> Vec<(RangeId, Position)> {
+    fn behind(&self, newest: &BTreeMap<RangeId, LogId>) -> Vec<(RangeId, LogId)> {
         let behind = newest.iter().filter(|(range, target)| {
             let replica = self.replicas.get(range);
-            replica.is_some_and(|it| it.strayed.is_none() && it.next_index() <= target.index)
+            replica.is_some_and(|it| it.diverged.is_none() && it.next_index() <= target.index)
         });
         behind.map(|(range, target)| (*range, *target)).collect()
     }
@@ -159,7 +159,7 @@ impl<'a> Held<'a> {
         &self,
         range: RangeId,
         first: u64,
-        target: Position,
+        target: LogId,
     ) -> Result<Option<Entries>, RaftError> {
         if self.term_at(range, target.index)? != Some(target.term) {
             return Ok(None);
@@ -170,7 +170,7 @@ impl<'a> Held<'a> {
             match rows.next()? {
                 Some((key, value)) if key == keys::entry(range, index) => {
                     let (term, payload) = decode_entry(Bytes::copy_from_slice(value))?;
-                    entries.push((Position { term, index }, payload));
+                    entries.push((LogId { term, index }, payload));
                 }
                 _ => return Ok(None),
             }
@@ -195,7 +195,7 @@ impl<'a> Held<'a> {
         let Some(replica) = self.replicas.get(&range) else { return Ok(()) };
         let mut state = replica.state.clone();
         let count = entries.len() as u64;
-        let (mut made, mut strayed) = (Vec::new(), None);
+        let (mut made, mut diverged) = (Vec::new(), None);
         for (position, payload) in entries {
             let mut batch = WriteBatch::new();
             match payload {
@@ -205,7 +205,7 @@ impl<'a> Held<'a> {
                     for command in decode_payload(bytes)?.1 {
                         match state.command(position, command) {
                             Ok(Effect::Write(write)) => batch.append(write),
-                            Ok(Effect::DeleteStale(rows)) => {
+                            Ok(Effect::ConditionalDelete(rows)) => {
                                 let below = |cf, key: &[u8]| self.view.get(cf, key);
                                 batch.append(conditional_delete::unchanged(&rows, &batch, below)?);
                             }
@@ -225,15 +225,18 @@ impl<'a> Held<'a> {
                                 match gone.filter(|it| it.state.applied.is_frozen()) {
                                     Some(gone) => {
                                         state.raise_safe_point(gone.state.applied.safe_point);
-                                        tombstone::bury(&mut batch, right.id, gone.record.id);
+                                        tombstone::write_tombstone(
+                                            &mut batch,
+                                            right.id,
+                                            gone.record.id,
+                                        );
                                     }
                                     None => {
-                                        strayed = Some(self.without(right.id)?);
+                                        diverged = Some(self.without(right.id)?);
                                     }
                                 }
                             }
-                            Ok(Effect::Nothing | Effect::Changed | Effect::Fingerprint)
-                            | Err(_) => {}
+                            Ok(Effect::Nothing | Effect::Changed | Effect::Checksum) | Err(_) => {}
                         }
                     }
                 }
@@ -250,7 +253,7 @@ impl<'a> Held<'a> {
         replica.record.descriptor = state.descriptor.as_ref().clone();
         replica.state = state;
         replica.replayed += count;
-        replica.strayed = strayed;
+        replica.diverged = diverged;
         let mut batch = WriteBatch::new();
         batch.put(Cf::State, keys::applied(range), replica.state.applied.encode());
         put_record(&mut batch, &replica.record);
@@ -260,8 +263,8 @@ impl<'a> Held<'a> {
 }
 
 /// The furthest position that any store has applied of each range. All up to it is committed.
-fn newest(held: &[Held<'_>]) -> BTreeMap<RangeId, Position> {
-    let mut newest: BTreeMap<RangeId, Position> = BTreeMap::new();
+fn newest(held: &[Held<'_>]) -> BTreeMap<RangeId, LogId> {
+    let mut newest: BTreeMap<RangeId, LogId> = BTreeMap::new();
     for (range, replica) in held.iter().flat_map(|held| &held.replicas) {
         if let Some(at) = replica.state.applied.position {
             let known = newest.entry(*range).or_insert(at);
@@ -295,7 +298,7 @@ fn bring_up(
     held: &mut [Held<'_>],
     number: usize,
     range: RangeId,
-    target: Position,
+    target: LogId,
 ) -> Result<bool, RaftError> {
     let Some(replica) = held[number].replicas.get(&range) else { return Ok(false) };
     let (first, at) = (replica.next_index(), replica.state.applied.position);
@@ -314,7 +317,7 @@ fn bring_up(
                 held[number].store, at.term, at.index, held[source].store
             );
             if let Some(replica) = held[number].replicas.get_mut(&range) {
-                replica.strayed = Some(Outcome::Different(said));
+                replica.diverged = Some(Outcome::Different(said));
             }
             return Ok(false);
         }
@@ -338,12 +341,12 @@ fn judge(held: &[Held<'_>], range: RangeId) -> Result<RangeComparison, RaftError
             store: held.store,
             applied_index: replica.applied_index,
             replayed: replica.replayed,
-            fingerprint: fingerprint(&held.view, replica.record.clone())?,
+            fingerprint: checksum(&held.view, replica.record.clone())?,
         });
     }
     let index = replicas.iter().map(|it| it.fingerprint.applied_index).max().unwrap_or_default();
-    let strayed = holders.iter().find_map(|(_, replica)| replica.strayed.clone());
-    let outcome = match strayed {
+    let diverged = holders.iter().find_map(|(_, replica)| replica.diverged.clone());
+    let outcome = match diverged {
         Some(outcome) => outcome,
         None => match difference(&holders, &replicas, index)? {
             Some(said) => Outcome::Different(said),
@@ -402,8 +405,8 @@ fn difference(
 }
 
 /// The first row that is not the same in both, in words.
-fn differing_row(a: &Overlay<'_>, b: &Overlay<'_>, of: &Fingerprint) -> Result<String, RaftError> {
-    for (cf, span) in parts(&of.descriptor) {
+fn differing_row(a: &Overlay<'_>, b: &Overlay<'_>, of: &Checksum) -> Result<String, RaftError> {
+    for (cf, span) in data_spans(&of.descriptor) {
         let (mut a, mut b) = (a.rows(cf, &span), b.rows(cf, &span));
         loop {
             let (left, right) = (a.next()?, b.next()?);
@@ -439,7 +442,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::format::initial_state::Seed;
+    use crate::format::initial_state::InitialState;
     use crate::format::records::encode_entry;
 
     const RANGE: RangeId = RangeId(4);
@@ -460,7 +463,8 @@ mod tests {
         };
         let record = ReplicaRecord { id: ReplicaId(store), initialised: true, descriptor };
         let safe_point = Timestamp::ZERO;
-        let seed = Seed { record, leader: ReplicaId(1), term: 1, keep_vote: false, safe_point };
+        let seed =
+            InitialState { record, leader: ReplicaId(1), term: 1, keep_vote: false, safe_point };
         let mut batch = WriteBatch::new();
         let mut applied = seed.write(&mut batch);
         for (term, index) in terms.iter().copied().zip(1..) {
@@ -468,7 +472,7 @@ mod tests {
                 let entry = encode_entry(term, &Payload::Blank);
                 batch.put(Cf::Raft, keys::entry(RANGE, index), entry);
             }
-            applied.position = Some(Position { term, index });
+            applied.position = Some(LogId { term, index });
         }
         batch.put(Cf::State, keys::applied(RANGE), applied.encode());
         let engine = MemoryEngine::new();
@@ -486,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn who_applied_what_was_never_committed_is_found_out() {
+    fn a_replica_that_applied_an_uncommitted_entry_is_detected() {
         assert_eq!(outcome(&stopped(1, &[1, 1, 1], 1), &stopped(2, &[1, 1], 1)), Outcome::Equal);
         for (one, other) in [(&[1, 2][..], &[1, 1][..]), (&[1, 2, 2], &[1, 1])] {
             let outcome = outcome(&stopped(1, one, 1), &stopped(2, other, 1));
@@ -496,7 +500,7 @@ mod tests {
 
     /// Entry 2 is in no log: nobody knows what it did.
     #[test]
-    fn a_log_with_a_hole_brings_nobody_up() {
+    fn a_log_with_a_gap_is_not_replayed() {
         let outcome = outcome(&stopped(1, &[1, 1, 1], 3), &stopped(2, &[1], 1));
         assert!(matches!(outcome, Outcome::NotCompared(_)), "{outcome:?}");
     }

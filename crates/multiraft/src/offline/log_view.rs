@@ -10,7 +10,7 @@ use cribwork_types::{Cf, RangeId, ReplicaDescriptor};
 
 use crate::error::RaftError;
 use crate::format::command::{Body, decode_payload};
-use crate::format::log_id::Position;
+use crate::format::log_id::LogId;
 use crate::format::membership::role;
 use crate::format::records::{AppliedRecord, Payload, ReplicaRecord};
 use crate::format::{keys, records};
@@ -115,7 +115,7 @@ fn stored_log(
 ) -> Result<StoredLog, RaftError> {
     let range = record.descriptor.id;
     let purged = snapshot.get(Cf::Raft, &keys::purged(range))?;
-    let purged: Option<Position> = purged.map(records::decode_position).transpose()?;
+    let purged: Option<LogId> = purged.map(records::decode_position).transpose()?;
     let applied = snapshot.get(Cf::State, &keys::applied(range))?;
     let applied = applied.map(AppliedRecord::decode).transpose()?;
     let members = applied.as_ref().and_then(|applied| disagreement(record, applied));
@@ -129,7 +129,7 @@ fn stored_log(
         entries.push(StoredEntry { term, index, sum });
         found = cursor.next()?;
     }
-    let pair = |at: Position| (at.term, at.index);
+    let pair = |at: LogId| (at.term, at.index);
     let (cut, applied) = (purged.map(pair), applied.and_then(|it| it.position).map(pair));
     Ok(StoredLog { range, cut, applied, members, entries })
 }

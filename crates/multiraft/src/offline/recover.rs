@@ -34,12 +34,12 @@ use cribwork_types::{
 };
 
 use self::choice::{Choice, GoesOn, Survivor, choose};
-use self::coverage::tile;
+use self::coverage::check_coverage;
 use crate::error::RaftError;
 use crate::format::command::{Body, decode_payload};
-use crate::format::initial_state::{Seed, put_record};
-use crate::format::keys::parts;
-use crate::format::log_id::{Position, VoteRecord};
+use crate::format::initial_state::{InitialState, put_record};
+use crate::format::keys::data_spans;
+use crate::format::log_id::{HardState, LogId};
 use crate::format::records::{Members, Payload, ReplicaRecord};
 use crate::format::{keys, records, tombstone};
 use crate::machine::checksum::all_records;
@@ -279,14 +279,14 @@ impl<'a> Recovery<'a> {
         let now: Vec<Arc<RangeDescriptor>> = ranges
             .filter_map(|range| Some(self.best(*range)?.1.state.descriptor.clone()))
             .collect();
-        let tiles = tile(now.iter().map(Arc::as_ref));
-        let tiles = tiles.map_err(|[older, newer]| self.of_different_times(older, newer))?;
+        let coverage = check_coverage(now.iter().map(Arc::as_ref));
+        let coverage = coverage.map_err(|[older, newer]| self.epoch_conflict(older, newer))?;
         let mut plan = RecoveryPlan::default();
         for held in &self.held {
             plan.writes.insert(held.store, held.view.changes());
         }
         for (range, decided) in &self.ranges {
-            let best = self.best(*range).filter(|_| !tiles.absorbed.contains(range));
+            let best = self.best(*range).filter(|_| !coverage.absorbed.contains(range));
             self.forget_others(*range, decided, best.is_some(), &mut plan);
             if let Some((_, replica)) = best {
                 let known = known.get(range);
@@ -296,12 +296,12 @@ impl<'a> Recovery<'a> {
         }
         self.forget_without_data(&mut plan)?;
         let version = now.iter().map(|it| it.epoch.version).max().unwrap_or_default();
-        self.begin_anew(tiles.gaps, version + SKIPPED, free, &mut plan);
+        self.create_empty_ranges(coverage.gaps, version + SKIPPED, free, &mut plan);
         plan.ranges.sort_by_key(|it| it.descriptor.id);
         Ok(plan)
     }
 
-    fn of_different_times(&self, older: RangeId, newer: RangeId) -> RaftError {
+    fn epoch_conflict(&self, older: RangeId, newer: RangeId) -> RaftError {
         let store = |range| self.best(range).map_or(StoreId(0), |(held, _)| held.store);
         let (old, new) = (store(older), store(newer));
         let why = format!(
@@ -329,10 +329,10 @@ impl<'a> Recovery<'a> {
                 continue;
             }
             let batch = plan.writes.entry(held.store).or_default();
-            for (cf, span) in parts(&replica.state.descriptor) {
+            for (cf, span) in data_spans(&replica.state.descriptor) {
                 batch.delete_range(cf, span);
             }
-            tombstone::bury(batch, range, replica.record.id);
+            tombstone::write_tombstone(batch, range, replica.record.id);
         }
     }
 
@@ -345,7 +345,7 @@ impl<'a> Recovery<'a> {
                 let is_whole = decided.is_some_and(|it| it.choice.goes_on == GoesOn::Whole);
                 if !is_whole && !held.replicas.contains_key(&range) {
                     let batch = plan.writes.entry(held.store).or_default();
-                    tombstone::bury(batch, range, record.id);
+                    tombstone::write_tombstone(batch, range, record.id);
                 }
             }
         }
@@ -353,7 +353,7 @@ impl<'a> Recovery<'a> {
     }
 
     /// Makes ranges without data where nothing is left, and placement's group if that is gone.
-    fn begin_anew(
+    fn create_empty_ranges(
         &self,
         gaps: Vec<KeyRange>,
         version: u64,
@@ -372,10 +372,10 @@ impl<'a> Recovery<'a> {
             let epoch = RangeEpoch { version, ..RangeEpoch::INITIAL };
             let descriptor = RangeDescriptor { id, span, epoch, replicas: vec![only] };
             let batch = plan.writes.entry(store).or_default();
-            for (cf, span) in parts(&descriptor) {
+            for (cf, span) in data_spans(&descriptor) {
                 batch.delete_range(cf, span);
             }
-            let seed = Seed {
+            let seed = InitialState {
                 record: ReplicaRecord {
                     id: replica,
                     initialised: true,
@@ -412,15 +412,15 @@ fn check_installations(view: &StoreView<'_>) -> Result<(), RaftError> {
 fn changes_ranges(body: &Body) -> bool {
     match body {
         Body::Split(_)
-        | Body::Freeze { .. }
-        | Body::Pin { .. }
-        | Body::Absorb { .. }
-        | Body::Abandon { .. } => true,
+        | Body::PrepareSource { .. }
+        | Body::PrepareTarget { .. }
+        | Body::CommitMerge { .. }
+        | Body::RollbackMerge { .. } => true,
         Body::Write(_)
         | Body::Barrier
-        | Body::Fingerprint
+        | Body::Checksum
         | Body::SafePoint(_)
-        | Body::DeleteStale(_) => false,
+        | Body::ConditionalDelete(_) => false,
     }
 }
 
@@ -442,7 +442,7 @@ fn survivor(held: &Held<'_>, replica: &Replica) -> Result<Survivor, RaftError> {
     let mut rows = held.view.rows(Cf::Raft, &unapplied);
     while let Some((key, value)) = rows.next()? {
         let (term, payload) = records::decode_entry(Bytes::copy_from_slice(value))?;
-        survivor.end = Position { term, index: keys::index_of(key)? };
+        survivor.end = LogId { term, index: keys::index_of(key)? };
         survivor.term = term;
         match payload {
             Payload::Blank => {}
@@ -462,7 +462,7 @@ fn survivor(held: &Held<'_>, replica: &Replica) -> Result<Survivor, RaftError> {
 }
 
 /// Applies the rest of a replica's log, which ends with the entry at `end`.
-fn apply_rest(held: &mut Held<'_>, range: RangeId, end: Position) -> Result<(), RaftError> {
+fn apply_rest(held: &mut Held<'_>, range: RangeId, end: LogId) -> Result<(), RaftError> {
     let next = held.replicas.get(&range).map_or(0, Replica::next_index);
     if next > end.index {
         return Ok(());
@@ -472,7 +472,7 @@ fn apply_rest(held: &mut Held<'_>, range: RangeId, end: Position) -> Result<(), 
     let hole = || refused(format!("its log on store {} has a hole", held.store));
     let entries = entries.ok_or_else(hole)?;
     held.replay(range, entries)?;
-    match held.replicas.get(&range).and_then(|it| it.strayed.as_ref()) {
+    match held.replicas.get(&range).and_then(|it| it.diverged.as_ref()) {
         Some(Outcome::Different(why) | Outcome::NotCompared(why)) => Err(refused(why.clone())),
         Some(Outcome::Equal) | None => Ok(()),
     }
@@ -511,7 +511,7 @@ fn make_only_member(
     batch: &mut WriteBatch,
 ) -> RangeDescriptor {
     let Survivor { store, id, end, term, .. } = *survivor;
-    let at = Position { term: term + SKIPPED, index: end.index + 1 };
+    let at = LogId { term: term + SKIPPED, index: end.index + 1 };
     let mut state = replica.state.clone();
     state.applied.merging = None;
     let only = Members { voter_sets: vec![[id].into()], stores: [(id, store)].into() };
@@ -524,7 +524,7 @@ fn make_only_member(
     // As behind a snapshot: the state is all there is, and whoever joins gets it.
     batch.delete_range(Cf::Raft, keys::all_entries(range));
     batch.put(Cf::Raft, keys::purged(range), records::encode_position(at));
-    let vote = VoteRecord { term: at.term, candidate: id, committed: true };
+    let vote = HardState { term: at.term, candidate: id, committed: true };
     batch.put(Cf::Raft, keys::vote(range), records::encode_vote(vote));
     batch.put(Cf::State, keys::applied(range), state.applied.encode());
     let record = ReplicaRecord { id, initialised: true, descriptor };

@@ -15,19 +15,19 @@ use openraft::raft::{
 
 use super::types;
 use super::types::Types;
-use crate::format::log_id::{Position, VoteRecord};
+use crate::format::log_id::{HardState, LogId};
 use crate::format::message::{Ballot, Candidacy, open, start};
 use crate::format::records;
 
 /// An empty entry: index, length, version, checksum, term and kind.
 const ENTRY_BYTES_MIN: usize = 26;
 
-fn put_log_id(log_id: Option<&types::LogId>, out: &mut BytesMut) {
-    Position::encode_option_into(log_id.map(types::position), out);
+fn put_log_id(log_id: Option<&types::RaftLogId>, out: &mut BytesMut) {
+    LogId::encode_option_into(log_id.map(types::position), out);
 }
 
-fn get_log_id(reader: &mut Reader) -> Result<Option<types::LogId>, CodecError> {
-    Ok(Position::decode_option(reader)?.map(types::log_id))
+fn get_log_id(reader: &mut Reader) -> Result<Option<types::RaftLogId>, CodecError> {
+    Ok(LogId::decode_option(reader)?.map(types::log_id))
 }
 
 fn put_vote(vote: &types::Vote, out: &mut BytesMut) {
@@ -35,7 +35,7 @@ fn put_vote(vote: &types::Vote, out: &mut BytesMut) {
 }
 
 fn get_vote(reader: &mut Reader) -> Result<types::Vote, CodecError> {
-    VoteRecord::decode(reader).map(types::vote)
+    HardState::decode(reader).map(types::vote)
 }
 
 /// `vote, prev, commit, count, (index, entry as on disk)*`.
@@ -73,7 +73,7 @@ pub(super) fn decode_append<A: AsyncRuntime>(
     for _ in 0..count {
         let index = reader.u64()?;
         let (term, payload) = records::decode_entry(reader.bytes()?)?;
-        entries.push(types::entry(Position { term, index }, payload));
+        entries.push(types::entry(LogId { term, index }, payload));
     }
     reader.finish()?;
     Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })

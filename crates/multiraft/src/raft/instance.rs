@@ -26,12 +26,12 @@ use super::types::{Commands, CommittedLeaderId, OnStore, Types};
 use super::{codec, types};
 use crate::error::RaftError;
 use crate::format::kind;
-use crate::format::log_id::VoteRecord;
+use crate::format::log_id::HardState;
 use crate::log::RangeLog;
 use crate::options::{APPEND_ENTRIES_MAX, MultiRaftOptions};
 use crate::raft::Services;
 use crate::replica::Replica;
-use crate::replica::instance::{ChangeError, Instance, InstanceFactory, MembersChange, WriteError};
+use crate::replica::instance::{ChangeError, ConfChange, Instance, InstanceFactory, WriteError};
 use crate::replica::state::activity::Event;
 use crate::snapshot::SnapshotManager;
 use crate::snapshot::receive::{Complete, Taken};
@@ -113,7 +113,7 @@ where
         let services = self.services.clone();
         Box::pin(async move {
             let raft = open::<A>(&services, &replica, &log, restore).await?;
-            let instance = Arc::new(Live {
+            let instance = Arc::new(OpenraftInstance {
                 snapshots: services.snapshots,
                 raft,
                 replica,
@@ -126,7 +126,7 @@ where
     }
 }
 
-struct Live<A: AsyncRuntime> {
+struct OpenraftInstance<A: AsyncRuntime> {
     snapshots: Arc<SnapshotManager>,
     raft: RaftOf<A>,
     replica: Arc<Replica>,
@@ -134,7 +134,7 @@ struct Live<A: AsyncRuntime> {
     streams: InboundStreams<A>,
 }
 
-impl<A> Live<A>
+impl<A> OpenraftInstance<A>
 where
     A: AsyncRuntime,
     RaftOf<A>: Send + Sync,
@@ -242,7 +242,7 @@ where
             }
         };
         // No message comes before the answer, and an instance that goes cold takes no snapshot.
-        let (held, log) = (replica.live(), self.log.clone());
+        let (held, log) = (replica.active(), self.log.clone());
         self.respond(from, message, move |raft, _| async move {
             let installed = install(&log, raft, complete).await;
             drop(held);
@@ -268,8 +268,8 @@ async fn give_vote<A: AsyncRuntime>(
     let (term, asked) = (request.vote.leader_id.term, request.leadership_transfer);
     let response = raft.vote(request).await.ok()?;
     let support = &replica.context().support;
-    let may_leave =
-        !response.vote_granted || replica.leadership().bond().part(support, term, candidate, asked);
+    let may_leave = !response.vote_granted
+        || replica.leadership().fortification().grant_vote(support, term, candidate, asked);
     may_leave.then(|| codec::encode_vote_response::<A>(&response))
 }
 
@@ -331,18 +331,18 @@ fn ids(replicas: BTreeSet<ReplicaId>) -> BTreeSet<u64> {
     replicas.into_iter().map(ReplicaId::get).collect()
 }
 
-fn changes(change: MembersChange) -> ChangeMembers<u64, OnStore> {
+fn changes(change: ConfChange) -> ChangeMembers<u64, OnStore> {
     match change {
-        MembersChange::AddLearner(id, store) => {
+        ConfChange::AddLearner(id, store) => {
             ChangeMembers::AddNodes([(id.get(), OnStore(store))].into())
         }
-        MembersChange::Voters { incoming, outgoing, learners } => ChangeMembers::Batch(vec![
+        ConfChange::Voters { incoming, outgoing, learners } => ChangeMembers::Batch(vec![
             ChangeMembers::AddVoterIds(ids(incoming)),
             ChangeMembers::RemoveVoters(ids(outgoing)),
             ChangeMembers::RemoveNodes(ids(learners)),
         ]),
         // No change of its own: openraft takes the next step from a joint membership.
-        MembersChange::Flatten => ChangeMembers::AddVoterIds(BTreeSet::new()),
+        ConfChange::LeaveJoint => ChangeMembers::AddVoterIds(BTreeSet::new()),
     }
 }
 
@@ -371,14 +371,13 @@ fn refused<A: AsyncRuntime>(forward: &ForwardToLeader<Types<A>>) -> WriteError {
     }
 }
 
-impl<A> Instance for Live<A>
+impl<A> Instance for OpenraftInstance<A>
 where
     A: AsyncRuntime,
     RaftOf<A>: Send + Sync,
 {
-    fn vote(&self) -> VoteRecord {
-        let unvoted =
-            VoteRecord { term: 0, candidate: self.replica.replica_id(), committed: false };
+    fn vote(&self) -> HardState {
+        let unvoted = HardState { term: 0, candidate: self.replica.replica_id(), committed: false };
         self.log.vote().unwrap_or(unvoted)
     }
 
@@ -402,7 +401,7 @@ where
         })
     }
 
-    fn confirm(&self, limit: Duration) -> BoxFuture<Result<u64, WriteError>> {
+    fn read_index(&self, limit: Duration) -> BoxFuture<Result<u64, WriteError>> {
         let raft = self.raft.clone();
         Box::pin(async move {
             let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(limit);
@@ -467,13 +466,9 @@ where
         })
     }
 
-    fn change_members(
-        &self,
-        term: u64,
-        change: MembersChange,
-    ) -> BoxFuture<Result<(), ChangeError>> {
+    fn change_members(&self, term: u64, change: ConfChange) -> BoxFuture<Result<(), ChangeError>> {
         let raft = self.raft.clone();
-        self.replica.hurry_followers();
+        self.replica.flush_followers();
         Box::pin(async move {
             let committed_leader_id = CommittedLeaderId::new(term);
             let only_in_term = [Precondition::CommittedLeaderId { committed_leader_id }];
@@ -514,14 +509,18 @@ where
         matched >= data.local_committed && matched.is_some()
     }
 
-    fn cut_log(&self, upto: u64) -> BoxFuture<()> {
+    fn compact_log(&self, upto: u64) -> BoxFuture<()> {
         let applied = self.replica.applied_index();
         Box::pin(purge(self.raft.clone(), applied, Some(upto)))
     }
 
-    fn cut_first(&self) -> BoxFuture<()> {
-        let nothing_cut = self.log.bounds().0.is_none();
-        Box::pin(purge(self.raft.clone(), self.replica.applied_index(), nothing_cut.then_some(0)))
+    fn compact_first_entry(&self) -> BoxFuture<()> {
+        let nothing_purged = self.log.bounds().0.is_none();
+        Box::pin(purge(
+            self.raft.clone(),
+            self.replica.applied_index(),
+            nothing_purged.then_some(0),
+        ))
     }
 
     fn reset_backoff(&self, member: ReplicaId) -> BoxFuture<()> {

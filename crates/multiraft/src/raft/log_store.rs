@@ -10,7 +10,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{AsyncRuntime, LogState, OptionalSend, RaftLogReader};
 
 use super::types;
-use super::types::{Entry, LogId, Types, Vote};
+use super::types::{Entry, RaftLogId, Types, Vote};
 use crate::format::records;
 use crate::log::RangeLog;
 
@@ -116,11 +116,11 @@ impl<A: AsyncRuntime> RaftLogStorage<Types<A>> for LogStore<A> {
         self.log.append(encoded, flushed).await
     }
 
-    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+    async fn truncate_after(&mut self, last: Option<RaftLogId>) -> io::Result<()> {
         self.log.truncate_after(last.as_ref().map(types::position)).await
     }
 
-    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
+    async fn purge(&mut self, upto: RaftLogId) -> io::Result<()> {
         self.log.purge(types::position(&upto)).await
     }
 }

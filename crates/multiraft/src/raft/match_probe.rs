@@ -16,28 +16,28 @@ use super::types;
 use super::types::Types;
 
 /// Entries between the landmark and the last applied one: a spare member may lack those of one beat.
-const LANDMARK_DISTANCE: u64 = 32;
+const CHECKPOINT_DISTANCE: u64 = 32;
 
 /// How far one leader is with one member.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Shortcut {
+pub(super) enum MatchProbe {
     Untried,
-    /// The member holds entry `landmark`, and openraft knows that it holds entry `told`.
+    /// The member holds entry `checkpoint`, and openraft knows that it holds entry `known`.
     Open {
-        landmark: u64,
-        told: u64,
+        checkpoint: u64,
+        known: u64,
     },
     /// All requests go to the member.
     Closed,
 }
 
-impl Shortcut {
+impl MatchProbe {
     /// What follows a probe behind entry `prev`. One that is no further than the last is no step of a search: answered
     /// here, it would come again for ever.
     fn after(self, prev: u64) -> Self {
         match self {
-            Self::Open { landmark, told } if told < prev && prev <= landmark => {
-                Self::Open { landmark, told: prev }
+            Self::Open { checkpoint, known } if known < prev && prev <= checkpoint => {
+                Self::Open { checkpoint, known: prev }
             }
             _ => Self::Closed,
         }
@@ -50,32 +50,34 @@ impl<A: AsyncRuntime> Network<A> {
         let (Some(prev), Some(last)) = (probe.prev_log_id, probe.entries.last()) else {
             return false;
         };
-        let before = std::mem::replace(&mut *self.shortcut.lock(), Shortcut::Closed);
+        let before = std::mem::replace(&mut *self.match_probe.lock(), MatchProbe::Closed);
         let now = match before {
-            Shortcut::Untried => match self.held_landmark(probe.vote, last.log_id.index).await {
-                Some(landmark) => Shortcut::Open { landmark, told: prev.index },
-                None => Shortcut::Closed,
-            },
+            MatchProbe::Untried => {
+                match self.matched_checkpoint(probe.vote, last.log_id.index).await {
+                    Some(checkpoint) => MatchProbe::Open { checkpoint, known: prev.index },
+                    None => MatchProbe::Closed,
+                }
+            }
             _ => before.after(prev.index),
         };
-        *self.shortcut.lock() = now;
-        matches!(now, Shortcut::Open { .. })
+        *self.match_probe.lock() = now;
+        matches!(now, MatchProbe::Open { .. })
     }
 
     /// The landmark's index, if it lies `beyond` that entry and the member says that it holds it.
-    async fn held_landmark(&self, vote: types::Vote, beyond: u64) -> Option<u64> {
+    async fn matched_checkpoint(&self, vote: types::Vote, beyond: u64) -> Option<u64> {
         let context = self.replica.context();
-        let index = self.replica.applied_index().saturating_sub(LANDMARK_DISTANCE);
+        let index = self.replica.applied_index().saturating_sub(CHECKPOINT_DISTANCE);
         if index <= beyond || !context.liveness.is_live(self.store) {
             return None;
         }
-        let log = self.replica.live()?.log.clone();
-        let (landmark, _) = log.read(index, index + 1).ok()?.pop()?;
+        let log = self.replica.active()?.log.clone();
+        let (checkpoint, _) = log.read(index, index + 1).ok()?.pop()?;
         // After the read: the log of a deposed leader holds what it must not vouch for.
         if log.vote().map(types::vote) != Some(vote) {
             return None;
         }
-        let prev_log_id = Some(types::log_id(landmark));
+        let prev_log_id = Some(types::log_id(checkpoint));
         let question =
             AppendEntriesRequest { vote, prev_log_id, entries: vec![], leader_commit: None };
         let answer = self.single_append(question, context.options.heartbeat_timeout()).await;
@@ -88,10 +90,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_steps_towards_the_landmark_are_answered() {
+    fn only_probes_towards_the_checkpoint_are_answered() {
         let is_open_after = |probes: &[u64]| {
-            let open = Shortcut::Open { landmark: 968, told: 500 };
-            matches!(probes.iter().copied().fold(open, Shortcut::after), Shortcut::Open { .. })
+            let open = MatchProbe::Open { checkpoint: 968, known: 500 };
+            matches!(probes.iter().copied().fold(open, MatchProbe::after), MatchProbe::Open { .. })
         };
         assert!(is_open_after(&[750, 875, 968]));
         assert!(!is_open_after(&[750, 969]), "nothing is known beyond it");

@@ -27,7 +27,7 @@ use openraft::{AsyncRuntime, OptionalSend};
 use parking_lot::Mutex;
 
 use super::codec::Appended;
-use super::match_probe::Shortcut;
+use super::match_probe::MatchProbe;
 use super::state_machine::{RaftSnapshot, applied_record};
 use super::types::{OnStore, Types, Vote};
 use super::{codec, outbound};
@@ -60,7 +60,7 @@ impl<A> NetworkFactory<A> {
             replica: self.replica.clone(),
             target: ReplicaId(target),
             store: node.0,
-            shortcut: Mutex::new(Shortcut::Untried),
+            match_probe: Mutex::new(MatchProbe::Untried),
             heartbeat,
             runtime: PhantomData,
         }
@@ -85,7 +85,7 @@ pub(super) struct Network<A> {
     pub(super) replica: Arc<Replica>,
     pub(super) target: ReplicaId,
     pub(super) store: StoreId,
-    pub(super) shortcut: Mutex<Shortcut>,
+    pub(super) match_probe: Mutex<MatchProbe>,
     /// Serves openraft's heartbeat worker: single appends that must not wait behind data.
     heartbeat: bool,
     runtime: PhantomData<fn() -> A>,
@@ -147,7 +147,7 @@ impl<A: AsyncRuntime> Network<A> {
             asked.sent = now;
         }
         if answer.promised {
-            self.replica.leadership().acks().record(self.target, asked, took);
+            self.replica.leadership().quorum_tracker().record(self.target, asked, took);
         }
     }
 
@@ -212,11 +212,17 @@ impl<A: AsyncRuntime> RaftNetworkV2<Types<A>> for Network<A> {
         let (replica, term) = (&self.replica, request.vote.leader_id.term);
         let (context, asked) = (replica.context(), request.leadership_transfer);
         // A candidate votes for itself, which must break no bond either. Nobody hears of that vote before.
-        let free =
-            replica.leadership().bond().part(&context.support, term, context.options.store, asked);
+        let free = replica.leadership().fortification().grant_vote(
+            &context.support,
+            term,
+            context.options.store,
+            asked,
+        );
         if !free {
-            if let Some((leader, _)) =
-                replica.leadership().bond().bars(&context.support, context.options.store)
+            if let Some((leader, _)) = replica
+                .leadership()
+                .fortification()
+                .blocks_vote(&context.support, context.options.store)
             {
                 replica.ask_whether_leads(leader);
             }

@@ -6,7 +6,7 @@
 //! are cumulative. On a busy range this halves the messages.
 //!
 //! *Lazy apply*: a member applies what it is told to be committed, and each time costs it the same, for one entry or
-//! many. So while nobody waits for members to apply ([`Replica::hurry_followers`]), requests with entries
+//! many. So while nobody waits for members to apply ([`Replica::flush_followers`]), requests with entries
 //! repeat the commit index that the member has heard already, and it hears a newer one only now and then: with entries,
 //! or by a message of its own if none come for long. In Raft a follower's commit index is a lower bound at all times, so
 //! an old one is as good as a late message.
@@ -14,7 +14,7 @@
 //! *Lazy append*: a member that commits do not need ([`crate::replica::deferred_follower`]) gets new entries at the next beat only, with
 //! all that was written until then.
 //!
-//! [`Replica::hurry_followers`]: crate::replica::Replica::hurry_followers
+//! [`Replica::flush_followers`]: crate::replica::Replica::hurry_followers
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -32,11 +32,11 @@ use tokio::sync::oneshot;
 use super::codec;
 use super::network::{Network, unreachable};
 use super::streams::StreamId;
-use super::types::{LogId, RaftPayload, Types};
+use super::types::{RaftLogId, RaftPayload, Types};
 use crate::format::kind;
 use crate::lease::quorum::Asked;
 use crate::options::{APPEND_ENTRIES_MAX, LOG_READ_BYTES_MAX, PIPELINE_MAX};
-use crate::replica::deferred_follower::next_beat;
+use crate::replica::deferred_follower::next_flush;
 
 type Answer<A> = Result<StreamAppendResult<Types<A>>, RPCError<Types<A>>>;
 
@@ -51,7 +51,7 @@ struct Pipeline<'s, A: AsyncRuntime, S> {
     held: Option<Held<A>>,
     /// Entries that wait for the next beat. Nothing is read behind them.
     parked: Option<Held<A>>,
-    told: Told,
+    announced: AnnouncedCommit,
 }
 
 /// Why a stream ends that cannot be sent on.
@@ -65,7 +65,7 @@ const PARKED_BYTES_MAX: usize = LOG_READ_BYTES_MAX / 4;
 const PARKED_ENTRIES_MAX: usize = APPEND_ENTRIES_MAX - 1;
 /// A member that got so many bytes of entries since it heard news hears some with the next ones: a larger step would
 /// cost it no less, and hold up whatever else its node does.
-const UNTOLD_BYTES_MAX: usize = LOG_READ_BYTES_MAX / 4;
+const UNANNOUNCED_BYTES_MAX: usize = LOG_READ_BYTES_MAX / 4;
 
 /// A request that leaves when its time has come. One that only tells what is committed does not if a newer one
 /// tells as much.
@@ -77,22 +77,22 @@ struct Held<A: AsyncRuntime> {
 
 /// What the member has heard on this stream of what is committed.
 #[derive(Default)]
-struct Told {
+struct AnnouncedCommit {
     /// When it last heard news, and what.
-    last: Option<(Duration, Option<LogId>)>,
+    last: Option<(Duration, Option<RaftLogId>)>,
     /// Bytes of the entries that it got since.
     bytes: usize,
 }
 
-impl Told {
+impl AnnouncedCommit {
     /// What a request with entries says that leaves now, if `commit` is committed and a member may go without news for
     /// `lazy`.
-    fn next(&self, commit: Option<LogId>, now: Duration, lazy: Duration) -> Option<LogId> {
+    fn next(&self, commit: Option<RaftLogId>, now: Duration, lazy: Duration) -> Option<RaftLogId> {
         match self.last {
-            Some((at, heard))
-                if heard < commit && now < at + lazy && self.bytes < UNTOLD_BYTES_MAX =>
+            Some((at, announced))
+                if announced < commit && now < at + lazy && self.bytes < UNANNOUNCED_BYTES_MAX =>
             {
-                heard
+                announced
             }
             _ => commit,
         }
@@ -100,14 +100,14 @@ impl Told {
 
     /// When a message of its own tells the member what it has not heard. From `lazy` on until then, entries may take
     /// that along.
-    fn patience_ends(&self, lazy: Duration) -> Duration {
+    fn announce_by(&self, lazy: Duration) -> Duration {
         self.last.map_or(Duration::ZERO, |(at, _)| at + lazy * 2)
     }
 
     /// A request that says this has left, with so many bytes of entries.
-    fn note(&mut self, commit: Option<LogId>, bytes: usize, now: Duration) {
+    fn note(&mut self, commit: Option<RaftLogId>, bytes: usize, now: Duration) {
         self.bytes += bytes;
-        if self.last.is_none_or(|(_, heard)| heard < commit) {
+        if self.last.is_none_or(|(_, announced)| announced < commit) {
             *self = Self { last: Some((now, commit)), bytes: 0 };
         }
     }
@@ -123,7 +123,7 @@ enum Step<A: AsyncRuntime> {
     Answer(Result<Bytes, oneshot::error::RecvError>),
     Request(Option<AppendEntriesRequest<Types<A>>>),
     HeldLongEnough,
-    Beat,
+    Flush,
 }
 
 fn entry_bytes<A: AsyncRuntime>(request: &AppendEntriesRequest<Types<A>>) -> usize {
@@ -158,7 +158,7 @@ where
     let context = network.replica.context();
     let pipeline = Pipeline {
         network,
-        id: StreamId { life: context.nonce, number: context.next_number() },
+        id: StreamId { incarnation: context.incarnation, number: context.next_number() },
         input,
         input_ended: false,
         sent_any: false,
@@ -166,7 +166,7 @@ where
         in_flight: VecDeque::new(),
         held: None,
         parked: None,
-        told: Told::default(),
+        announced: AnnouncedCommit::default(),
     };
     Box::pin(futures::stream::unfold(pipeline, |mut pipeline| async move {
         let answer = pipeline.next_answer().await?;
@@ -205,7 +205,7 @@ where
                         return Some(self.fail(UNSENT));
                     }
                 }
-                Step::Beat => {
+                Step::Flush => {
                     if !self.send_parked() {
                         return Some(self.fail(UNSENT));
                     }
@@ -239,7 +239,7 @@ where
                 Step::HeldLongEnough
             }
             () = async { (&mut parked.expect("guarded by has_parked").pause).await }, if has_parked => {
-                Step::Beat
+                Step::Flush
             }
         }
     }
@@ -259,15 +259,15 @@ where
         }
         let may_park = (1..=PARKED_ENTRIES_MAX).contains(&request.entries.len())
             && entry_bytes(&request) <= PARKED_BYTES_MAX;
-        if !self.sent_any || !may_park || !replica.spares(self.network.target) {
+        if !self.sent_any || !may_park || !replica.defers(self.network.target) {
             return self.forward(request);
         }
         let context = replica.context();
-        let beat = next_beat(context.runtime.now(), context.options.lazy_append);
-        let pause = context.runtime.sleep(beat.saturating_sub(context.runtime.now()));
+        let flush_at = next_flush(context.runtime.now(), context.options.lazy_append);
+        let pause = context.runtime.sleep(flush_at.saturating_sub(context.runtime.now()));
         // The request tells as much as what was held back.
         self.held = None;
-        self.parked = Some(Held { request, until: beat, pause });
+        self.parked = Some(Held { request, until: flush_at, pause });
         true
     }
 
@@ -286,16 +286,16 @@ where
     fn forward(&mut self, mut request: AppendEntriesRequest<Types<A>>) -> bool {
         let replica = &self.network.replica;
         let (options, now) = (&replica.context().options, replica.context().runtime.now());
-        let lazy = match replica.hurries_followers() {
+        let lazy = match replica.flushes_followers() {
             true => Duration::ZERO,
             false => options.lazy_apply,
         };
-        let (commit, until) = (request.leader_commit, self.told.patience_ends(lazy));
+        let (commit, until) = (request.leader_commit, self.announced.announce_by(lazy));
         if request.entries.is_empty() && self.sent_any {
             self.hold(request, until.max(now + options.lazy_commit));
             return true;
         }
-        request.leader_commit = self.told.next(commit, now, lazy);
+        request.leader_commit = self.announced.next(commit, now, lazy);
         if request.leader_commit == commit {
             self.held = None;
         } else {
@@ -330,14 +330,14 @@ where
         let context = self.network.replica.context();
         let payload = self.id.prefix(&codec::encode_append(request));
         let asked = self.network.asking(request.vote.leader_id.term);
-        let (call, answer) = context.calls.open(self.network.store, asked.sent);
+        let (call, answer) = context.rpcs.open(self.network.store, asked.sent);
         let message = self.network.message(kind::APPEND, call, payload);
         if !context.send(self.network.store, Class::Data, message) {
-            context.calls.drop_call(call);
+            context.rpcs.drop_call(call);
             return false;
         }
         self.sent_any = true;
-        self.told.note(request.leader_commit, entry_bytes(request), asked.sent);
+        self.announced.note(request.leader_commit, entry_bytes(request), asked.sent);
         self.in_flight.push_back(InFlight { answer, asked });
         true
     }
@@ -363,47 +363,47 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::log_id::Position;
+    use crate::format::log_id::LogId;
     use crate::raft::types;
 
-    fn at(index: u64) -> Option<LogId> {
-        Some(types::log_id(Position { term: 1, index }))
+    fn at(index: u64) -> Option<RaftLogId> {
+        Some(types::log_id(LogId { term: 1, index }))
     }
 
     const LAZY: Duration = Duration::from_millis(20);
 
     #[test]
-    fn a_member_hears_of_commits_now_and_then_and_of_the_last_one_in_time() {
+    fn the_commit_index_is_announced_periodically_and_in_time() {
         let ms = Duration::from_millis;
-        let mut told = Told::default();
-        assert_eq!(told.next(at(4), ms(100), LAZY), at(4), "a new stream tells at once");
-        told.note(at(4), 9, ms(100));
-        assert_eq!(told.next(at(4), ms(101), LAZY), at(4), "nothing new");
+        let mut announced = AnnouncedCommit::default();
+        assert_eq!(announced.next(at(4), ms(100), LAZY), at(4), "a new stream tells at once");
+        announced.note(at(4), 9, ms(100));
+        assert_eq!(announced.next(at(4), ms(101), LAZY), at(4), "nothing new");
         for (now, index) in [(101, 5), (110, 6), (119, 7)] {
-            assert_eq!(told.next(at(index), ms(now), LAZY), at(4));
-            told.note(at(4), 9, ms(now));
+            assert_eq!(announced.next(at(index), ms(now), LAZY), at(4));
+            announced.note(at(4), 9, ms(now));
         }
-        assert_eq!(told.patience_ends(LAZY), ms(140));
-        assert_eq!(told.next(at(8), ms(119), Duration::ZERO), at(8), "somebody waits");
-        assert_eq!(told.next(at(8), ms(120), LAZY), at(8));
-        told.note(at(8), 9, ms(120));
-        assert_eq!(told.next(at(9), ms(121), LAZY), at(8));
-        assert_eq!(told.patience_ends(LAZY), ms(160));
-        told.note(at(8), UNTOLD_BYTES_MAX, ms(122));
-        assert_eq!(told.next(at(9), ms(123), LAZY), at(9), "the step is large enough");
+        assert_eq!(announced.announce_by(LAZY), ms(140));
+        assert_eq!(announced.next(at(8), ms(119), Duration::ZERO), at(8), "somebody waits");
+        assert_eq!(announced.next(at(8), ms(120), LAZY), at(8));
+        announced.note(at(8), 9, ms(120));
+        assert_eq!(announced.next(at(9), ms(121), LAZY), at(8));
+        assert_eq!(announced.announce_by(LAZY), ms(160));
+        announced.note(at(8), UNANNOUNCED_BYTES_MAX, ms(122));
+        assert_eq!(announced.next(at(9), ms(123), LAZY), at(9), "the step is large enough");
     }
 
     /// Each such message would cost as much as one with entries.
     #[test]
     fn where_entries_flow_no_message_tells_only_of_commits() {
-        let (mut told, mut news) = (Told::default(), 0);
-        told.note(at(0), 9, Duration::ZERO);
+        let (mut announced, mut news) = (AnnouncedCommit::default(), 0);
+        announced.note(at(0), 9, Duration::ZERO);
         for index in 1..=30 {
             let now = Duration::from_millis(7 * index);
-            assert!(now < told.patience_ends(LAZY), "entry {index} comes in time");
-            let said = told.next(at(index), now, LAZY);
+            assert!(now < announced.announce_by(LAZY), "entry {index} comes in time");
+            let said = announced.next(at(index), now, LAZY);
             news += u32::from(said == at(index));
-            told.note(said, 9, now);
+            announced.note(said, 9, now);
         }
         assert_eq!(news, 10, "every third entry");
     }

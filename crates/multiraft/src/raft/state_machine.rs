@@ -13,7 +13,7 @@ use openraft::{AsyncRuntime, OptionalSend, RaftSnapshotBuilder};
 
 use super::types;
 use super::types::{
-    CommittedLeaderId, LogId, Nothing, OnStore, RaftSnapshotMeta, RaftStoredMembership, Types,
+    CommittedLeaderId, Nothing, OnStore, RaftLogId, RaftSnapshotMeta, RaftStoredMembership, Types,
 };
 use crate::apply::{Applier, Committed};
 use crate::format::records::AppliedRecord;
@@ -86,7 +86,7 @@ impl<A: AsyncRuntime> RaftStateMachine<Types<A>> for StateMachine<A> {
     type SnapshotData = Box<RangeSnapshot>;
     type SnapshotBuilder = Self;
 
-    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, RaftStoredMembership)> {
+    async fn applied_state(&mut self) -> io::Result<(Option<RaftLogId>, RaftStoredMembership)> {
         let applied = self.replica.applied_record();
         Ok((applied.position.map(types::log_id), stored_membership(&applied)))
     }
@@ -149,7 +149,7 @@ mod tests {
     use openraft_rt_tokio::TokioRuntime;
 
     use super::*;
-    use crate::format::log_id::Position;
+    use crate::format::log_id::LogId;
     use crate::format::records::Payload;
     use crate::store::tests::{RANGE, follower};
 
@@ -162,7 +162,7 @@ mod tests {
         let open = || {
             let context = replica.context();
             let (engine, writer) = (context.engine.clone(), context.writer.clone());
-            RangeLog::open(RANGE, engine, writer, context.tails.clone()).unwrap()
+            RangeLog::open(RANGE, engine, writer, context.caches.clone()).unwrap()
         };
         let (old, new) = (open(), open());
         let machine = |log: &Arc<RangeLog>| {
@@ -172,7 +172,7 @@ mod tests {
                 log.clone(),
             )
         };
-        let entry = |index| Ok((types::entry(Position { term: 5, index }, Payload::Blank), None));
+        let entry = |index| Ok((types::entry(LogId { term: 5, index }, Payload::Blank), None));
         let applied = || replica.context().metrics.applied_entries.get();
         machine(&old).apply(stream::iter([entry(1)])).await.unwrap();
         assert_eq!((replica.applied_index(), applied()), (1, 1));

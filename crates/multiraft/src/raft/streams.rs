@@ -33,7 +33,7 @@ use crate::replica::Replica;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct StreamId {
     /// The life of the sender's process: a random number.
-    pub(super) life: u64,
+    pub(super) incarnation: u64,
     /// Rises within a life.
     pub(super) number: u64,
 }
@@ -44,7 +44,7 @@ impl StreamId {
     /// Puts the name in front of an encoded append.
     pub(super) fn prefix(self, append: &[u8]) -> Bytes {
         let mut payload = BytesMut::with_capacity(Self::BYTES + append.len());
-        payload.put_u64(self.life);
+        payload.put_u64(self.incarnation);
         payload.put_u64(self.number);
         payload.put_slice(append);
         payload.freeze()
@@ -55,13 +55,13 @@ impl StreamId {
         if payload.len() < Self::BYTES {
             return None;
         }
-        let id = Self { life: payload.get_u64(), number: payload.get_u64() };
+        let id = Self { incarnation: payload.get_u64(), number: payload.get_u64() };
         Some((id, payload))
     }
 
     /// True for a stream that its sender had given up when it opened this one.
     fn replaces(self, other: Self) -> bool {
-        self.life != other.life || self.number > other.number
+        self.incarnation != other.incarnation || self.number > other.number
     }
 }
 
@@ -73,7 +73,7 @@ pub(crate) fn stream_append(payload: &Bytes) -> Option<Bytes> {
 /// Calls that openraft has not answered yet, in order, each with the term of its sender.
 #[derive(Default)]
 struct Unanswered {
-    calls: VecDeque<(u64, u64)>,
+    rpcs: VecDeque<(u64, u64)>,
     /// openraft takes no more of this stream.
     ended: bool,
 }
@@ -92,7 +92,7 @@ impl<A: AsyncRuntime> Inbound<A> {
         if unanswered.ended || self.requests.try_send(request).is_err() {
             return false;
         }
-        unanswered.calls.push_back((call, term));
+        unanswered.rpcs.push_back((call, term));
         true
     }
 }
@@ -191,7 +191,7 @@ fn serve<A: AsyncRuntime>(
     context.runtime.clone().spawn(Box::pin(async move {
         let mut output = std::pin::pin!(output);
         while let Some(Ok(result)) = output.next().await {
-            let Some((call, term)) = unanswered.lock().calls.pop_front() else {
+            let Some((call, term)) = unanswered.lock().rpcs.pop_front() else {
                 break;
             };
             hold_up(Quirk::HeldAck, &*context.runtime).await;
@@ -202,7 +202,7 @@ fn serve<A: AsyncRuntime>(
         let left = {
             let mut unanswered = unanswered.lock();
             unanswered.ended = true;
-            std::mem::take(&mut unanswered.calls)
+            std::mem::take(&mut unanswered.rpcs)
         };
         for (call, _) in left {
             route.refuse(&context, call);
@@ -219,8 +219,12 @@ pub(super) fn acknowledgement<A: AsyncRuntime>(
     result: &StreamAppendResult<Types<A>>,
 ) -> Option<Bytes> {
     let refused = matches!(result, Err(StreamAppendError::HigherVote(_)));
-    let may_answer =
-        refused || replica.leadership().bond().acknowledge(&replica.context().support, term, store);
+    let may_answer = refused
+        || replica.leadership().fortification().acknowledge(
+            &replica.context().support,
+            term,
+            store,
+        );
     may_answer.then(|| codec::encode_append_result::<A>(result))
 }
 
@@ -229,8 +233,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_of_a_new_life_replaces_any_of_the_old_one() {
-        let id = |life, number| StreamId { life, number };
+    fn a_stream_of_a_new_incarnation_replaces_older_ones() {
+        let id = |incarnation, number| StreamId { incarnation, number };
         assert!(id(7, 3).replaces(id(7, 2)));
         assert!(!id(7, 2).replaces(id(7, 2)));
         assert!(!id(7, 2).replaces(id(7, 3)));
@@ -239,7 +243,7 @@ mod tests {
 
     #[test]
     fn the_name_of_a_stream_survives_the_wire() {
-        let id = StreamId { life: u64::MAX - 1, number: 77 };
+        let id = StreamId { incarnation: u64::MAX - 1, number: 77 };
         let payload = id.prefix(b"append");
         assert_eq!(StreamId::split(payload), Some((id, Bytes::from_static(b"append"))));
         assert_eq!(StreamId::split(Bytes::from_static(b"too short")), None);

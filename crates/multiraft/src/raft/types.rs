@@ -13,7 +13,7 @@ use openraft::{
     AnyError, AsyncRuntime, EntryPayload, Membership, RaftTypeConfig, StoredMembership,
 };
 
-use crate::format::log_id::{Position, VoteRecord};
+use crate::format::log_id::{HardState, LogId};
 use crate::format::records::{Members, Payload};
 
 /// openraft over an async runtime `A`, which a simulator may replace.
@@ -39,7 +39,7 @@ pub(crate) struct OnStore(pub(crate) StoreId);
 
 pub(crate) type LeaderId = leader_id_std::LeaderId<u64, u64>;
 pub(crate) type CommittedLeaderId = <LeaderId as RaftLeaderId>::Committed;
-pub(crate) type LogId = openraft::LogId<CommittedLeaderId>;
+pub(crate) type RaftLogId = openraft::LogId<CommittedLeaderId>;
 pub(crate) type Vote = openraft::impls::Vote<LeaderId>;
 pub(crate) type RaftPayload = EntryPayload<Commands, u64, OnStore>;
 pub(crate) type Entry = RaftEntry<CommittedLeaderId, RaftPayload>;
@@ -103,23 +103,23 @@ impl<A> Ord for Types<A> {
     }
 }
 
-pub(crate) fn log_id(position: Position) -> LogId {
-    LogId::new(CommittedLeaderId::new(position.term), position.index)
+pub(crate) fn log_id(position: LogId) -> RaftLogId {
+    RaftLogId::new(CommittedLeaderId::new(position.term), position.index)
 }
 
-pub(crate) fn position(log_id: &LogId) -> Position {
-    Position { term: log_id.leader_id.term, index: log_id.index }
+pub(crate) fn position(log_id: &RaftLogId) -> LogId {
+    LogId { term: log_id.leader_id.term, index: log_id.index }
 }
 
-pub(crate) fn vote(record: VoteRecord) -> Vote {
+pub(crate) fn vote(record: HardState) -> Vote {
     match record.committed {
         true => Vote::new_committed(record.term, record.candidate.get()),
         false => Vote::new(record.term, record.candidate.get()),
     }
 }
 
-pub(crate) fn vote_record(vote: &Vote) -> VoteRecord {
-    VoteRecord {
+pub(crate) fn vote_record(vote: &Vote) -> HardState {
+    HardState {
         term: vote.leader_id.term,
         candidate: ReplicaId(vote.leader_id.voted_for),
         committed: vote.committed,
@@ -154,7 +154,7 @@ pub(crate) fn payload(payload: &RaftPayload) -> Payload {
     }
 }
 
-pub(crate) fn entry(position: Position, payload: Payload) -> Entry {
+pub(crate) fn entry(position: LogId, payload: Payload) -> Entry {
     let payload = match payload {
         Payload::Blank => EntryPayload::Blank,
         Payload::Commands(bytes) => EntryPayload::Normal(Commands(bytes)),

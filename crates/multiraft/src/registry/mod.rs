@@ -11,7 +11,7 @@ use dashmap::DashMap;
 use parking_lot::{Mutex, RwLock};
 
 use crate::context::StoreContext;
-use crate::format::initial_state::{Beginning, Seed};
+use crate::format::initial_state::{InitialRole, InitialState};
 use crate::format::records::{AppliedRecord, ReplicaRecord};
 use crate::replica::Replica;
 use crate::replica::instance::Host;
@@ -92,7 +92,7 @@ impl Registry {
     }
 
     /// Those that have an instance, by range id, without a look at the others.
-    pub(crate) fn live_replicas(&self) -> Vec<Arc<Replica>> {
+    pub(crate) fn active_replicas(&self) -> Vec<Arc<Replica>> {
         self.context.map_active(|range| self.replica(range))
     }
 
@@ -139,9 +139,9 @@ impl Registry {
     pub(crate) fn add_replica(
         &self,
         host: &Arc<dyn Host>,
-        seed: &Seed,
+        seed: &InitialState,
         applied: AppliedRecord,
-        begin: Beginning,
+        begin: InitialRole,
     ) {
         // Before anybody can wake it.
         let prepare = |replica: &Arc<Replica>| {
@@ -149,28 +149,28 @@ impl Registry {
                 replica.leadership().recall_leader(seed.vote());
             }
             match begin {
-                Beginning::LeadCold => {
+                InitialRole::LeadQuiesced => {
                     _ = replica.leadership().lead_quiesced(seed.term, replica.lifecycle())
                 }
-                Beginning::Follow(life) if !seed.keep_vote => {
-                    replica.leadership().expect_leader(life, replica.now_ms())
+                InitialRole::Follow(incarnation) if !seed.keep_vote => {
+                    replica.leadership().expect_leader(incarnation, replica.now_ms())
                 }
-                Beginning::Follow(_) | Beginning::Wait | Beginning::Lead => {}
+                InitialRole::Follow(_) | InitialRole::Wait | InitialRole::Lead => {}
             }
         };
         let replica = self.register(host, seed.record.clone(), applied, prepare);
         self.context.observer.range_changed(replica.descriptor());
         match begin {
-            Beginning::LeadCold => {
+            InitialRole::LeadQuiesced => {
                 let (range, leader) = (replica.range_id(), replica.leader().leader);
                 self.context.observer.leader_changed(range, leader, seed.term, true);
             }
-            Beginning::Lead => self.context.runtime.spawn(Box::pin(async move {
+            InitialRole::Lead => self.context.runtime.spawn(Box::pin(async move {
                 if let Err(error) = replica.build(true).await {
                     error.log(replica.range_id(), "cannot start as leader");
                 }
             })),
-            Beginning::Follow(_) | Beginning::Wait => {}
+            InitialRole::Follow(_) | InitialRole::Wait => {}
         }
     }
 }

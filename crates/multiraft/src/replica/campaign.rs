@@ -25,10 +25,10 @@ pub(crate) const JITTER_MS: u64 = 40;
 const RETRY_MS: u64 = 150;
 
 /// The same where most of the voters are not alive, as far as is known.
-const HOPELESS_RETRY_MS: u64 = 1000;
+const NO_QUORUM_RETRY_MS: u64 = 1000;
 
 /// By how much later than a message came openraft sees it, and begins a promise of its own, as a rule.
-pub(crate) const PROMISE_SLACK_MS: u64 = 10;
+pub(crate) const VOTE_LEASE_SLACK_MS: u64 = 10;
 
 /// Nothing can be found without placement.
 const FIRST: u8 = 0;
@@ -43,7 +43,7 @@ const USED: u8 = 2;
 pub(crate) const UNUSED: u8 = 3;
 
 /// What a replica without a leader wants.
-pub(crate) enum Wish {
+pub(crate) enum CampaignTime {
     /// To campaign: the lower, the more urgent, and since when; runtime clock, milliseconds.
     Now(u8, u64),
     /// To be looked at again at this time, runtime clock, milliseconds.
@@ -51,21 +51,21 @@ pub(crate) enum Wish {
 }
 
 /// Whether this replica wants to lead, and when.
-pub(crate) fn wants_to_campaign(replica: &Arc<Replica>) -> Option<Wish> {
+pub(crate) fn campaign_time(replica: &Arc<Replica>) -> Option<CampaignTime> {
     let context = replica.context();
     let mut campaigning = replica.leadership.campaign_timer();
     if strikes(Quirk::Campaign) && votes(replica) {
-        return Some(Wish::Now(UNUSED, replica.now_ms()));
+        return Some(CampaignTime::Now(UNUSED, replica.now_ms()));
     }
     if !is_leaderless(replica) || context.within_first_lease() {
         campaigning.cancel();
         return None;
     }
     let now = replica.now_ms();
-    let first = || now.max(free_ms(replica)) + first_delay_ms(replica);
+    let first = || now.max(earliest_campaign_ms(replica)) + first_delay_ms(replica);
     let due = campaigning.due_ms(first, now + RETRY_MS);
     if now < due {
-        return Some(Wish::Later(due));
+        return Some(CampaignTime::Later(due));
     }
     let recently = context.options.read_activity;
     let used = replica.within(Event::Read, recently) || replica.within(Event::Write, recently);
@@ -75,25 +75,27 @@ pub(crate) fn wants_to_campaign(replica: &Arc<Replica>) -> Option<Wish> {
         false if used => USED,
         false => UNUSED,
     };
-    Some(Wish::Now(urgency, due))
+    Some(CampaignTime::Now(urgency, due))
 }
 
 /// When this replica may stand for election, as far as promises to the last leader go; runtime clock, milliseconds. For
 /// all busy ranges of a process that has ended this is one moment: the clients of one that went ahead would be back with
 /// their load while the others elect.
-pub(crate) fn free_ms(replica: &Replica) -> u64 {
+pub(crate) fn earliest_campaign_ms(replica: &Replica) -> u64 {
     let (context, seen) = (replica.context(), replica.leadership.known());
-    let (lease, heard) = (context.options.lease, Duration::from_millis(seen.heard_ms));
-    let end = seen.store.and_then(|store| context.liveness.last_word(store));
+    let (lease, heard) = (context.options.lease, Duration::from_millis(seen.last_message_ms));
+    let end = seen.store.and_then(|store| context.liveness.last_message(store));
     let together = end.filter(|end| *end < heard + lease).map_or(Duration::ZERO, |end| end + lease);
-    replica.promised_until_ms().max(together.as_millis() as u64) + PROMISE_SLACK_MS
+    replica.vote_lease_end_ms().max(together.as_millis() as u64) + VOTE_LEASE_SLACK_MS
 }
 
 /// What is left of this voter's promise to a dead leader, if that is no more than a candidate may be ahead: a spare
 /// member hears of the same entry up to a beat later, and a busy one later still.
-pub(crate) fn rest_of_promise(replica: &Replica) -> Option<Duration> {
-    let rest_ms = (replica.promised_until_ms() + PROMISE_SLACK_MS).saturating_sub(replica.now_ms());
-    let most_ms = 2 * replica.context().options.lazy_append.as_millis() as u64 + PROMISE_SLACK_MS;
+pub(crate) fn vote_lease_left(replica: &Replica) -> Option<Duration> {
+    let rest_ms =
+        (replica.vote_lease_end_ms() + VOTE_LEASE_SLACK_MS).saturating_sub(replica.now_ms());
+    let most_ms =
+        2 * replica.context().options.lazy_append.as_millis() as u64 + VOTE_LEASE_SLACK_MS;
     let is_soon = (1..=most_ms).contains(&rest_ms) && !replica.has_live_leader();
     is_soon.then(|| Duration::from_millis(rest_ms))
 }
@@ -101,9 +103,9 @@ pub(crate) fn rest_of_promise(replica: &Replica) -> Option<Duration> {
 /// Somebody waits for a leader, as everybody does for placement's, and there are enough voters to elect one. Those that
 /// wait in vain would leave no room to the others.
 pub(crate) fn is_urgent(replica: &Arc<Replica>) -> bool {
-    let is_waited_for = replica.within(Event::LeaderWait, Duration::from_secs(2))
+    let is_awaited = replica.within(Event::LeaderWait, Duration::from_secs(2))
         || replica.range_id() == RangeId::PLACEMENT;
-    is_waited_for && majority_lives(replica)
+    is_awaited && has_live_quorum(replica)
 }
 
 /// True if this voter sees no leader that lives in the life in which it was last heard from.
@@ -118,7 +120,9 @@ fn votes(replica: &Arc<Replica>) -> bool {
     let cold = || is_member() && !has(Bug::ColdSleepsOn);
     // What has no instance any more, and gets none, is not to ask for one for ever.
     let goes = replica.lifecycle.is_retired();
-    !goes && replica.is_initialised() && replica.live().map_or_else(cold, |live| live.raft.votes())
+    !goes
+        && replica.is_initialised()
+        && replica.active().map_or_else(cold, |active| active.raft.votes())
 }
 
 /// This replica's place among the live voters that may succeed the leader.
@@ -133,14 +137,18 @@ fn rank(replica: &Arc<Replica>) -> Rank {
     let descriptor = replica.descriptor();
     let context = replica.context();
     let stores = descriptor.voters().map(|voter| voter.store);
-    let live = stores.filter(|store| context.liveness.is_live(*store));
+    let live_stores = stores.filter(|store| context.liveness.is_live(*store));
     let led_from = replica.leader().leader.map(|leader| leader.store);
-    let is_written = replica.live().is_some() && !replica.activity.is_unwritten();
+    let is_written = replica.active().is_some() && !replica.activity.is_unwritten();
     match led_from.filter(|store| is_written && !context.liveness.is_live(*store)) {
         Some(dead) => {
-            Rank::ByLog(deferred_follower::place_after(dead, context.options.store, live))
+            Rank::ByLog(deferred_follower::rank_after(dead, context.options.store, live_stores))
         }
-        None => Rank::ByTurn(deferred_follower::place(descriptor.id, context.options.store, live)),
+        None => Rank::ByTurn(deferred_follower::place(
+            descriptor.id,
+            context.options.store,
+            live_stores,
+        )),
     }
 }
 
@@ -160,16 +168,16 @@ fn first_delay_ms(replica: &Arc<Replica>) -> u64 {
 }
 
 /// As far as this replica's descriptor tells, which may be out of date.
-fn majority_lives(replica: &Arc<Replica>) -> bool {
+fn has_live_quorum(replica: &Arc<Replica>) -> bool {
     let (descriptor, context) = (replica.descriptor(), replica.context());
-    let live = descriptor.voters().filter(|it| context.liveness.is_live(it.store)).count();
-    live > descriptor.voters().count() / 2
+    let live_voters = descriptor.voters().filter(|it| context.liveness.is_live(it.store)).count();
+    live_voters > descriptor.voters().count() / 2
 }
 
 pub(crate) fn campaign(replica: &Arc<Replica>) {
     let context = replica.context().clone();
     // Where a majority seems to be gone, there is less of a hurry.
-    let retry = if majority_lives(replica) { RETRY_MS } else { HOPELESS_RETRY_MS };
+    let retry = if has_live_quorum(replica) { RETRY_MS } else { NO_QUORUM_RETRY_MS };
     let again = replica.now_ms() + retry + delay_ms(replica);
     let again = if has(Bug::CampaignOnce) { u64::MAX } else { again };
     replica.leadership.campaign_timer().start(again);
@@ -178,23 +186,23 @@ pub(crate) fn campaign(replica: &Arc<Replica>) {
     let begun = context.runtime.now();
     context.elections.begin();
     context.runtime.clone().spawn(Box::pin(async move {
-        let outcome = replica.campaign_cold().await;
+        let outcome = replica.campaign_quiesced().await;
         replica.leadership.campaign_timer().end_quiesced_election();
         if outcome == Err(NotElected::NeedsInstance) {
-            campaign_live(&replica).await;
+            campaign_active(&replica).await;
         }
         context.elections.end(context.runtime.now().saturating_sub(begun));
     }));
 }
 
 /// Has openraft campaign, and waits until something comes of it or the next attempt is due.
-async fn campaign_live(replica: &Arc<Replica>) {
+async fn campaign_active(replica: &Arc<Replica>) {
     let runtime = &replica.context().runtime;
     match replica.instance().await {
-        Ok(live) => {
+        Ok(active) => {
             hold_up(Quirk::HeldCampaign, &**runtime).await;
             let decided = replica.leadership.changed();
-            live.raft.campaign().await;
+            active.raft.campaign().await;
             let _ = runtime.timeout(Duration::from_millis(RETRY_MS), decided).await;
         }
         Err(error) => error.log(replica.range_id(), "cannot campaign"),
@@ -203,7 +211,7 @@ async fn campaign_live(replica: &Arc<Replica>) {
 
 /// An election has got somewhere: this replica has voted for itself or for another one, which now collects the votes.
 /// On a slow machine that takes longer than the pause before the next campaign, which would undo it.
-pub(crate) fn put_off(replica: &Arc<Replica>) {
+pub(crate) fn postpone_campaign(replica: &Arc<Replica>) {
     let again = replica.now_ms() + RETRY_MS + delay_ms(replica);
     replica.leadership.campaign_timer().postpone(again);
 }

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use cribwork_types::ReplicaDescriptor;
 
 use crate::replica::Replica;
-use crate::replica::instance::LiveInstance;
+use crate::replica::instance::ActiveInstance;
 use crate::replica::state::retention::SnapshotProgress;
 
 /// A log is trimmed when it holds so much. Each cut leaves a range deletion in the store.
-const TRIMMED_BYTES_MIN: u64 = 512 << 10;
+const COMPACTED_BYTES_MIN: u64 = 512 << 10;
 
 impl Replica {
     /// How far a snapshot of this range has got that is on its way to a member that `is_awaited`. None if none is, or
@@ -31,10 +31,10 @@ impl Replica {
 }
 
 /// Whether a member is sent a snapshot, or had one and is still behind by more than a log keeps.
-fn is_followed(replica: &Replica, live: &LiveInstance) -> bool {
+fn is_followed(replica: &Replica, active: &ActiveInstance) -> bool {
     let (context, applied) = (replica.context(), replica.applied_index());
     let is_behind = |member: &ReplicaDescriptor| {
-        let reached = live.raft.matched(member.id).unwrap_or(0);
+        let reached = active.raft.matched(member.id).unwrap_or(0);
         member.id != replica.replica_id()
             && context.liveness.is_live(member.store)
             && reached + context.options.log_entries_kept < applied
@@ -48,37 +48,37 @@ impl Replica {
     /// Compacts the log if it exceeds its limits, or, on a `periodic` check, if all members have a large part of it.
     ///
     /// Both rules share one request, because openraft ignores a second compaction while the first one runs.
-    pub(crate) fn compact_log(&self, live: Arc<LiveInstance>, periodic: bool) {
-        let replicated = if periodic { self.replicated_prefix(&live) } else { None };
-        let Some(upto) = replicated.max(self.excess_prefix(&live)) else { return };
+    pub(crate) fn compact_log(&self, active: Arc<ActiveInstance>, periodic: bool) {
+        let replicated = if periodic { self.replicated_prefix(&active) } else { None };
+        let Some(upto) = replicated.max(self.excess_prefix(&active)) else { return };
         self.context.metrics.log_cuts.inc();
-        self.context.runtime.spawn(Box::pin(async move { live.raft.cut_log(upto).await }));
+        self.context.runtime.spawn(Box::pin(async move { active.raft.compact_log(upto).await }));
     }
 
     /// The index that was applied at the previous periodic check, some seconds ago, if all members were live then and
     /// are now. A leader also checks that they have that entry. A follower, which may lead next, relies on the delay.
-    fn replicated_prefix(&self, live: &LiveInstance) -> Option<u64> {
+    fn replicated_prefix(&self, active: &ActiveInstance) -> Option<u64> {
         let (liveness, range) = (&self.context.liveness, self.descriptor());
         let all_live = range.replicas.iter().all(|member| liveness.is_live(member.store));
-        let upto = live.advance_compactable(if all_live { self.applied_index() } else { 0 });
-        let has_it = |member: &ReplicaDescriptor| live.raft.matched(member.id) >= Some(upto);
-        let is_due = live.log.unpurged_bytes() >= TRIMMED_BYTES_MIN
-            && upto > purged_index(live)
+        let upto = active.advance_compactable(if all_live { self.applied_index() } else { 0 });
+        let has_it = |member: &ReplicaDescriptor| active.raft.matched(member.id) >= Some(upto);
+        let is_due = active.log.unpurged_bytes() >= COMPACTED_BYTES_MIN
+            && upto > purged_index(active)
             && (!self.leadership.is_elected() || range.replicas.iter().all(has_it));
         is_due.then_some(upto)
     }
 
     /// The index up to which a log over its limits is compacted, even if a member still needs those entries. Also
     /// updates the retention floor and the allowance for snapshots.
-    fn excess_prefix(&self, live: &LiveInstance) -> Option<u64> {
+    fn excess_prefix(&self, active: &ActiveInstance) -> Option<u64> {
         let (options, applied) = (&self.context.options, self.applied_index());
         let (entries, bytes) =
-            (applied.saturating_sub(purged_index(live)), live.log.unpurged_bytes());
+            (applied.saturating_sub(purged_index(active)), active.log.unpurged_bytes());
         let entries_max = options.log_entries_max + options.log_entries_kept;
         let (long, heavy) = (entries > entries_max, bytes > options.log_bytes_max);
         // The receiver of a large snapshot needs all entries written meanwhile. While they are smaller than the
         // snapshot, keeping them is cheaper than sending another one.
-        let is_followed = is_followed(self, live);
+        let is_followed = is_followed(self, active);
         let allowance = if is_followed { self.retention.allowance() } else { 0 };
         let far =
             (entries > 2 * entries_max || bytes > 2 * options.log_bytes_max) && bytes >= allowance;
@@ -96,6 +96,6 @@ impl Replica {
     }
 }
 
-fn purged_index(live: &LiveInstance) -> u64 {
-    live.log.bounds().0.map_or(0, |purged| purged.index)
+fn purged_index(active: &ActiveInstance) -> u64 {
+    active.log.bounds().0.map_or(0, |purged| purged.index)
 }

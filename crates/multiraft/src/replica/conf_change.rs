@@ -27,14 +27,14 @@ use crate::error::RaftError;
 use crate::format::kind;
 
 use crate::replica::Replica;
-use crate::replica::instance::{ChangeError, LiveInstance, MembersChange, WriteError};
+use crate::replica::instance::{ActiveInstance, ChangeError, ConfChange, WriteError};
 
 /// How long a change waits for a learner's log before it says that the learner is behind.
-const CATCH_UP_PATIENCE: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two looks at a learner's log.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
 /// Entries by which a member may be behind and count as caught up: those under way.
-const MAJORITY_LAG_MAX: u64 = 64;
+const QUORUM_LAG_MAX: u64 = 64;
 /// How long [`Quirk::LeaveJoint`] stays for a change at most, milliseconds: a round or two.
 const STAY_MAX_MS: u64 = 30;
 /// How long a change of members may take once it is proposed.
@@ -82,7 +82,7 @@ impl Replica {
             return Err(RaftError::ChangeFailed { range, why: "it is about to be merged" });
         }
         if self.descriptor().is_joint() {
-            self.flatten(term).await?;
+            self.leave_joint(term).await?;
         }
         match change {
             ReplicaChange::AddLearner { id, store } => self.add_learner(term, id, store).await?,
@@ -116,7 +116,7 @@ impl Replica {
             return Err(RaftError::Refused { range, why });
         }
         self.context.note_peer(store);
-        self.write_members(term, MembersChange::AddLearner(id, store)).await
+        self.propose_conf_change(term, ConfChange::AddLearner(id, store)).await
     }
 
     async fn change_voters(
@@ -156,29 +156,32 @@ impl Replica {
         if !outgoing.is_empty() {
             let goes = |id: &ReplicaId| outgoing.contains(id);
             let stay = descriptor.voters().map(|voter| voter.id).filter(|id| !goes(id));
-            self.check_majority(stay.chain(incoming.iter().copied()).collect()).await?;
+            self.check_quorum_caught_up(stay.chain(incoming.iter().copied()).collect()).await?;
         }
-        self.write_members(term, MembersChange::Voters { incoming, outgoing, learners }).await
+        self.propose_conf_change(term, ConfChange::Voters { incoming, outgoing, learners }).await
     }
 
     /// Of those that shall vote, a majority holds what this leader has applied. Else the change could
     /// not be committed, and nobody could be elected in its place: a member that slept through the
     /// split that made it has nothing to vote with.
-    async fn check_majority(self: &Arc<Self>, voters: Vec<ReplicaId>) -> Result<(), RaftError> {
+    async fn check_quorum_caught_up(
+        self: &Arc<Self>,
+        voters: Vec<ReplicaId>,
+    ) -> Result<(), RaftError> {
         let range = self.range_id();
-        let live = self.instance().await?;
-        let wanted = self.applied_index().saturating_sub(MAJORITY_LAG_MAX);
+        let active = self.instance().await?;
+        let wanted = self.applied_index().saturating_sub(QUORUM_LAG_MAX);
         let has_it = |id: &&ReplicaId| {
             **id == self.replica_id()
-                || live.raft.matched(**id).is_some_and(|index| index >= wanted)
+                || active.raft.matched(**id).is_some_and(|index| index >= wanted)
         };
         let enough = || voters.iter().filter(has_it).count() > voters.len() / 2;
         if enough() {
             return Ok(());
         }
-        self.hurry_followers();
+        self.flush_followers();
         // A leader that was cold a moment ago has not asked its members yet.
-        let _ = self.confirm(&live, self.context.options.transfer_timeout).await;
+        let _ = self.read_index(&active, self.context.options.transfer_timeout).await;
         if enough() {
             return Ok(());
         }
@@ -193,10 +196,10 @@ impl Replica {
     ) -> Result<(), RaftError> {
         let range = self.range_id();
         let runtime = self.context.runtime.clone();
-        let deadline = runtime.now() + CATCH_UP_PATIENCE;
-        let live = self.instance().await?;
+        let deadline = runtime.now() + CATCH_UP_TIMEOUT;
+        let active = self.instance().await?;
         let wanted = self.applied_index();
-        while live.raft.matched(learner).is_none_or(|index| index < wanted) {
+        while active.raft.matched(learner).is_none_or(|index| index < wanted) {
             if !self.still_leads(term, Duration::MAX) {
                 return Err(self.not_leader());
             }
@@ -209,19 +212,19 @@ impl Replica {
     }
 
     /// Leaves a joint membership for its later set of voters.
-    async fn flatten(self: &Arc<Self>, term: u64) -> Result<(), RaftError> {
+    async fn leave_joint(self: &Arc<Self>, term: u64) -> Result<(), RaftError> {
         let range = self.range_id();
         let descriptor = self.descriptor();
         let me = descriptor.replica(self.replica_id());
         if me.is_none_or(|me| me.role == ReplicaRole::Outgoing) {
             // Who goes with the old set hands over to one who stays, which then finishes.
-            self.hand_to_a_stayer(&descriptor).await?;
+            self.transfer_to_remaining_voter(&descriptor).await?;
             return Err(RaftError::ChangeFailed { range, why: "its leader has just moved" });
         }
-        self.write_members(term, MembersChange::Flatten).await
+        self.propose_conf_change(term, ConfChange::LeaveJoint).await
     }
 
-    async fn hand_to_a_stayer(
+    async fn transfer_to_remaining_voter(
         self: &Arc<Self>,
         descriptor: &RangeDescriptor,
     ) -> Result<(), RaftError> {
@@ -237,23 +240,23 @@ impl Replica {
     }
 
     /// Proposes a change under `term` and waits until it is applied here.
-    async fn write_members(
+    async fn propose_conf_change(
         self: &Arc<Self>,
         term: u64,
-        change: MembersChange,
+        change: ConfChange,
     ) -> Result<(), RaftError> {
         let range = self.range_id();
         let runtime = self.context.runtime.clone();
         let deadline = runtime.now() + CHANGE_TIMEOUT;
         loop {
-            let live = self.instance().await?;
+            let active = self.instance().await?;
             let left = deadline.saturating_sub(runtime.now());
             let late = RaftError::ChangeFailed { range, why: "no majority agreed in time" };
             let stay = match strikes(Quirk::LeaveJoint) {
                 true => Duration::from_millis(runtime.random_u64() % STAY_MAX_MS),
                 false => left,
             };
-            let written = live.raft.change_members(term, change.clone());
+            let written = active.raft.change_members(term, change.clone());
             let written = runtime.timeout(stay.min(left), written);
             match written.await.map_err(|_| late)? {
                 Ok(()) => return Ok(()),
@@ -261,7 +264,7 @@ impl Replica {
                     return Err(RaftError::ChangeFailed { range, why });
                 }
                 Err(ChangeError::Write(WriteError::LeaseExpired)) => {
-                    self.prove_or_fail(&live, left).await?;
+                    self.prove_or_fail(&active, left).await?;
                 }
                 Err(ChangeError::Write(WriteError::Fatal(why))) => {
                     return Err(RaftError::Fatal { range, why });
@@ -275,10 +278,10 @@ impl Replica {
 
     async fn prove_or_fail(
         self: &Arc<Self>,
-        live: &LiveInstance,
+        active: &ActiveInstance,
         left: Duration,
     ) -> Result<(), RaftError> {
-        match self.confirm(live, left.min(Duration::from_millis(500))).await {
+        match self.read_index(active, left.min(Duration::from_millis(500))).await {
             Ok(_) => Ok(()),
             Err(_) if !left.is_zero() && self.leader().is_self => Ok(()),
             Err(_) => Err(self.not_leader()),
@@ -296,7 +299,7 @@ impl Replica {
         self.context.runtime.spawn(Box::pin(async move {
             let Some(_one_at_a_time) = replica.proposals.try_lock_conf_change() else { return };
             if replica.descriptor().is_joint()
-                && let Err(error) = replica.flatten(term).await
+                && let Err(error) = replica.leave_joint(term).await
             {
                 tracing::info!(range = %replica.range_id(), %error, "still between two memberships");
             }
@@ -307,20 +310,20 @@ impl Replica {
 impl Replica {
     /// A message came from somebody who is no member as far as this one knows. If that is because it
     /// was removed, it should hear of it.
-    pub(crate) fn answer_stranger(&self, store: StoreId, stranger: ReplicaId) {
+    pub(crate) fn answer_non_member(&self, store: StoreId, non_member: ReplicaId) {
         let descriptor = self.descriptor();
-        if self.is_initialised() && descriptor.replica(stranger).is_none() {
-            self.tell_gone(store, stranger, &descriptor);
+        if self.is_initialised() && descriptor.replica(non_member).is_none() {
+            self.send_removed(store, non_member, &descriptor);
         }
     }
 
     /// Tells replica `id` on `store` that it is not a member of the range, whose descriptor is `now`.
-    pub(crate) fn tell_gone(&self, store: StoreId, id: ReplicaId, now: &RangeDescriptor) {
+    pub(crate) fn send_removed(&self, store: StoreId, id: ReplicaId, now: &RangeDescriptor) {
         let message = Message {
             range: now.id,
             from: self.id,
             to: id,
-            kind: kind::GONE,
+            kind: kind::REMOVED,
             call: 0,
             payload: now.encode(),
         };

@@ -4,27 +4,27 @@ use std::sync::Arc;
 
 use crate::error::RaftError;
 use crate::format::command::{Body, Command};
-use crate::machine::outcome::Fate;
+use crate::machine::outcome::ProposalOutcome;
 use crate::replica::Replica;
 
 impl Replica {
     /// Has every replica of this range take its fingerprint behind one entry, which this leader proposes;
-    /// the entry's index. [`MultiRaft::fingerprint_at`] gives what came of it on each store.
+    /// the entry's index. [`MultiRaft::checksum_at`] gives what came of it on each store.
     ///
     /// # Errors
     /// As [`Replica::propose`].
-    pub async fn ask_for_fingerprints(self: &Arc<Self>) -> Result<u64, RaftError> {
+    pub async fn start_consistency_check(self: &Arc<Self>) -> Result<u64, RaftError> {
         let evaluated = self.token().await?.evaluated();
-        let command = Command { evaluated, body: Body::Fingerprint };
+        let command = Command { evaluated, body: Body::Checksum };
         match self.propose_command(command).await? {
-            Fate::Applied(applied) => Ok(applied.index),
-            fate => Err(self.failure(fate)),
+            ProposalOutcome::Applied(applied) => Ok(applied.index),
+            outcome => Err(self.failure(outcome)),
         }
     }
 
     /// True if this replica is known to hold something else than the others of its range: nobody should read from
     /// it while another one leads.
-    pub fn differs(&self) -> bool {
+    pub fn is_inconsistent(&self) -> bool {
         self.context.inconsistent.contains(self.range, self.id)
     }
 }

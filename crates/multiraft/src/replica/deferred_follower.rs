@@ -26,7 +26,7 @@ use crate::replica::Replica;
 const SLOWER_MAX: Duration = Duration::from_millis(5);
 
 /// The place of `store` among `others`, itself among them, counted in a ring of store ids from the `leader`'s on.
-pub(crate) fn place_after(
+pub(crate) fn rank_after(
     leader: StoreId,
     store: StoreId,
     others: impl Iterator<Item = StoreId>,
@@ -55,7 +55,7 @@ pub(crate) fn place(
 #[derive(Clone, Copy)]
 struct Follower {
     id: ReplicaId,
-    /// See [`place_after`].
+    /// See [`rank_after`].
     place: u64,
     /// The last entry that it is known to share with the leader, if that is known.
     matched: Option<u64>,
@@ -65,7 +65,7 @@ struct Follower {
 
 impl Follower {
     /// True if a commit gains nothing from `other` once this one has the entry.
-    fn serves_for(&self, other: &Self) -> bool {
+    fn replaces(&self, other: &Self) -> bool {
         self.place < other.place
             && self.matched.is_some()
             && self.matched >= other.matched
@@ -74,16 +74,16 @@ impl Follower {
 }
 
 /// True if `member` is none of those whom a leader with these `followers`, of `voters` in all, waits for.
-fn is_spare(member: ReplicaId, followers: &[Follower], voters: usize) -> bool {
+fn is_deferred(member: ReplicaId, followers: &[Follower], voters: usize) -> bool {
     let Some(it) = followers.iter().find(|follower| follower.id == member) else { return false };
-    followers.iter().filter(|other| other.serves_for(it)).count() >= voters / 2
+    followers.iter().filter(|other| other.replaces(it)).count() >= voters / 2
 }
 
 impl Replica {
     /// True if `member` may get new entries of this leader later than others.
-    pub(crate) fn spares(&self, member: ReplicaId) -> bool {
+    pub(crate) fn defers(&self, member: ReplicaId) -> bool {
         let descriptor = self.descriptor();
-        if descriptor.is_joint() || self.hurries_followers() {
+        if descriptor.is_joint() || self.flushes_followers() {
             return false;
         }
         let is_live = |store| self.context.liveness.is_live(store);
@@ -92,32 +92,32 @@ impl Replica {
             others.filter(|voter| is_live(voter.store))
         };
         let home = self.context.options.store;
-        let place_of = |store| place_after(home, store, others().map(|it| it.store));
+        let place_of = |store| rank_after(home, store, others().map(|it| it.store));
         let voters = descriptor.voters().count();
         // Too few come before the first ones to serve for them, whatever anybody holds.
         let is_first = |store| place_of(store) < voters as u64 / 2;
         if others().find(|it| it.id == member).is_none_or(|it| is_first(it.store)) {
             return false;
         }
-        let Some(live) = self.live() else { return false };
+        let Some(active) = self.active() else { return false };
         // A leader whose own disk is behind is no part of the majority.
-        if live.raft.matched(self.replica_id()) < live.raft.matched(member) {
+        if active.raft.matched(self.replica_id()) < active.raft.matched(member) {
             return false;
         }
         let followers: Vec<Follower> = others()
             .map(|voter| Follower {
                 id: voter.id,
                 place: place_of(voter.store),
-                matched: live.raft.matched(voter.id),
-                took: self.leadership.acks().took(voter.id).unwrap_or(Duration::MAX / 4),
+                matched: active.raft.matched(voter.id),
+                took: self.leadership.quorum_tracker().took(voter.id).unwrap_or(Duration::MAX / 4),
             })
             .collect();
-        is_spare(member, &followers, voters)
+        is_deferred(member, &followers, voters)
     }
 }
 
 /// When the next beat is after `now`: multiples of `period`, so that what waits for one leaves together.
-pub(crate) fn next_beat(now: Duration, period: Duration) -> Duration {
+pub(crate) fn next_flush(now: Duration, period: Duration) -> Duration {
     let period_ns = period.as_nanos().max(1);
     let next = (now.as_nanos() / period_ns + 1) * period_ns;
     Duration::from_nanos(u64::try_from(next).unwrap_or(u64::MAX))
@@ -137,51 +137,53 @@ mod tests {
         matched.iter().enumerate().map(follower).collect()
     }
 
-    fn spare(matched: &[Option<u64>]) -> Vec<u64> {
+    fn deferred(matched: &[Option<u64>]) -> Vec<u64> {
         let followers = followers(matched);
         let ids = followers.iter().map(|follower| follower.id);
-        ids.filter(|id| is_spare(*id, &followers, matched.len() + 1)).map(ReplicaId::get).collect()
+        ids.filter(|id| is_deferred(*id, &followers, matched.len() + 1))
+            .map(ReplicaId::get)
+            .collect()
     }
 
-    const NOBODY: [u64; 0] = [];
+    const NONE: [u64; 0] = [];
 
     #[test]
-    fn whoever_a_commit_does_not_need_is_spare() {
-        assert_eq!(spare(&[Some(9), Some(9)]), [1]);
-        assert_eq!(spare(&[Some(9), Some(7)]), [1]);
-        assert_eq!(spare(&[Some(9); 4]), [2, 3], "two of four others make a majority of five");
-        assert_eq!(spare(&[Some(9)]), NOBODY, "one of two others");
-        assert_eq!(spare(&[Some(9); 3]), [2], "a majority of four needs two others");
+    fn a_follower_that_a_commit_does_not_need_is_deferred() {
+        assert_eq!(deferred(&[Some(9), Some(9)]), [1]);
+        assert_eq!(deferred(&[Some(9), Some(7)]), [1]);
+        assert_eq!(deferred(&[Some(9); 4]), [2, 3], "two of four others make a majority of five");
+        assert_eq!(deferred(&[Some(9)]), NONE, "one of two others");
+        assert_eq!(deferred(&[Some(9); 3]), [2], "a majority of four needs two others");
         assert!(
-            !is_spare(ReplicaId(5), &followers(&[Some(9); 2]), 3),
+            !is_deferred(ReplicaId(5), &followers(&[Some(9); 2]), 3),
             "a learner is being waited for"
         );
     }
 
     #[test]
-    fn the_dead_do_not_make_others_spare() {
-        assert!(!is_spare(ReplicaId(1), &followers(&[Some(9); 2]), 5), "two of five are dead");
+    fn dead_voters_do_not_count_towards_deferring() {
+        assert!(!is_deferred(ReplicaId(1), &followers(&[Some(9); 2]), 5), "two of five are dead");
     }
 
     #[test]
-    fn whoever_is_quicker_is_needed() {
+    fn a_faster_follower_is_not_deferred() {
         let mut pair = followers(&[Some(9); 2]);
-        let mut spares = |took| {
+        let mut defers = |took| {
             pair[0].took = Duration::from_millis(took);
-            is_spare(ReplicaId(1), &pair, 3)
+            is_deferred(ReplicaId(1), &pair, 3)
         };
-        assert!(spares(11));
-        assert!(!spares(12));
+        assert!(defers(11));
+        assert!(!defers(12));
     }
 
     #[test]
-    fn whoever_is_ahead_of_those_before_it_is_needed() {
-        assert_eq!(spare(&[Some(8), Some(9)]), NOBODY);
-        assert_eq!(spare(&[None, Some(9)]), NOBODY);
-        assert_eq!(spare(&[None, None]), NOBODY, "a new leader knows nothing yet");
-        assert_eq!(spare(&[Some(9), None]), [1]);
+    fn a_follower_that_is_ahead_is_not_deferred() {
+        assert_eq!(deferred(&[Some(8), Some(9)]), NONE);
+        assert_eq!(deferred(&[None, Some(9)]), NONE);
+        assert_eq!(deferred(&[None, None]), NONE, "a new leader knows nothing yet");
+        assert_eq!(deferred(&[Some(9), None]), [1]);
         assert_eq!(
-            spare(&[Some(9), Some(3), Some(9), Some(9)]),
+            deferred(&[Some(9), Some(3), Some(9), Some(9)]),
             [3],
             "the third serves for the second"
         );
@@ -191,7 +193,7 @@ mod tests {
     fn each_store_needs_the_next_one() {
         let places = |leader, others: [u64; 2]| {
             let others = others.map(StoreId);
-            others.map(|store| place_after(StoreId(leader), store, others.into_iter()))
+            others.map(|store| rank_after(StoreId(leader), store, others.into_iter()))
         };
         assert_eq!(places(1, [4, 6]), [0, 1]);
         assert_eq!(places(4, [1, 6]), [1, 0]);
@@ -208,11 +210,11 @@ mod tests {
     }
 
     #[test]
-    fn beats_are_common_to_all_who_wait() {
+    fn flush_times_are_aligned() {
         let ms = Duration::from_millis;
-        assert_eq!(next_beat(ms(41), ms(20)), ms(60));
-        assert_eq!(next_beat(ms(59), ms(20)), ms(60));
-        assert_eq!(next_beat(ms(60), ms(20)), ms(80));
-        assert!(next_beat(ms(60), Duration::ZERO) > ms(60));
+        assert_eq!(next_flush(ms(41), ms(20)), ms(60));
+        assert_eq!(next_flush(ms(59), ms(20)), ms(60));
+        assert_eq!(next_flush(ms(60), ms(20)), ms(80));
+        assert!(next_flush(ms(60), Duration::ZERO) > ms(60));
     }
 }

@@ -4,39 +4,39 @@
 
 use cribwork_types::{RangeId, StoreId};
 
-use crate::context::disk_usage::Room;
+use crate::context::disk_usage::DiskUsage;
 use crate::error::RaftError;
 use crate::replica::Replica;
 
 impl Replica {
-    pub(crate) fn check_room(&self, from_reserve: bool) -> Result<(), RaftError> {
-        let rooms = &self.context.rooms;
-        let here = rooms.own() < Room::Spent;
-        if here && (from_reserve || self.majority(|store| !rooms.is_full(store))) {
+    pub(crate) fn check_disk_space(&self, from_reserve: bool) -> Result<(), RaftError> {
+        let disks = &self.context.disks;
+        let here = disks.own() < DiskUsage::Spent;
+        if here && (from_reserve || self.quorum(|store| !disks.is_full(store))) {
             return Ok(());
         }
         // What lacks a majority anyway is for others to say.
-        if here && !self.majority(|_| true) {
+        if here && !self.quorum(|_| true) {
             return Ok(());
         }
         let mut stores: Vec<StoreId> =
             self.applied.record().members.stores.values().copied().collect();
-        stores.retain(|store| rooms.is_full(*store));
+        stores.retain(|store| disks.is_full(*store));
         Err(RaftError::DiskFull { range: self.range_id(), stores })
     }
 
     /// True if this store has to keep what room it has, and the range goes on without it.
-    pub(crate) fn takes_nothing(&self) -> bool {
-        let (rooms, own) = (&self.context.rooms, self.context.options.store);
-        let has_room = |store: StoreId| store != own && !rooms.is_full(store);
-        rooms.own() == Room::Spent
+    pub(crate) fn refuses_data(&self) -> bool {
+        let (disks, own) = (&self.context.disks, self.context.options.store);
+        let has_space = |store: StoreId| store != own && !disks.is_full(store);
+        disks.own() == DiskUsage::Spent
             && self.range_id() != RangeId::PLACEMENT
-            && self.majority(has_room)
+            && self.quorum(has_space)
     }
 
     /// True if a majority of the voters, of both sets if there are two, are on stores that answer and of
     /// which `holds`.
-    fn majority(&self, holds: impl Fn(StoreId) -> bool) -> bool {
+    fn quorum(&self, holds: impl Fn(StoreId) -> bool) -> bool {
         let applied = self.applied.record();
         let (members, liveness) = (&applied.members, &self.context.liveness);
         members.voter_sets.iter().all(|voters| {

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use crate::error::RaftError;
 use crate::format::command::{Body, Command, Evaluated};
-use crate::machine::outcome::Fate;
+use crate::machine::outcome::ProposalOutcome;
 use crate::replica::Replica;
 use crate::replica::read::WriteToken;
 
@@ -33,7 +33,7 @@ impl Drop for Fence {
 
 /// What stands still while the fate of a command is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Still {
+pub(crate) enum Blocked {
     /// Nothing is read here: the command takes keys away.
     Reads,
     /// Nothing else changes the members.
@@ -49,26 +49,31 @@ impl Replica {
         self: &Arc<Self>,
         token: &WriteToken,
         body: Body,
-        still: Still,
-    ) -> Result<Fate, RaftError> {
+        blocked: Blocked,
+    ) -> Result<ProposalOutcome, RaftError> {
         let command = Command { evaluated: token.evaluated(), body };
         // A freeze may have to wait for a change of members first, which takes no keys away.
-        let at_once = (still == Still::Reads).then(|| Fence::raise(self));
+        let at_once = (blocked == Blocked::Reads).then(|| Fence::raise(self));
         let (tell, told) = oneshot::channel();
         let (replica, term) = (self.clone(), token.term());
         self.context.runtime.spawn(Box::pin(async move {
-            let _members = match still {
-                Still::Reads => None,
-                Still::Members | Still::Both => Some(replica.proposals.lock_conf_change().await),
+            let _members = match blocked {
+                Blocked::Reads => None,
+                Blocked::Members | Blocked::Both => {
+                    Some(replica.proposals.lock_conf_change().await)
+                }
             };
-            let fence = match still {
-                Still::Both => Some(Fence::raise(&replica)),
-                Still::Reads | Still::Members => at_once,
+            let fence = match blocked {
+                Blocked::Both => Some(Fence::raise(&replica)),
+                Blocked::Reads | Blocked::Members => at_once,
             };
-            let fate = replica.propose_command(command).await;
-            let open = matches!(fate, Ok(Fate::Lost(_)) | Err(RaftError::Undetermined { .. }));
+            let outcome = replica.propose_command(command).await;
+            let open = matches!(
+                outcome,
+                Ok(ProposalOutcome::Lost(_)) | Err(RaftError::Undetermined { .. })
+            );
             // An error means that the caller has left.
-            let _ = tell.send(fate);
+            let _ = tell.send(outcome);
             if open {
                 replica.settle(term).await;
             }
@@ -86,7 +91,7 @@ impl Replica {
         while self.still_leads(term, Duration::MAX) && !self.context.is_stopping() {
             let evaluated = Evaluated { term, epoch: self.descriptor().epoch };
             let command = Command { evaluated, body: Body::Barrier };
-            if let Ok(Fate::Applied(_)) = self.propose_command(command).await {
+            if let Ok(ProposalOutcome::Applied(_)) = self.propose_command(command).await {
                 return;
             }
             self.context.runtime.sleep(SETTLE_PAUSE).await;

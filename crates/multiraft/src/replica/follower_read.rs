@@ -20,7 +20,7 @@ use crate::replica::read::{ReadHandle, WriteToken};
 use crate::replica::state::activity::Event;
 
 /// How long a follower waits for entries before it asks for what it may have missed.
-const PATIENCE: Duration = Duration::from_millis(20);
+const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// Who waited for followers to apply will do so again, for this long.
 const AWAITED_FOR: Duration = Duration::from_secs(1);
 
@@ -32,7 +32,11 @@ impl Replica {
     /// [`RaftError::Behind`] if the entry is not applied here in time; [`RaftError::Merging`] while the range is
     /// about to be absorbed; [`RaftError::EpochChanged`] or [`RaftError::RangeNotFound`] if it was, or if this
     /// replica is a member no more.
-    pub async fn read_behind(&self, index: u64, limit: Duration) -> Result<ReadHandle, RaftError> {
+    pub async fn follower_read(
+        &self,
+        index: u64,
+        limit: Duration,
+    ) -> Result<ReadHandle, RaftError> {
         self.note_read();
         self.reach(index, limit).await?;
         let range = self.range_id();
@@ -62,11 +66,11 @@ impl Replica {
 
     /// Somebody is about to wait for what the followers of this leader hold or apply: for a while, all of them get new
     /// entries at once, and are told at once what is committed. Entries that wait for their beat already go with that.
-    pub fn hurry_followers(&self) {
+    pub fn flush_followers(&self) {
         self.note(Event::FollowerWait);
     }
 
-    pub(crate) fn hurries_followers(&self) -> bool {
+    pub(crate) fn flushes_followers(&self) -> bool {
         self.within(Event::FollowerWait, AWAITED_FOR)
     }
 
@@ -86,7 +90,7 @@ impl Replica {
             if left.is_zero() {
                 return Err(RaftError::Behind { range: self.range_id(), index });
             }
-            if runtime.timeout(left.min(PATIENCE), more).await.is_err() {
+            if runtime.timeout(left.min(RETRY_AFTER), more).await.is_err() {
                 // That the entry is committed may have been lost on the way: an idle leader says it once. It
                 // says it again to whoever is behind and asks.
                 self.ask_leader();

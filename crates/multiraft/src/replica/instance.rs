@@ -12,7 +12,7 @@ use cribwork_transport::Message;
 use cribwork_types::{BoxFuture, RangeDescriptor, RangeId, ReplicaId, StoreId};
 
 use crate::error::RaftError;
-use crate::format::log_id::VoteRecord;
+use crate::format::log_id::HardState;
 use crate::log::RangeLog;
 use crate::replica::Replica;
 
@@ -40,7 +40,7 @@ pub(crate) enum ChangeError {
 
 /// A change of a group's members.
 #[derive(Clone, Debug)]
-pub(crate) enum MembersChange {
+pub(crate) enum ConfChange {
     AddLearner(ReplicaId, StoreId),
     /// Learners that become voters, voters that go and learners that go.
     Voters {
@@ -49,20 +49,20 @@ pub(crate) enum MembersChange {
         learners: BTreeSet<ReplicaId>,
     },
     /// Leaves a joint membership for its later set.
-    Flatten,
+    LeaveJoint,
 }
 
 /// One live Raft group member.
 pub(crate) trait Instance: Send + Sync + 'static {
     /// The newest durable vote: who leads, if it is committed.
-    fn vote(&self) -> VoteRecord;
+    fn vote(&self) -> HardState;
 
     /// Appends `payload` if this replica leads in `term`; completes once it is applied here.
     fn write(&self, term: u64, payload: Bytes) -> BoxFuture<Result<(), WriteError>>;
 
     /// Asks a majority whether this replica leads, and waits until what was committed then is
     /// applied. Gives the term. What openraft takes for proof is not enough: see [`crate::lease::quorum`].
-    fn confirm(&self, limit: Duration) -> BoxFuture<Result<u64, WriteError>>;
+    fn read_index(&self, limit: Duration) -> BoxFuture<Result<u64, WriteError>>;
 
     /// Hands over a message of another member.
     fn deliver(&self, from: StoreId, message: Message);
@@ -78,11 +78,7 @@ pub(crate) trait Instance: Send + Sync + 'static {
 
     /// Changes the members if this replica leads in `term`; completes once the last step is applied
     /// here.
-    fn change_members(
-        &self,
-        term: u64,
-        change: MembersChange,
-    ) -> BoxFuture<Result<(), ChangeError>>;
+    fn change_members(&self, term: u64, change: ConfChange) -> BoxFuture<Result<(), ChangeError>>;
 
     /// True if this member votes by the newest membership in its log, applied or not.
     fn votes(&self) -> bool;
@@ -94,10 +90,10 @@ pub(crate) trait Instance: Send + Sync + 'static {
     fn caught_up(&self, target: ReplicaId) -> bool;
 
     /// Takes a snapshot position at what is applied, and cuts the log up to index `upto`, which is applied.
-    fn cut_log(&self, upto: u64) -> BoxFuture<()>;
+    fn compact_log(&self, upto: u64) -> BoxFuture<()>;
 
-    /// As [`Self::cut_log`], but only the very first entry, so that who has none gets a snapshot.
-    fn cut_first(&self) -> BoxFuture<()>;
+    /// As [`Self::compact_log`], but only the very first entry, so that who has none gets a snapshot.
+    fn compact_first_entry(&self) -> BoxFuture<()>;
 
     /// Tries unreachable members again at once.
     fn reset_backoff(&self, member: ReplicaId) -> BoxFuture<()>;
@@ -133,14 +129,14 @@ pub(crate) trait Host: Send + Sync + 'static {
 }
 
 /// The Raft instance of an active replica, with its open log.
-pub(crate) struct LiveInstance {
+pub(crate) struct ActiveInstance {
     pub(crate) raft: Arc<dyn Instance>,
     pub(crate) log: Arc<RangeLog>,
     /// The index up to which the next periodic check may compact the log; 0 for none.
     compactable: AtomicU64,
 }
 
-impl LiveInstance {
+impl ActiveInstance {
     pub(super) fn new(raft: Arc<dyn Instance>, log: Arc<RangeLog>) -> Arc<Self> {
         Arc::new(Self { raft, log, compactable: AtomicU64::new(0) })
     }

@@ -12,7 +12,7 @@ use crate::replica::Replica;
 use crate::replica::state::activity::Event;
 
 /// How long a leader whose lease is over tries to reach a majority before it believes that it is alone.
-const ALONE_AFTER: Duration = Duration::from_secs(1);
+const CHECK_QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) fn renew_lease(replica: &Arc<Replica>) {
     let options = &replica.context().options;
@@ -20,7 +20,7 @@ pub(crate) fn renew_lease(replica: &Arc<Replica>) {
     {
         return;
     }
-    let Some(live) = replica.live() else { return };
+    let Some(active) = replica.active() else { return };
     // Appends renew the lease by themselves, and members that are bound for longer need nothing.
     let term = replica.leadership.serving_term();
     if replica.is_supported(term) {
@@ -30,7 +30,7 @@ pub(crate) fn renew_lease(replica: &Arc<Replica>) {
         return;
     }
     replica.context().metrics.lease_renewals.inc();
-    replica.context().runtime.spawn(Box::pin(async move { live.raft.heartbeat().await }));
+    replica.context().runtime.spawn(Box::pin(async move { active.raft.heartbeat().await }));
 }
 
 impl Replica {
@@ -55,13 +55,13 @@ impl Replica {
         let (support, now) = (&self.context.support, self.context.runtime.now());
         let applied = self.applied.record();
         let members = &applied.members.voter_sets;
-        self.leadership
-            .acks()
-            .are_supported(term, self.id, members, |store, stamp| support.holds(store, stamp, now))
+        self.leadership.quorum_tracker().are_supported(term, self.id, members, |store, epoch_id| {
+            support.holds(store, epoch_id, now)
+        })
     }
 
     fn quorum_sent(&self, term: u64, now: Duration) -> Option<Duration> {
-        self.leadership.acks().quorum_sent(
+        self.leadership.quorum_tracker().quorum_sent(
             term,
             self.id,
             now,
@@ -78,7 +78,7 @@ impl Replica {
         deadline: Duration,
     ) -> bool {
         loop {
-            let next = self.leadership.acks().next();
+            let next = self.leadership.quorum_tracker().next();
             let now = self.context.runtime.now();
             if self.quorum_sent(term, now).is_some_and(|sent| sent >= since) {
                 return true;
@@ -94,18 +94,18 @@ impl Replica {
 impl Replica {
     /// A member refuses its vote because of this leader of `term`. If no majority hears it, those that do
     /// would keep all others from electing anybody, for as long as its store lives: so it gives up.
-    pub(crate) fn resign_if_alone(self: &Arc<Self>, term: u64) {
+    pub(crate) fn check_quorum(self: &Arc<Self>, term: u64) {
         if self.holds_lease(term) || !self.leadership.begin_quorum_check() {
             return;
         }
         let replica = self.clone();
         self.context.runtime.spawn(Box::pin(async move {
-            if let Ok(live) = replica.instance().await
-                && replica.confirm(&live, ALONE_AFTER).await.is_err()
+            if let Ok(active) = replica.instance().await
+                && replica.read_index(&active, CHECK_QUORUM_TIMEOUT).await.is_err()
                 && replica.still_leads(term, Duration::MAX)
             {
                 tracing::info!(range = %replica.range_id(), term, "no majority hears this leader: it resigns");
-                replica.restart(&live).await;
+                replica.restart(&active).await;
             }
             replica.leadership.end_quorum_check();
         }));

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use cribwork_types::{ReplicaDescriptor, ReplicaId, ReplicaRole, StoreId};
 
 use crate::error::RaftError;
-use crate::format::log_id::VoteRecord;
+use crate::format::log_id::HardState;
 use crate::replica::Replica;
-use crate::replica::campaign::put_off;
+use crate::replica::campaign::postpone_campaign;
 
 /// Who leads, as far as this replica knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,10 +29,10 @@ impl Replica {
     }
 
     /// A member, by the descriptor, or by where it was heard from.
-    fn member(&self, id: ReplicaId, heard_on: Option<StoreId>) -> Option<ReplicaDescriptor> {
-        let unheard_of =
-            heard_on.map(|store| ReplicaDescriptor { id, store, role: ReplicaRole::Voter });
-        self.descriptor().replica(id).or(unheard_of)
+    fn member(&self, id: ReplicaId, sent_from: Option<StoreId>) -> Option<ReplicaDescriptor> {
+        let unlisted =
+            sent_from.map(|store| ReplicaDescriptor { id, store, role: ReplicaRole::Voter });
+        self.descriptor().replica(id).or(unlisted)
     }
 
     pub(crate) fn not_leader(&self) -> RaftError {
@@ -41,13 +41,13 @@ impl Replica {
     }
 
     /// Called for every vote that this member saved.
-    pub(crate) fn vote_changed(self: &Arc<Self>, vote: VoteRecord) {
+    pub(crate) fn vote_changed(self: &Arc<Self>, vote: HardState) {
         let leader = vote.committed.then_some(vote.candidate);
         if !self.leadership.observe_vote(vote, &self.context) {
             return;
         }
         if leader.is_none() {
-            put_off(self);
+            postpone_campaign(self);
         }
         self.context.note_leader_change();
         self.leadership.notify();
@@ -55,7 +55,7 @@ impl Replica {
         self.context.observer.leader_changed(self.range_id(), view.leader, vote.term, false);
         if leader == Some(self.replica_id()) {
             let replica = self.clone();
-            let work = async move { replica.establish(vote.term).await };
+            let work = async move { replica.commit_noop(vote.term).await };
             self.context.runtime.spawn(Box::pin(work));
         }
     }
@@ -82,7 +82,9 @@ impl Replica {
         if self.context.within_first_lease() {
             return false;
         }
-        if let Some((leader, _)) = self.leadership.bond().bars(&self.context.support, store) {
+        if let Some((leader, _)) =
+            self.leadership.fortification().blocks_vote(&self.context.support, store)
+        {
             // It may have been deposed without this member: then nobody else could be elected.
             self.ask_whether_leads(leader);
             return false;
@@ -90,7 +92,7 @@ impl Replica {
         let leader = self.leadership.known().leader;
         // openraft keeps this promise too, but forgets it when the instance is built anew.
         if leader.is_some_and(|leader| leader != candidate && leader != self.replica_id())
-            && self.now_ms() < self.promised_until_ms()
+            && self.now_ms() < self.vote_lease_end_ms()
         {
             return false;
         }
@@ -115,18 +117,21 @@ impl Replica {
 
     /// When the promise ends that this replica gave the leader it last heard: it grants nobody a vote
     /// before, and neither do the others that heard the same message. Runtime clock, milliseconds.
-    pub(crate) fn promised_until_ms(&self) -> u64 {
+    pub(crate) fn vote_lease_end_ms(&self) -> u64 {
         let lease = self.context.options.lease.as_millis() as u64;
-        let heard = self.leadership.known().heard_ms;
-        let bound = self.leadership.bond().bars(&self.context.support, self.context.options.store);
+        let heard = self.leadership.known().last_message_ms;
+        let bound = self
+            .leadership
+            .fortification()
+            .blocks_vote(&self.context.support, self.context.options.store);
         let bound = bound.map_or(0, |(_, until)| until.as_millis() as u64);
         bound.max(if heard == 0 { 0 } else { heard + lease })
     }
 
     /// Somebody campaigns against this live leader: it has not heard of it since it started.
     fn remind_followers(&self) {
-        let Some(live) = self.live() else { return };
-        self.context.runtime.spawn(Box::pin(async move { live.raft.heartbeat().await }));
+        let Some(active) = self.active() else { return };
+        self.context.runtime.spawn(Box::pin(async move { active.raft.heartbeat().await }));
     }
 
     /// In which life of its store the leader of `term` leads, if that is who this replica follows.

@@ -10,14 +10,14 @@ use crate::context::StoreContext;
 use crate::error::RaftError;
 use crate::log::RangeLog;
 use crate::replica::Replica;
-use crate::replica::instance::LiveInstance;
+use crate::replica::instance::ActiveInstance;
 use crate::replica::state::lifecycle::Routed;
 
 impl Replica {
     /// The instance, built from disk if the replica is cold.
-    pub(crate) async fn instance(self: &Arc<Self>) -> Result<Arc<LiveInstance>, RaftError> {
-        if let Some(live) = self.live() {
-            return Ok(live);
+    pub(crate) async fn instance(self: &Arc<Self>) -> Result<Arc<ActiveInstance>, RaftError> {
+        if let Some(active) = self.active() {
+            return Ok(active);
         }
         Box::pin(self.build(has(Bug::SameTermRestore))).await
     }
@@ -28,10 +28,10 @@ impl Replica {
     pub(crate) async fn build(
         self: &Arc<Self>,
         restore: bool,
-    ) -> Result<Arc<LiveInstance>, RaftError> {
+    ) -> Result<Arc<ActiveInstance>, RaftError> {
         let lock = self.lifecycle.lock().await;
-        if let Some(live) = self.live() {
-            return Ok(live);
+        if let Some(active) = self.active() {
+            return Ok(active);
         }
         if self.context.is_stopping() {
             return Err(RaftError::Shutdown);
@@ -42,20 +42,20 @@ impl Replica {
         let log = self.open_log()?;
         let restore = restore || self.lifecycle.resumes_term();
         let raft = self.host.factory().build(self.clone(), log.clone(), restore).await?;
-        let live = LiveInstance::new(raft, log);
+        let active = ActiveInstance::new(raft, log);
         self.activity.note_build();
-        self.lifecycle.activate(&lock, live.clone(), self.now_ms());
+        self.lifecycle.activate(&lock, active.clone(), self.now_ms());
         self.context.note_active(self.range);
         self.leadership.notify();
-        Ok(live)
+        Ok(active)
     }
 
     /// For who holds `building` and has found no instance: there is one open log at a time.
     pub(crate) fn open_log(&self) -> Result<Arc<RangeLog>, RaftError> {
-        let StoreContext { engine, writer, tails, .. } = &*self.context;
+        let StoreContext { engine, writer, caches, .. } = &*self.context;
         // A log takes what it finds for durable. A vote whose sync has failed would be given without another.
         writer.check_open()?;
-        RangeLog::open(self.range, engine.clone(), writer.clone(), tails.clone())
+        RangeLog::open(self.range, engine.clone(), writer.clone(), caches.clone())
             .map_err(|error| RaftError::Engine(error.to_string()))
     }
 
@@ -69,7 +69,7 @@ impl Replica {
     /// Delivers a message to the Raft instance, in arrival order. Wakes the replica if it is quiesced.
     pub(crate) fn deliver(self: &Arc<Self>, from: StoreId, message: Message) {
         match self.lifecycle.route(from, message, &self.activity, &self.context) {
-            Routed::Deliver(live, message) => live.raft.deliver(from, message),
+            Routed::Deliver(active, message) => active.raft.deliver(from, message),
             Routed::Build => self.build_and_deliver(),
             Routed::Handled => {}
         }
@@ -88,7 +88,7 @@ impl Replica {
             }
             while let Some((from, message)) = replica.lifecycle.next_waiting() {
                 match &built {
-                    Ok(live) => live.raft.deliver(from, message),
+                    Ok(active) => active.raft.deliver(from, message),
                     Err(_) => replica.context.refuse(from, &message),
                 }
             }
@@ -104,18 +104,18 @@ impl Replica {
     /// As [`Replica::close`], if the instance is still the one that `which` means.
     pub(crate) async fn close_if(
         self: &Arc<Self>,
-        which: impl FnOnce(&Arc<LiveInstance>) -> bool,
+        which: impl FnOnce(&Arc<ActiveInstance>) -> bool,
     ) -> Result<(), RaftError> {
         let lock = self.lifecycle.lock().await;
-        let Some(live) = self.live().filter(which) else {
+        let Some(active) = self.active().filter(which) else {
             return Ok(());
         };
         self.leadership.stop_serving();
         if has(Bug::GenerationsOverlap) {
-            std::mem::forget(live);
+            std::mem::forget(active);
             self.context.metrics.live_replicas.dec();
         } else {
-            self.finish_instance(&live).await?;
+            self.finish_instance(&active).await?;
         }
         self.lifecycle.deactivate(&lock);
         self.leadership.step_down(self.context());
@@ -124,14 +124,14 @@ impl Replica {
     }
 
     /// Stops an instance, and lets the log writer and the apply task finish what they have of it.
-    pub(crate) async fn finish_instance(&self, live: &LiveInstance) -> Result<(), RaftError> {
-        live.raft.shutdown().await;
+    pub(crate) async fn finish_instance(&self, active: &ActiveInstance) -> Result<(), RaftError> {
+        active.raft.shutdown().await;
         if !self.proposals.pending().is_empty() {
             // What the apply task has been handed is committed, and refused once the log is closed. This waits for
             // nothing that the barrier below would not wait for, which meets the same errors.
             let _ = self.host.apply_barrier().await;
         }
-        live.log.close();
+        active.log.close();
         self.context.writer.barrier().await?;
         self.host.apply_barrier().await?;
         if self.installed().await {
@@ -145,8 +145,8 @@ impl Replica {
 
 impl Replica {
     /// Builds the instance anew, unless somebody has done so since `dead` was found to be of no use.
-    pub(crate) async fn restart(self: &Arc<Self>, dead: &Arc<LiveInstance>) {
-        let restarted = match self.close_if(|live| Arc::ptr_eq(live, dead)).await {
+    pub(crate) async fn restart(self: &Arc<Self>, dead: &Arc<ActiveInstance>) {
+        let restarted = match self.close_if(|active| Arc::ptr_eq(active, dead)).await {
             Ok(()) => self.build(false).await.map(drop),
             Err(error) => Err(error),
         };

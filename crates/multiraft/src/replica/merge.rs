@@ -30,9 +30,9 @@ use crate::error::RaftError;
 use crate::format::command::Body;
 use crate::format::records::MergeSide;
 use crate::format::tombstone;
-use crate::machine::outcome::Fate;
+use crate::machine::outcome::ProposalOutcome;
 use crate::replica::Replica;
-use crate::replica::fence::Still;
+use crate::replica::fence::Blocked;
 use crate::replica::read::WriteToken;
 
 /// The part of a range in a merge, as it was planned.
@@ -55,23 +55,26 @@ impl Replica {
     /// # Errors
     /// [`RaftError::EpochChanged`] if the range is another one than was planned;
     /// [`RaftError::Refused`] if it cannot take part; else as [`Replica::propose`].
-    pub async fn freeze(
+    pub async fn prepare_merge_source(
         self: &Arc<Self>,
         part: MergePart,
     ) -> Result<Arc<RangeDescriptor>, RaftError> {
-        self.promise(part, MergeSide::Source).await
+        self.prepare_merge(part, MergeSide::Source).await
     }
 
     /// Keeps the bounds and members of this leader's range as they are: it is about to absorb its right
     /// neighbour. May be repeated.
     ///
     /// # Errors
-    /// As [`Replica::freeze`].
-    pub async fn pin(self: &Arc<Self>, part: MergePart) -> Result<Arc<RangeDescriptor>, RaftError> {
-        self.promise(part, MergeSide::Target).await
+    /// As [`Replica::prepare_merge_source`].
+    pub async fn prepare_merge_target(
+        self: &Arc<Self>,
+        part: MergePart,
+    ) -> Result<Arc<RangeDescriptor>, RaftError> {
+        self.prepare_merge(part, MergeSide::Target).await
     }
 
-    async fn promise(
+    async fn prepare_merge(
         self: &Arc<Self>,
         part: MergePart,
         side: MergeSide,
@@ -87,8 +90,8 @@ impl Replica {
         }
         let MergePart { merge, planned, with, with_version } = part;
         let body = match side {
-            MergeSide::Source => Body::Freeze { merge, with, with_version },
-            MergeSide::Target => Body::Pin { merge, with, with_version },
+            MergeSide::Source => Body::PrepareSource { merge, with, with_version },
+            MergeSide::Target => Body::PrepareTarget { merge, with, with_version },
         };
         self.propose_merge(&token.at(planned), body).await
     }
@@ -101,7 +104,7 @@ impl Replica {
     ///
     /// # Errors
     /// [`RaftError::Refused`] if this range never took part in the merge; else as [`Replica::propose`].
-    pub async fn absorb(
+    pub async fn commit_merge(
         self: &Arc<Self>,
         merge: u64,
         planned: RangeEpoch,
@@ -112,7 +115,7 @@ impl Replica {
         if !self.takes_part(merge, MergeSide::Target) && now.epoch.version > planned.version {
             return Ok(now);
         }
-        self.propose_merge(&token, Body::Absorb { merge, right }).await
+        self.propose_merge(&token, Body::CommitMerge { merge, right }).await
     }
 
     /// The merge does not take place, which placement has decided: this leader's range goes on, and
@@ -120,7 +123,7 @@ impl Replica {
     ///
     /// # Errors
     /// As [`Replica::propose`].
-    pub async fn abandon_merge(
+    pub async fn rollback_merge(
         self: &Arc<Self>,
         merge: u64,
         planned: RangeEpoch,
@@ -131,7 +134,7 @@ impl Replica {
         if side.is_none() && planned.is_behind(&self.descriptor().epoch) {
             return Ok(());
         }
-        self.propose_merge(&token, Body::Abandon { merge, planned }).await.map(drop)
+        self.propose_merge(&token, Body::RollbackMerge { merge, planned }).await.map(drop)
     }
 
     /// Whether what this replica's range has promised to `merge`, on either side, is applied here and will be
@@ -140,12 +143,12 @@ impl Replica {
     ///
     /// # Errors
     /// [`RaftError::Refused`] if it is not, or not yet; [`RaftError::Engine`] if it cannot be made sure.
-    pub async fn has_promised(&self, merge: u64) -> Result<(), RaftError> {
+    pub async fn check_merge_prepared(&self, merge: u64) -> Result<(), RaftError> {
         if !has(Bug::MergeUnready) {
-            let promised = self.applied.record().merging.is_some_and(|it| it.id == merge);
+            let prepared = self.applied.record().merging.is_some_and(|it| it.id == merge);
             let is_whole =
                 self.is_initialised() && !self.context.installations.contains(self.range_id());
-            if !promised || !is_whole {
+            if !prepared || !is_whole {
                 let (range, why) = (self.range_id(), "its promise is not applied here yet".into());
                 return Err(RaftError::Refused { range, why });
             }
@@ -175,13 +178,13 @@ impl Replica {
         body: Body,
     ) -> Result<Arc<RangeDescriptor>, RaftError> {
         // Only a freeze takes keys away; to absorb gives some.
-        let still = match body {
-            Body::Freeze { .. } => Still::Both,
-            _ => Still::Members,
+        let blocked = match body {
+            Body::PrepareSource { .. } => Blocked::Both,
+            _ => Blocked::Members,
         };
-        match self.propose_fenced(token, body, still).await? {
-            Fate::Applied(_) => Ok(self.descriptor()),
-            fate => Err(self.failure(fate)),
+        match self.propose_fenced(token, body, blocked).await? {
+            ProposalOutcome::Applied(_) => Ok(self.descriptor()),
+            outcome => Err(self.failure(outcome)),
         }
     }
 
@@ -216,19 +219,19 @@ impl Replica {
 }
 
 impl Replica {
-    /// Answers whoever waits for a range that was absorbed, by `fate`, and ends its instance.
-    pub(crate) fn end_absorbed(self: &Arc<Self>, fate: Fate) {
-        self.proposals.pending().decide_rest(&fate);
+    /// Answers whoever waits for a range that was absorbed, by `outcome`, and ends its instance.
+    pub(crate) fn end_absorbed(self: &Arc<Self>, outcome: ProposalOutcome) {
+        self.proposals.pending().decide_rest(&outcome);
         self.leadership.notify();
         let source = self.clone();
         self.context.runtime.spawn(Box::pin(async move {
             let range = source.range_id();
             let closed = source.close().await;
             // What was proposed meanwhile is in no log that matters.
-            source.proposals.pending().decide_rest(&fate);
+            source.proposals.pending().decide_rest(&outcome);
             let ended = match closed {
                 // Its instance may have written something since.
-                Ok(()) => tombstone::sweep(source.context().engine.as_ref(), range),
+                Ok(()) => tombstone::delete_log(source.context().engine.as_ref(), range),
                 Err(error) => Err(error),
             };
             if let Err(error) = ended {

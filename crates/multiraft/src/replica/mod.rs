@@ -32,9 +32,9 @@ use std::time::Duration;
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaId, Timestamp};
 
 use crate::context::StoreContext;
-use crate::format::log_id::VoteRecord;
+use crate::format::log_id::HardState;
 use crate::format::records::{AppliedRecord, ReplicaRecord};
-use crate::replica::instance::{Host, LiveInstance};
+use crate::replica::instance::{ActiveInstance, Host};
 use crate::replica::load::LoadMeter;
 use crate::replica::state::activity::{Activity, Event};
 use crate::replica::state::applied::AppliedState;
@@ -166,7 +166,7 @@ impl Replica {
 
     /// Whether the replica runs.
     pub fn state(&self) -> ReplicaState {
-        match (self.applied.is_initialised(), self.live()) {
+        match (self.applied.is_initialised(), self.active()) {
             (false, _) => ReplicaState::Uninitialised,
             (true, Some(_)) => ReplicaState::Live,
             (true, None) => ReplicaState::Cold,
@@ -187,15 +187,15 @@ impl Replica {
     /// The last vote that this replica has made durable since its instance was built or closed. For observers.
     pub fn saved_vote(&self) -> Option<SavedVote> {
         let saved =
-            self.live().map_or(self.lifecycle.quiesced_vote(), |live| live.log.saved_vote());
-        let VoteRecord { term, candidate, committed } = saved?;
+            self.active().map_or(self.lifecycle.quiesced_vote(), |active| active.log.saved_vote());
+        let HardState { term, candidate, committed } = saved?;
         Some(SavedVote { term, candidate, leads: committed })
     }
 
     /// Term and index up to which this replica's leader was told, since the instance was built, that
     /// everything is durable here. For observers.
     pub fn acknowledged_log(&self) -> Option<(u64, u64)> {
-        self.live()?.log.acked().map(|at| (at.term, at.index))
+        self.active()?.log.acked().map(|at| (at.term, at.index))
     }
 
     /// False as long as the replica waits for its first data: [`ReplicaState::Uninitialised`].
@@ -219,7 +219,7 @@ impl Replica {
         self.activity.deleted_rows()
     }
 
-    pub(crate) fn live(&self) -> Option<Arc<LiveInstance>> {
+    pub(crate) fn active(&self) -> Option<Arc<ActiveInstance>> {
         self.lifecycle.instance()
     }
 

@@ -10,24 +10,24 @@ use std::collections::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::machine::outcome::Fate;
+use crate::machine::outcome::ProposalOutcome;
 
-pub(crate) type FateSender = oneshot::Sender<Fate>;
+pub(crate) type OutcomeSender = oneshot::Sender<ProposalOutcome>;
 
 struct Waiting {
     term: u64,
-    callers: Vec<FateSender>,
+    callers: Vec<OutcomeSender>,
 }
 
 /// Proposals of this replica that entered the log (or may have) and are not yet decided.
 #[derive(Default)]
-pub(crate) struct FateTable {
+pub(crate) struct PendingProposals {
     waiting: Mutex<HashMap<u64, Waiting>>,
 }
 
-impl FateTable {
+impl PendingProposals {
     /// Registers proposal `number`, made in `term`, with one caller for each of its commands.
-    pub(crate) fn register(&self, number: u64, term: u64, callers: Vec<FateSender>) {
+    pub(crate) fn register(&self, number: u64, term: u64, callers: Vec<OutcomeSender>) {
         self.waiting.lock().insert(number, Waiting { term, callers });
     }
 
@@ -42,46 +42,46 @@ impl FateTable {
     }
 
     /// The entry of proposal `number` was applied with these fates, in the order of its commands.
-    pub(crate) fn decide(&self, number: u64, fates: Vec<Fate>) {
+    pub(crate) fn decide(&self, number: u64, outcomes: Vec<ProposalOutcome>) {
         let Some(waiting) = self.waiting.lock().remove(&number) else {
             return;
         };
-        for (caller, fate) in waiting.callers.into_iter().zip(fates) {
-            let _ = caller.send(fate);
+        for (caller, outcome) in waiting.callers.into_iter().zip(outcomes) {
+            let _ = caller.send(outcome);
         }
     }
 
     /// All commands of proposal `number` share one fate.
-    pub(crate) fn decide_all(&self, number: u64, fate: Fate) {
+    pub(crate) fn decide_all(&self, number: u64, outcome: ProposalOutcome) {
         let Some(waiting) = self.waiting.lock().remove(&number) else {
             return;
         };
         for caller in waiting.callers {
-            let _ = caller.send(fate.clone());
+            let _ = caller.send(outcome.clone());
         }
     }
 
     /// Everything that has no fate yet has this one.
-    pub(crate) fn decide_rest(&self, fate: &Fate) {
+    pub(crate) fn decide_rest(&self, outcome: &ProposalOutcome) {
         let rest = std::mem::take(&mut *self.waiting.lock());
         for caller in rest.into_values().flat_map(|waiting| waiting.callers) {
-            let _ = caller.send(fate.clone());
+            let _ = caller.send(outcome.clone());
         }
     }
 
     /// An entry of `term` was applied: what was proposed in earlier terms and is still here is not
     /// in the log before it, and can never come after it.
     pub(crate) fn supersede(&self, term: u64) {
-        self.drop_before(term, Fate::Superseded);
+        self.drop_before(term, ProposalOutcome::Superseded);
     }
 
     /// A snapshot whose last entry is of `term` replaced the log: what was proposed up to then may or may not
     /// be in it.
     pub(crate) fn lose(&self, term: u64, why: &'static str) {
-        self.drop_before(term.saturating_add(1), Fate::Lost(why));
+        self.drop_before(term.saturating_add(1), ProposalOutcome::Lost(why));
     }
 
-    fn drop_before(&self, term: u64, fate: Fate) {
+    fn drop_before(&self, term: u64, outcome: ProposalOutcome) {
         let mut waiting = self.waiting.lock();
         if waiting.values().all(|entry| entry.term >= term) {
             return;
@@ -90,7 +90,7 @@ impl FateTable {
             waiting.iter().filter(|(_, entry)| entry.term < term).map(|(id, _)| *id).collect();
         for id in old {
             for caller in waiting.remove(&id).map(|entry| entry.callers).unwrap_or_default() {
-                let _ = caller.send(fate.clone());
+                let _ = caller.send(outcome.clone());
             }
         }
     }
@@ -101,7 +101,11 @@ mod tests {
     use super::*;
     use crate::machine::outcome::Applied;
 
-    fn caller(table: &FateTable, number: u64, term: u64) -> oneshot::Receiver<Fate> {
+    fn caller(
+        table: &PendingProposals,
+        number: u64,
+        term: u64,
+    ) -> oneshot::Receiver<ProposalOutcome> {
         let (sender, receiver) = oneshot::channel();
         table.register(number, term, vec![sender]);
         receiver
@@ -109,25 +113,25 @@ mod tests {
 
     #[test]
     fn a_later_term_settles_only_earlier_proposals() {
-        let table = FateTable::default();
+        let table = PendingProposals::default();
         let mut old = caller(&table, 1, 3);
         let mut new = caller(&table, 2, 4);
         table.supersede(4);
-        assert!(matches!(old.try_recv(), Ok(Fate::Superseded)));
+        assert!(matches!(old.try_recv(), Ok(ProposalOutcome::Superseded)));
         assert!(new.try_recv().is_err());
-        table.decide(2, vec![Fate::Applied(Applied { index: 9 })]);
-        assert!(matches!(new.try_recv(), Ok(Fate::Applied(Applied { index: 9 }))));
+        table.decide(2, vec![ProposalOutcome::Applied(Applied { index: 9 })]);
+        assert!(matches!(new.try_recv(), Ok(ProposalOutcome::Applied(Applied { index: 9 }))));
     }
 
     #[test]
     fn a_snapshot_leaves_the_outcome_unknown() {
-        let table = FateTable::default();
+        let table = PendingProposals::default();
         let callers = [3, 5].map(|term| caller(&table, term, term));
         table.lose(5, "snapshot");
         // Else the next entry would pass for the proof that they had no effect.
         table.supersede(6);
         for mut caller in callers {
-            assert!(matches!(caller.try_recv(), Ok(Fate::Lost("snapshot"))));
+            assert!(matches!(caller.try_recv(), Ok(ProposalOutcome::Lost("snapshot"))));
         }
     }
 }

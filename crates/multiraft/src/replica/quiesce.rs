@@ -18,35 +18,35 @@ use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{RangeId, ReplicaRole};
 
 use crate::error::RaftError;
-use crate::format::log_id::{Position, VoteRecord};
+use crate::format::log_id::{HardState, LogId};
 use crate::replica::Replica;
-use crate::replica::instance::LiveInstance;
+use crate::replica::instance::ActiveInstance;
 use crate::replica::state::activity::Event;
 use crate::replica::state::lifecycle::BuildLock;
 
 /// What an instance must find unchanged to resume.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Standing {
-    vote: VoteRecord,
-    last: Position,
+struct QuiescedState {
+    vote: HardState,
+    last: LogId,
     leads: bool,
 }
 
 impl Replica {
     /// Closes the instance if there is nothing for it to do, in a task of its own.
-    pub(crate) fn rest(self: &Arc<Self>, live: &LiveInstance) {
+    pub(crate) fn quiesce_if_idle(self: &Arc<Self>, active: &ActiveInstance) {
         // An instance that has applied no command quiesces early. It was probably built to get a lease, which outlasts it.
         // Garbage collection asks every range for a lease, and would otherwise fill the node with instances.
         let Some(after) = self.context.quiesce.after(&self.context, self.activity.is_unwritten())
         else {
             return;
         };
-        if !self.is_idle(after) || self.standing(live).is_none() {
+        if !self.is_idle(after) || self.settled_state(active).is_none() {
             return;
         }
         let replica = self.clone();
         self.context.runtime.spawn(Box::pin(async move {
-            if let Err(error) = replica.go_cold(after).await {
+            if let Err(error) = replica.quiesce(after).await {
                 error.log(replica.range_id(), "cannot put the replica to rest");
             }
         }));
@@ -66,30 +66,30 @@ impl Replica {
 
     /// What the replica stands for, if it is settled: nothing under way, nothing left to apply, and its
     /// leader, itself or another one, known and alive.
-    fn standing(&self, live: &LiveInstance) -> Option<Standing> {
-        let (vote, (_, last)) = (live.log.vote()?, live.log.bounds());
+    fn settled_state(&self, active: &ActiveInstance) -> Option<QuiescedState> {
+        let (vote, (_, last)) = (active.log.vote()?, active.log.bounds());
         let (seen, last) = (self.leadership.known(), last?);
         let leads = seen.leader == Some(self.replica_id());
-        let standing = Standing { vote, last, leads };
+        let settled_state = QuiescedState { vote, last, leads };
         if has(Bug::ColdMidWork) && leads {
-            return Some(standing);
+            return Some(settled_state);
         }
         let is_led = match leads {
             true => {
                 let (term, candidate) = (seen.term, self.replica_id());
-                let has_all = |id| id == candidate || live.raft.matched(id) == Some(last.index);
-                vote == VoteRecord { term, candidate, committed: true }
+                let has_all = |id| id == candidate || active.raft.matched(id) == Some(last.index);
+                vote == HardState { term, candidate, committed: true }
                     && self.leadership.serving_term() == term
                     && self.descriptor().replicas.iter().all(|it| has_all(it.id))
             }
             // A leader that was elected cold has sent nothing by which its vote would be stored here.
-            false => vote.term <= seen.term && seen.heard && self.has_live_leader(),
+            false => vote.term <= seen.term && seen.contacted && self.has_live_leader(),
         };
         let at_rest = is_led
             && self.is_quiet()
             && last.index == self.applied_index()
-            && live.raft.fatal().is_none();
-        at_rest.then_some(standing)
+            && active.raft.fatal().is_none();
+        at_rest.then_some(settled_state)
     }
 
     /// True if nothing is under way that needs an instance.
@@ -107,21 +107,21 @@ impl Replica {
     }
 
     /// Closes the instance unless something comes up meanwhile.
-    async fn go_cold(self: &Arc<Self>, after: Duration) -> Result<(), RaftError> {
+    async fn quiesce(self: &Arc<Self>, after: Duration) -> Result<(), RaftError> {
         let Some(lock) = self.lifecycle.try_lock() else { return Ok(()) };
         if !self.lifecycle.hold_messages(|| self.is_idle(after)) {
             return Ok(());
         }
         // The instance stays if another task still holds it, or if the replica is not settled.
-        let taken = self.lifecycle.take_instance_if(&lock, |live| {
-            let alone = Arc::strong_count(live) == 1 || has(Bug::ColdMidWork);
-            self.standing(live).filter(|_| alone)
+        let taken = self.lifecycle.take_instance_if(&lock, |active| {
+            let alone = Arc::strong_count(active) == 1 || has(Bug::ColdMidWork);
+            self.settled_state(active).filter(|_| alone)
         });
         let closed = match taken {
-            Some((live, standing)) => self.close_at(&lock, live, standing).await,
+            Some((active, settled_state)) => self.close_at(&lock, active, settled_state).await,
             None => Ok(()),
         };
-        self.settle_memory();
+        self.shrink_tables();
         drop(lock);
         self.leadership.notify();
         if !self.lifecycle.release_messages() {
@@ -132,27 +132,27 @@ impl Replica {
 
     /// Keeps none of the small tables that were made among what the instance had: the allocator gives back whole pages
     /// only, and one small thing that stays behind keeps a page.
-    fn settle_memory(&self) {
+    fn shrink_tables(&self) {
         self.proposals.pending().shrink();
         self.proposals.batcher().shrink();
-        self.leadership.acks().shrink();
+        self.leadership.quorum_tracker().shrink();
     }
 
     async fn close_at(
         self: &Arc<Self>,
         lock: &BuildLock<'_>,
-        live: Arc<LiveInstance>,
-        standing: Standing,
+        active: Arc<ActiveInstance>,
+        settled_state: QuiescedState,
     ) -> Result<(), RaftError> {
-        if let Err(error) = self.finish_instance(&live).await {
+        if let Err(error) = self.finish_instance(&active).await {
             self.leadership.step_down(self.context());
             return Err(error);
         }
         self.context.metrics.gone_cold.inc();
-        let (vote, (_, last)) = (live.log.vote(), live.log.bounds());
-        let unchanged = vote == Some(standing.vote) && last == Some(standing.last);
+        let (vote, (_, last)) = (active.log.vote(), active.log.bounds());
+        let unchanged = vote == Some(settled_state.vote) && last == Some(settled_state.last);
         match unchanged || has(Bug::ColdMidWork) {
-            true => self.lifecycle.note_quiesced(lock, standing.leads),
+            true => self.lifecycle.note_quiesced(lock, settled_state.leads),
             false => {
                 // The last thing that the instance did was to listen to somebody else.
                 vote.into_iter().for_each(|vote| self.vote_changed(vote));

@@ -24,7 +24,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use crate::format::kind;
-use crate::format::log_id::{Position, VoteRecord};
+use crate::format::log_id::{HardState, LogId};
 use crate::format::message::{Ballot, Candidacy};
 use crate::log::RangeLog;
 use crate::replica::Replica;
@@ -33,9 +33,9 @@ use crate::replica::state::lifecycle::BuildLock;
 /// What a cold replica has on its disk. Nobody else changes it while this is held.
 struct Stored<'r> {
     log: Arc<RangeLog>,
-    vote: VoteRecord,
+    vote: HardState,
     /// Where the log ends; applied.
-    last: Position,
+    last: LogId,
     lock: BuildLock<'r>,
 }
 
@@ -56,16 +56,16 @@ impl From<io::Error> for NotElected {
 }
 
 /// One round of requests to the other voters.
-struct Canvass {
+struct VoteRound {
     candidacy: Candidacy,
     answers: FuturesUnordered<BoxFuture<(StoreId, Option<Ballot>)>>,
     /// So many others make a majority with the candidate.
     needed: usize,
 }
 
-impl Canvass {
+impl VoteRound {
     /// The store of the next voter that agrees; none once all have answered, or had their time.
-    async fn next_yes(&mut self) -> Result<Option<StoreId>, NotElected> {
+    async fn next_grant(&mut self) -> Result<Option<StoreId>, NotElected> {
         while let Some((store, ballot)) = self.answers.next().await {
             let Some(ballot) = ballot else { continue };
             let is_taken = !ballot.granted && ballot.vote.term >= self.candidacy.vote.term;
@@ -80,10 +80,10 @@ impl Canvass {
     }
 
     /// The stores of the first voters that make a majority with the candidate.
-    async fn majority(&mut self) -> Result<Vec<StoreId>, NotElected> {
+    async fn quorum(&mut self) -> Result<Vec<StoreId>, NotElected> {
         let mut agreed = Vec::new();
         while agreed.len() < self.needed {
-            agreed.push(self.next_yes().await?.ok_or(NotElected::Refused)?);
+            agreed.push(self.next_grant().await?.ok_or(NotElected::Refused)?);
         }
         Ok(agreed)
     }
@@ -93,8 +93,8 @@ impl Replica {
     /// None unless this is a cold follower with nothing under way that has applied its whole log, so that its
     /// descriptor names the newest members that the log knows of.
     fn stored<'r>(&self, lock: BuildLock<'r>) -> Option<Stored<'r>> {
-        let follows_cold = self.live().is_none() && !self.leadership.is_elected();
-        if !follows_cold || !self.is_quiet() || self.context.is_stopping() {
+        let follows_quiesced = self.active().is_none() && !self.leadership.is_elected();
+        if !follows_quiesced || !self.is_quiet() || self.context.is_stopping() {
             return None;
         }
         let log = self.open_log().ok()?;
@@ -116,11 +116,7 @@ impl Replica {
 
     /// The same, if nothing has changed since a candidate looked last. Candidates let go while they wait
     /// for answers: others may want a vote, or an instance.
-    async fn still_stored(
-        &self,
-        vote: VoteRecord,
-        last: Position,
-    ) -> Result<Stored<'_>, NotElected> {
+    async fn still_stored(&self, vote: HardState, last: LogId) -> Result<Stored<'_>, NotElected> {
         let stored = self.candidate().await?;
         match (stored.vote, stored.last) == (vote, last) {
             true => Ok(stored),
@@ -132,10 +128,15 @@ impl Replica {
     async fn cast(
         self: &Arc<Self>,
         stored: &Stored<'_>,
-        vote: VoteRecord,
+        vote: HardState,
         store: StoreId,
     ) -> io::Result<bool> {
-        if !self.leadership.bond().part(&self.context.support, vote.term, store, false) {
+        if !self.leadership.fortification().grant_vote(
+            &self.context.support,
+            vote.term,
+            store,
+            false,
+        ) {
             return Ok(false);
         }
         stored.log.save_vote(vote).await?;
@@ -146,19 +147,19 @@ impl Replica {
 
     /// Answers a request for a vote or a pre-vote, without an instance if there is none and the case is plain.
     pub(crate) fn deliver_vote(self: &Arc<Self>, from: StoreId, request: Message) {
-        if self.live().is_some() {
+        if self.active().is_some() {
             return self.deliver(from, request);
         }
         let replica = self.clone();
         self.context.runtime.spawn(Box::pin(async move {
-            match replica.vote_cold(from, &request).await {
+            match replica.vote_quiesced(from, &request).await {
                 Some(ballot) => replica.context().answer(from, &request, ballot.encode()),
                 None => replica.deliver(from, request),
             }
         }));
     }
 
-    async fn vote_cold(self: &Arc<Self>, from: StoreId, request: &Message) -> Option<Ballot> {
+    async fn vote_quiesced(self: &Arc<Self>, from: StoreId, request: &Message) -> Option<Ballot> {
         let asked = Candidacy::decode(request.payload.clone()).ok().filter(|it| !it.transfer)?;
         // Nobody waits here: there is a bound on messages that wait for an instance, and none on tasks.
         let stored = self.stored(self.lifecycle.try_lock()?)?;
@@ -180,15 +181,15 @@ impl Replica {
     }
 
     /// Stands for election without an instance: a pre-vote, a vote, and the news to those who gave theirs.
-    pub(crate) async fn campaign_cold(self: &Arc<Self>) -> Result<(), NotElected> {
+    pub(crate) async fn campaign_quiesced(self: &Arc<Self>) -> Result<(), NotElected> {
         let stored = self.candidate().await?;
         let (before, last, voters) = (stored.vote, stored.last, self.other_voters());
         drop(stored);
         // It may have been told of a leader whose election it had no part in.
         let term = before.term.max(self.leader().term).saturating_add(1);
-        let vote = VoteRecord { term, candidate: self.replica_id(), committed: false };
+        let vote = HardState { term, candidate: self.replica_id(), committed: false };
         let candidacy = Candidacy { vote, last: Some(last), transfer: false };
-        self.canvass(kind::PRE_VOTE, candidacy, &voters).majority().await?;
+        self.vote_round(kind::PRE_VOTE, candidacy, &voters).quorum().await?;
         hold_up(Quirk::HeldCampaign, &*self.context.runtime).await;
 
         let (stored, home) = (self.still_stored(before, last).await?, self.context.options.store);
@@ -196,14 +197,14 @@ impl Replica {
             return Err(NotElected::Refused);
         }
         drop(stored);
-        let mut canvass = self.canvass(kind::VOTE, candidacy, &voters);
-        let mut agreed = canvass.majority().await?;
-        self.take_office(self.still_stored(vote, last).await?).await?;
+        let mut vote_round = self.vote_round(kind::VOTE, candidacy, &voters);
+        let mut agreed = vote_round.quorum().await?;
+        self.become_leader(self.still_stored(vote, last).await?).await?;
 
         // Each after its answer: a vote that is saved later would make it forget the news.
-        agreed.iter().for_each(|store| self.tell_of_leadership(*store, term));
-        while let Ok(Some(store)) = canvass.next_yes().await.inspect_err(|_| self.wake()) {
-            self.tell_of_leadership(store, term);
+        agreed.iter().for_each(|store| self.announce_leadership(*store, term));
+        while let Ok(Some(store)) = vote_round.next_grant().await.inspect_err(|_| self.wake()) {
+            self.announce_leadership(store, term);
             agreed.push(store);
         }
         let stores = voters.iter().map(|voter| voter.store);
@@ -217,7 +218,12 @@ impl Replica {
     }
 
     /// Asks those of the `others` that are alive.
-    fn canvass(&self, kind: u8, candidacy: Candidacy, others: &[ReplicaDescriptor]) -> Canvass {
+    fn vote_round(
+        &self,
+        kind: u8,
+        candidacy: Candidacy,
+        others: &[ReplicaDescriptor],
+    ) -> VoteRound {
         let (range, from) = (self.range_id(), self.replica_id());
         let ask = |voter: &ReplicaDescriptor| -> BoxFuture<_> {
             let (context, store, payload) = (self.context.clone(), voter.store, candidacy.encode());
@@ -229,14 +235,14 @@ impl Replica {
             })
         };
         let alive = others.iter().filter(|voter| self.context.liveness.is_live(voter.store));
-        Canvass { candidacy, answers: alive.map(ask).collect(), needed: others.len().div_ceil(2) }
+        VoteRound { candidacy, answers: alive.map(ask).collect(), needed: others.len().div_ceil(2) }
     }
 
     /// A majority has given the vote that is stored.
-    async fn take_office(&self, stored: Stored<'_>) -> Result<(), NotElected> {
+    async fn become_leader(&self, stored: Stored<'_>) -> Result<(), NotElected> {
         let (context, term) = (self.context(), stored.vote.term);
         // openraft resumes as a leader under a committed vote only.
-        stored.log.save_vote(VoteRecord { committed: true, ..stored.vote }).await?;
+        stored.log.save_vote(HardState { committed: true, ..stored.vote }).await?;
         if !self.leadership.lead_quiesced(term, &self.lifecycle) {
             return Err(NotElected::Refused);
         }
@@ -250,7 +256,7 @@ impl Replica {
     /// Wakes a leader that was elected cold if a member is alive that has neither voted for it nor asked who leads. That
     /// one may lack entries, or take itself for the leader still; an instance sends to it until it is in line. True if
     /// there was such a member.
-    pub(crate) fn wake_for_absent(self: &Arc<Self>) -> bool {
+    pub(crate) fn wake_for_uninformed(self: &Arc<Self>) -> bool {
         let is_live = |store: &StoreId| self.context.liveness.is_live(*store);
         let is_back = self.lifecycle.any_uninformed(is_live);
         if is_back {

@@ -17,7 +17,7 @@ use crate::format::command::Evaluated;
 use crate::format::keys;
 use crate::format::records::{AppliedRecord, ReplicaRecord};
 use crate::replica::Replica;
-use crate::replica::instance::{LiveInstance, WriteError};
+use crate::replica::instance::{ActiveInstance, WriteError};
 use crate::replica::mutants;
 use crate::replica::state::activity::Event;
 
@@ -126,23 +126,23 @@ impl Replica {
         match self.read_by_lease().await {
             Some(handle) => Ok(handle),
             // In a box, or every request would carry the room that this takes.
-            None => Box::pin(self.read_by_majority()).await,
+            None => Box::pin(self.read_by_read_index()).await,
         }
     }
 
-    async fn read_by_majority(self: &Arc<Self>) -> Result<ReadHandle, RaftError> {
+    async fn read_by_read_index(self: &Arc<Self>) -> Result<ReadHandle, RaftError> {
         let deadline = self.context.runtime.now() + self.context.options.read_timeout;
         loop {
             let term = self.serving(deadline).await?;
             self.context.metrics.read_index.inc();
-            let live = self.instance().await?;
+            let active = self.instance().await?;
             let left = deadline.saturating_sub(self.context.runtime.now());
             if left.is_zero() {
                 return Err(self.not_leader());
             }
             let confirmed = match has(Bug::SkipReadIndex) {
                 true => Ok(term),
-                false => self.confirm(&live, left.min(Duration::from_millis(500))).await,
+                false => self.read_index(&active, left.min(Duration::from_millis(500))).await,
             };
             match confirmed {
                 Ok(confirmed) if confirmed == term && self.may_serve(term) => {
@@ -177,8 +177,8 @@ impl Replica {
     /// [`RaftError::NotLeader`] if this replica does not lead.
     pub async fn token(self: &Arc<Self>) -> Result<WriteToken, RaftError> {
         let term = self.leadership.serving_term();
-        let hands_over = self.leadership.is_transferring();
-        let term = match term != 0 && !hands_over && !self.is_frozen() {
+        let transferring = self.leadership.is_transferring();
+        let term = match term != 0 && !transferring && !self.is_frozen() {
             true => term,
             false => {
                 let now = self.context.runtime.now();
@@ -190,14 +190,14 @@ impl Replica {
 
     /// Proves that this replica led at a moment after this call began, and that it has applied what
     /// was committed then. Gives the term. Takes no longer than `limit`.
-    pub(crate) async fn confirm(
+    pub(crate) async fn read_index(
         self: &Arc<Self>,
-        live: &LiveInstance,
+        active: &ActiveInstance,
         limit: Duration,
     ) -> Result<u64, WriteError> {
         let runtime = &self.context.runtime;
         let started = runtime.now();
-        let asked = runtime.timeout(limit, live.raft.confirm(limit)).await;
+        let asked = runtime.timeout(limit, active.raft.read_index(limit)).await;
         let term = asked.unwrap_or(Err(WriteError::LeaseExpired))?;
         match self.acknowledged(term, started, started + limit).await {
             true => Ok(term),
@@ -229,12 +229,12 @@ impl Replica {
         loop {
             let changed = self.leadership.changed();
             let view = self.leader();
-            let handing_over = self.leadership.is_transferring();
+            let transferring = self.leadership.is_transferring();
             let frozen = self.is_frozen();
             if let Some(error) = self.absorbed_error() {
                 return Err(error);
             }
-            if view.is_self && !handing_over && !frozen {
+            if view.is_self && !transferring && !frozen {
                 return Ok(view.term);
             }
             let elsewhere = view.leader.is_some_and(|leader| leader.id != self.replica_id());
@@ -246,7 +246,7 @@ impl Replica {
             // election comes first.
             self.note(Event::LeaderWait);
             // An instance would only make the election of a cold range longer.
-            if self.live().is_none() && !self.is_quiet() {
+            if self.active().is_none() && !self.is_quiet() {
                 self.wake();
             }
             let left = deadline.saturating_sub(self.context.runtime.now());
@@ -264,7 +264,7 @@ impl Replica {
     async fn frozen_error(self: &Arc<Self>) -> RaftError {
         let range = self.range_id();
         let confirmed = match self.instance().await {
-            Ok(live) => self.confirm(&live, FROZEN_PROOF_MAX).await.is_ok(),
+            Ok(active) => self.read_index(&active, FROZEN_PROOF_MAX).await.is_ok(),
             Err(error) => return error,
         };
         match confirmed {

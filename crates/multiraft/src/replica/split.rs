@@ -9,9 +9,9 @@ use cribwork_types::{RangeDescriptor, RangeId, ReplicaId, StoreId};
 
 use crate::error::RaftError;
 use crate::format::command::{Body, SplitCommand};
-use crate::machine::outcome::Fate;
+use crate::machine::outcome::ProposalOutcome;
 use crate::replica::Replica;
-use crate::replica::fence::Still;
+use crate::replica::fence::Blocked;
 use crate::replica::read::WriteToken;
 
 /// Ids for the right side of a split, handed out by the placement group and never reused.
@@ -59,9 +59,9 @@ impl Replica {
             replicas: right.replicas,
             leader: self.context.options.store,
         });
-        match self.propose_fenced(token, body, Still::Reads).await? {
-            Fate::Split(both) => Ok(*both),
-            fate => Err(self.failure(fate)),
+        match self.propose_fenced(token, body, Blocked::Reads).await? {
+            ProposalOutcome::Split(both) => Ok(*both),
+            outcome => Err(self.failure(outcome)),
         }
     }
 }

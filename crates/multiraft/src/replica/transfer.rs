@@ -8,7 +8,7 @@ use cribwork_types::{ReplicaId, ReplicaRole, RuntimeExt, StoreId};
 
 use crate::error::RaftError;
 use crate::replica::Replica;
-use crate::replica::instance::LiveInstance;
+use crate::replica::instance::ActiveInstance;
 
 impl Replica {
     /// Hands leadership to the replica on `store`. From the start of the transfer this replica
@@ -34,18 +34,18 @@ impl Replica {
         if !self.context.liveness.is_live(store) {
             return Err(failed("it is not reachable"));
         }
-        let live = self.instance().await?;
+        let active = self.instance().await?;
         // What waits for company goes first: the next leader would refuse it.
-        self.hurry_proposals();
+        self.flush_proposals();
         if !self.proposals.batcher().is_empty() {
             // It leaves with the next wave.
-            self.context.waves.join().await;
+            self.context.group_commit.join().await;
         }
-        self.catch_up(&live, target.id, store).await?;
+        self.catch_up(&active, target.id, store).await?;
         if !self.leadership.begin_transfer(store) {
             return Err(failed("another transfer is under way"));
         }
-        live.raft.transfer(target.id).await;
+        active.raft.transfer(target.id).await;
         let limit = self.context.options.transfer_timeout;
         if self.leader_moved(view.term, limit).await {
             return Ok(());
@@ -61,15 +61,15 @@ impl Replica {
     /// Waits until the target holds the whole log: a round of heartbeats tells.
     async fn catch_up(
         self: &Arc<Self>,
-        live: &LiveInstance,
+        active: &ActiveInstance,
         target: ReplicaId,
         store: StoreId,
     ) -> Result<(), RaftError> {
         let limit = self.context.options.transfer_timeout;
         let deadline = self.context.runtime.now() + limit;
-        self.hurry_followers();
-        let _ = self.confirm(live, limit).await;
-        let raft = &live.raft;
+        self.flush_followers();
+        let _ = self.read_index(active, limit).await;
+        let raft = &active.raft;
         while !raft.caught_up(target) {
             if !self.leads() {
                 // Mostly by the same transfer, asked for twice.
@@ -110,7 +110,7 @@ impl Replica {
         };
         self.leadership.abort_transfer(term, &self.context);
         match restarted {
-            Ok(live) => live.raft.campaign().await,
+            Ok(active) => active.raft.campaign().await,
             Err(error) => error.log(self.range_id(), "cannot restart"),
         }
     }

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::Semaphore;
 
-use crate::context::rate_limiter::Pace;
+use crate::context::rate_limiter::RateLimiter;
 use crate::error::RaftError;
 use crate::format::records::{AppliedRecord, Merging};
 use crate::options::{MultiRaftOptions, SNAPSHOTS_SENT_MAX};
@@ -60,7 +60,7 @@ pub(crate) struct SnapshotManager {
     small_permits: Semaphore,
     /// Permits to send a larger one. It may take hours, and must not block the small ones.
     large_permits: Semaphore,
-    pace: Pace,
+    rate_limiter: RateLimiter,
 }
 
 impl SnapshotManager {
@@ -70,7 +70,7 @@ impl SnapshotManager {
             arriving: Mutex::default(),
             small_permits: Semaphore::new(SNAPSHOTS_SENT_MAX),
             large_permits: Semaphore::new(SNAPSHOTS_SENT_MAX),
-            pace: Pace::new(options.snapshot_bytes_per_second),
+            rate_limiter: RateLimiter::new(options.snapshot_bytes_per_second),
         })
     }
 }
@@ -117,7 +117,7 @@ impl Drop for Counted<'_> {
 
 /// True if the disk takes so many bytes more, and what compactions write meanwhile. A write that fails for want of
 /// room stops the node.
-pub(crate) fn has_room(engine: &dyn Engine, bytes: u64) -> bool {
+pub(crate) fn has_space(engine: &dyn Engine, bytes: u64) -> bool {
     let space = engine.disk_space();
     space.capacity_bytes == 0 || bytes <= space.available_bytes / 5 * 4
 }

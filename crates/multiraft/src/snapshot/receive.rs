@@ -17,7 +17,7 @@ use crate::options::{SNAPSHOT_BODY_BYTES_MAX, SNAPSHOTS_RECEIVED_MAX};
 use crate::replica::Replica;
 use crate::snapshot::chunk::{ASK, Head, LARGE, LAST, MORE, OFFER, decode_chunk, head};
 use crate::snapshot::staging::Staging;
-use crate::snapshot::{RangeSnapshot, SnapshotData, SnapshotManager, has_room};
+use crate::snapshot::{RangeSnapshot, SnapshotData, SnapshotManager, has_space};
 
 /// A snapshot that brought nothing for this long is given up by its receiver.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -166,7 +166,7 @@ impl Arriving {
         self.bytes += body.len();
         if let Some(staging) = &self.staging {
             // All of it is written once more when it is brought into place, and there is no way back then.
-            if !has_room(context.engine.as_ref(), self.bytes as u64) {
+            if !has_space(context.engine.as_ref(), self.bytes as u64) {
                 return Err("the disk has no room for it twice");
             }
             return staging.push(body);

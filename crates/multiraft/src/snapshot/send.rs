@@ -15,9 +15,9 @@ use cribwork_types::{
 use tokio::sync::oneshot;
 
 use crate::context::StoreContext;
-use crate::context::rate_limiter::Pace;
+use crate::context::rate_limiter::RateLimiter;
 use crate::error::RaftError;
-use crate::format::keys::parts;
+use crate::format::keys::data_spans;
 use crate::format::kind;
 use crate::format::records::AppliedRecord;
 use crate::options::{SNAPSHOT_ASKED_BYTES, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_INSTALLED_BYTES_MIN};
@@ -45,7 +45,7 @@ pub(crate) async fn send(
     let range = replica.range_id();
     let _held = LogHeld::of(replica, target);
     let size = |(cf, span): &(Cf, KeyRange)| context.engine.approximate_size_bytes(*cf, span);
-    let total_bytes = parts(&snapshot.descriptor).iter().map(size).sum::<u64>();
+    let total_bytes = data_spans(&snapshot.descriptor).iter().map(size).sum::<u64>();
     // Before it waits for its turn, which may take long.
     replica.retention().raise_allowance(total_bytes);
     let (turns, size) = match total_bytes > context.options.snapshot_memory_bytes_max as u64 {
@@ -59,7 +59,7 @@ pub(crate) async fn send(
     };
     let newest = has(Bug::SnapshotAhead).then(|| replica.applied_record());
     let applied = newest.as_ref().unwrap_or(applied);
-    let (call, answer) = context.calls.open_slow(store);
+    let (call, answer) = context.rpcs.open_slow(store);
     let _open = OpenCall { context, call };
     let mut head = BytesMut::new();
     head.put_u64(call);
@@ -70,10 +70,10 @@ pub(crate) async fn send(
     put_bytes(&mut head, &applied.encode());
     put_bytes(&mut head, &snapshot.descriptor.encode());
     // The offer goes first, alone: nothing is sent to a member that is gone or refuses.
-    let (offer, accepted) = context.calls.open(store, context.runtime.now());
+    let (offer, accepted) = context.rpcs.open(store, context.runtime.now());
     let asks_at = context.options.snapshot_unasked(context.has(Feature::StagedSnapshots));
     let mut outbox = Outbox {
-        pace: &manager.pace,
+        rate_limiter: &manager.rate_limiter,
         replica,
         target,
         store,
@@ -123,12 +123,12 @@ struct OpenCall<'a> {
 
 impl Drop for OpenCall<'_> {
     fn drop(&mut self) {
-        self.context.calls.drop_call(self.call);
+        self.context.rpcs.drop_call(self.call);
     }
 }
 
 struct Outbox<'a> {
-    pace: &'a Pace,
+    rate_limiter: &'a RateLimiter,
     replica: &'a Arc<Replica>,
     target: ReplicaId,
     store: StoreId,
@@ -148,7 +148,7 @@ impl Outbox<'_> {
         snapshot: &dyn EngineSnapshot,
         descriptor: &RangeDescriptor,
     ) -> Result<(), RaftError> {
-        for (cf, span) in parts(descriptor) {
+        for (cf, span) in data_spans(descriptor) {
             if cf == Cf::Lock && has(Bug::SnapshotWithoutLocks)
                 || cf == Cf::Meta && has(Bug::GroupWithoutTables)
             {
@@ -186,7 +186,7 @@ impl Outbox<'_> {
         self.asks_at = self.bytes + SNAPSHOT_ASKED_BYTES;
         let replica = self.replica;
         let context = replica.context();
-        let (call, answer) = context.calls.open_slow(self.store);
+        let (call, answer) = context.rpcs.open_slow(self.store);
         let _open = OpenCall { context, call };
         let whole = std::mem::replace(&mut self.call, call);
         let asked = self.send_part(ASK, &[]).await;
@@ -209,7 +209,7 @@ impl Outbox<'_> {
             let (range, why) = (self.replica.range_id(), "the receiver gave it up".to_owned());
             return Err(RaftError::Refused { range, why });
         }
-        let wait = self.pace.take(context.runtime.now(), part.len());
+        let wait = self.rate_limiter.take(context.runtime.now(), part.len());
         if !wait.is_zero() {
             context.runtime.sleep(wait).await;
         }

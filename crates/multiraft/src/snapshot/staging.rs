@@ -17,7 +17,7 @@
 //! answers nobody ([`NodeShared::is_half_installed`]).
 //!
 //! Rows that move are written again before the room that they took is free, and others write, too. A write that
-//! fails stops the node, so the move rests while the disk is full and most of the reserve is gone ([`Room`]). A start
+//! fails stops the node, so the move rests while the disk is full and most of the reserve is gone ([`DiskUsage`]). A start
 //! that finds no room for all that is left leaves the range out of service, and goes on with it once there is.
 //!
 //! The apply task goes on with other groups between the first batch and the last. Meanwhile nobody else may
@@ -38,16 +38,16 @@ use cribwork_types::{Cf, CodecError, KeyRange, RangeDescriptor, RangeId, WriteBa
 use tokio::sync::{mpsc, oneshot};
 
 use crate::context::StoreContext;
-use crate::context::disk_usage::Room;
+use crate::context::disk_usage::DiskUsage;
 use crate::error::RaftError;
 use crate::format::initial_state::put_record;
 use crate::format::keys;
 use crate::format::records::{AppliedRecord, ReplicaRecord, open, seal};
 use crate::options::{SNAPSHOT_BODIES_QUEUED_MAX, SNAPSHOT_PIECE_BYTES};
-use crate::snapshot::{Counted, has_room};
+use crate::snapshot::{Counted, has_space};
 
 /// Pause between two looks whether there is room to go on.
-const ROOM_PAUSE: Duration = Duration::from_millis(250);
+const SPACE_PAUSE: Duration = Duration::from_millis(250);
 
 /// What a task of its own does with a snapshot that is staged: whoever takes messages must not wait for
 /// a disk.
@@ -222,7 +222,7 @@ pub(crate) async fn move_all(
     hold_up(Quirk::StagedSnapshots, &*context.runtime).await;
     let mut left = Some(keys::staged_rows(installation.staged));
     while let Some(span) = left {
-        wait_for_room(context, installation, || context.rooms.own() < Room::Spent).await;
+        wait_for_space(context, installation, || context.disks.own() < DiskUsage::Spent).await;
         if context.is_stopping() {
             // The next start of the process goes on from here.
             return Err(RaftError::Shutdown);
@@ -234,64 +234,64 @@ pub(crate) async fn move_all(
     Ok(())
 }
 
-/// Waits until `has_room`, or until the node stops.
-pub(crate) async fn wait_for_room(
+/// Waits until `has_space`, or until the node stops.
+pub(crate) async fn wait_for_space(
     context: &StoreContext,
     installation: &Installation,
-    has_room: impl Fn() -> bool,
+    has_space: impl Fn() -> bool,
 ) {
-    if has_room() {
+    if has_space() {
         return;
     }
     let range = installation.range();
     tracing::warn!(%range, "no room on the disk to install a snapshot: the range is out of service");
     let _counted = Counted::one_more(&context.metrics.installations_waiting);
-    while !has_room() && !context.is_stopping() {
-        context.runtime.sleep(ROOM_PAUSE).await;
+    while !has_space() && !context.is_stopping() {
+        context.runtime.sleep(SPACE_PAUSE).await;
     }
 }
 
 /// True if the disk takes all that is left of an installation.
 pub(crate) fn fits(engine: &dyn Engine, installation: &Installation) -> bool {
     let rows = keys::staged_rows(installation.staged);
-    has_room(engine, engine.approximate_size_bytes(Cf::Raft, &rows))
+    has_space(engine, engine.approximate_size_bytes(Cf::Raft, &rows))
 }
 
 /// Installations that a start has not ended.
 #[derive(Default)]
-pub(crate) struct Unended {
-    /// They cannot be ended ([`NodeShared::leave_out`]).
+pub(crate) struct Unfinished {
+    /// They cannot be ended ([`NodeShared::mark_stalled`]).
     pub(crate) damaged: Vec<Installation>,
-    /// The disk has no room for them now ([`NodeShared::put_off`]).
-    pub(crate) put_off: Vec<Installation>,
+    /// The disk has no room for them now ([`x`]).
+    pub(crate) postponed: Vec<Installation>,
 }
 
 /// Ends the installations that a crash has interrupted, and drops what arrived of other snapshots. Comes
 /// before anybody looks at a replica. Gives those that are not ended: for the sake of one range, the others are
 /// not to stay away.
-pub(crate) fn resume(engine: &dyn Engine) -> Result<Unended, RaftError> {
+pub(crate) fn resume(engine: &dyn Engine) -> Result<Unfinished, RaftError> {
     let snapshot = engine.snapshot();
     let mut cursor = snapshot.cursor(Cf::State, &keys::all_installations());
-    let (mut found, mut unended) = (cursor.seek_to_first()?, Unended::default());
+    let (mut found, mut unfinished) = (cursor.seek_to_first()?, Unfinished::default());
     while found {
         let installation = Installation::decode(Bytes::copy_from_slice(cursor.value()))?;
         let range = installation.range();
         found = cursor.next()?;
         if !fits(engine, &installation) {
-            unended.put_off.push(installation);
+            unfinished.postponed.push(installation);
             continue;
         }
         tracing::info!(%range, "ending the installation of a snapshot");
         if let Err(error) = finish(engine, &installation) {
             tracing::error!(%range, %error, "cannot install a snapshot: the range is out of service");
-            unended.damaged.push(installation);
+            unfinished.damaged.push(installation);
         }
     }
     let mut dropped = snapshot.cursor(Cf::Raft, &keys::all_staged());
     if dropped.seek_to_first()? {
-        drop_staged(engine, &unended)?;
+        drop_staged(engine, &unfinished)?;
     }
-    Ok(unended)
+    Ok(unfinished)
 }
 
 fn finish(engine: &dyn Engine, installation: &Installation) -> Result<(), RaftError> {
@@ -306,8 +306,8 @@ fn finish(engine: &dyn Engine, installation: &Installation) -> Result<(), RaftEr
 }
 
 /// Drops all that is staged, but for what is still needed.
-fn drop_staged(engine: &dyn Engine, unended: &Unended) -> Result<(), RaftError> {
-    let needed = unended.damaged.iter().chain(&unended.put_off);
+fn drop_staged(engine: &dyn Engine, unfinished: &Unfinished) -> Result<(), RaftError> {
+    let needed = unfinished.damaged.iter().chain(&unfinished.postponed);
     let needed: BTreeSet<u64> = needed.map(|installation| installation.staged).collect();
     let (mut batch, mut rest) = (WriteBatch::new(), keys::all_staged());
     for rows in needed.into_iter().map(keys::staged_rows) {

@@ -48,9 +48,9 @@ async fn small_snapshots_do_not_wait_for_large_ones() {
 async fn an_instance_is_held_until_its_snapshot_is_installed() {
     let multi = follower(true);
     let replica = multi.replica(RANGE).unwrap();
-    let live = replica.instance().await.unwrap();
-    live.raft.deliver(StoreId(1), offer(&replica, LARGE));
-    let free = Arc::strong_count(&live);
-    live.raft.deliver(StoreId(1), part(1, LAST, &[]));
-    assert_eq!(Arc::strong_count(&live), free + 1);
+    let active = replica.instance().await.unwrap();
+    active.raft.deliver(StoreId(1), offer(&replica, LARGE));
+    let free = Arc::strong_count(&active);
+    active.raft.deliver(StoreId(1), part(1, LAST, &[]));
+    assert_eq!(Arc::strong_count(&active), free + 1);
 }

@@ -9,7 +9,7 @@ use cribwork_types::{RangeDescriptor, ReplicaRole, StoreId};
 use crate::apply::Job;
 use crate::format::kind;
 use crate::replica::Replica;
-use crate::replica::campaign::rest_of_promise;
+use crate::replica::campaign::vote_lease_left;
 use crate::replica::conf_change::ReplicaChange;
 use crate::store::Node;
 
@@ -24,29 +24,29 @@ impl MessageHandler for Inbound {
         match message.kind {
             kind::LIVENESS => self.liveness(from, message),
             answer if kind::is_answer(answer) => {
-                node.context.calls.answer(from, message.call, message.payload);
+                node.context.rpcs.answer(from, message.call, message.payload);
             }
             kind::NEEDS_SNAPSHOT => self.needs_snapshot(message),
-            kind::WHO_IS_THIS => self.introduce(from, &message),
-            kind::INTRODUCTION => self.introduced(from, message),
-            kind::GONE => self.gone(message),
-            kind::BURIED => self.buried(from, &message),
-            kind::WHO_LEADS => self.node.say_what_leads(from, message, false),
-            kind::STILL_LEADS => self.node.say_what_leads(from, message, true),
-            kind::LEADS => self.node.told_of_leaders(from, message),
+            kind::DESCRIPTOR_LOOKUP => self.answer_descriptor_lookup(from, &message),
+            kind::DESCRIPTOR => self.descriptor_received(from, message),
+            kind::REMOVED => self.gone(message),
+            kind::TOMBSTONE => self.tombstoned(from, &message),
+            kind::LEADER_QUERY => self.node.answer_leader_query(from, message, false),
+            kind::LEADER_CHECK => self.node.answer_leader_query(from, message, true),
+            kind::LEADER_HINTS => self.node.receive_hints(from, message),
             kind::PRE_VOTE => self.pre_vote(from, message),
             _ => self.request(from, message),
         }
     }
 
     fn on_connected(&self, peer: StoreId) {
-        for replica in self.node.registry.live_replicas() {
-            let Some(live) = replica.live() else { continue };
+        for replica in self.node.registry.active_replicas() {
+            let Some(active) = replica.active() else { continue };
             let Some(member) = replica.descriptor().replica_on(peer) else {
                 continue;
             };
             if replica.leader().is_self {
-                let work = async move { live.raft.reset_backoff(member.id).await };
+                let work = async move { active.raft.reset_backoff(member.id).await };
                 self.node.context.runtime.spawn(Box::pin(work));
             }
         }
@@ -55,19 +55,20 @@ impl MessageHandler for Inbound {
     /// Answers that were on their way when the peer's older stream broke are gone: whoever waits
     /// for one has to ask again, and not to wait for a time-out.
     fn on_accepted(&self, peer: StoreId) {
-        self.node.context.calls.fail_all(peer);
+        self.node.context.rpcs.fail_all(peer);
         self.node.snapshots.drop_from(peer);
     }
 
     fn on_disconnected(&self, peer: StoreId) {
-        self.node.context.calls.fail_all(peer);
+        self.node.context.rpcs.fail_all(peer);
         let seen = self
             .node
             .registry
-            .live_replicas()
+            .active_replicas()
             .into_iter()
             .map(|replica| replica.leadership().known());
-        let led_ms = seen.filter(|seen| seen.store == Some(peer)).map(|seen| seen.heard_ms).max();
+        let led_ms =
+            seen.filter(|seen| seen.store == Some(peer)).map(|seen| seen.last_message_ms).max();
         self.node.context.liveness.reset(peer, Duration::from_millis(led_ms.unwrap_or(0)));
     }
 }
@@ -85,7 +86,8 @@ fn brings_data(message: &Message) -> bool {
 
 impl Inbound {
     fn liveness(&self, from: StoreId, message: Message) {
-        match self.node.context.liveness.heard(&self.node.context.support, from, message.payload) {
+        match self.node.context.liveness.receive(&self.node.context.support, from, message.payload)
+        {
             Ok(_) => self.node.context.note_peer(from),
             Err(_) => drop(self.node.context.metrics.malformed_messages.inc()),
         }
@@ -95,7 +97,7 @@ impl Inbound {
     /// judged then like any message that is late.
     fn pre_vote(&self, from: StoreId, message: Message) {
         let replica = self.node.registry.replica(message.range);
-        let Some(rest) = replica.and_then(|replica| rest_of_promise(&replica)) else {
+        let Some(rest) = replica.and_then(|replica| vote_lease_left(&replica)) else {
             return self.request(from, message);
         };
         let later = Self { node: self.node.clone() };
@@ -128,11 +130,11 @@ impl Inbound {
                 return self.append_without_log(from, &replica, &message);
             }
         }
-        if replica.takes_nothing() && brings_data(&message) {
+        if replica.refuses_data() && brings_data(&message) {
             return node.context.refuse(from, &message);
         }
         if matches!(message.kind, kind::VOTE | kind::PRE_VOTE) {
-            replica.answer_stranger(from, message.from);
+            replica.answer_non_member(from, message.from);
             return replica.deliver_vote(from, message);
         }
         replica.deliver(from, message);
@@ -179,7 +181,7 @@ impl Inbound {
     }
 
     /// A member does not know the range that a message of this store was for.
-    fn introduce(&self, from: StoreId, message: &Message) {
+    fn answer_descriptor_lookup(&self, from: StoreId, message: &Message) {
         let Some(replica) = self.node.registry.replica(message.range) else {
             return;
         };
@@ -192,14 +194,14 @@ impl Inbound {
             range: message.range,
             from: replica.replica_id(),
             to: message.from,
-            kind: kind::INTRODUCTION,
+            kind: kind::DESCRIPTOR,
             call: 0,
             payload: descriptor.encode(),
         };
         self.node.context.send(from, Class::Control, answer);
     }
 
-    fn introduced(&self, from: StoreId, message: Message) {
+    fn descriptor_received(&self, from: StoreId, message: Message) {
         let node = self.node.clone();
         let descriptor = match RangeDescriptor::decode(message.payload) {
             Ok(descriptor) if descriptor.id == message.range => descriptor,
@@ -213,7 +215,7 @@ impl Inbound {
             return;
         }
         let by = (from, message.from);
-        node.applier.offer_apply(Job::Introduced {
+        node.applier.offer_apply(Job::CreateUninitialised {
             host: self.node.as_host(),
             descriptor,
             id: message.to,
@@ -228,14 +230,14 @@ impl Inbound {
             return;
         }
         match RangeDescriptor::decode(message.payload) {
-            Ok(now) if now.id == message.range => drop(self.node.applier.check_gone(&now)),
+            Ok(now) if now.id == message.range => drop(self.node.applier.remove_if_stale(&now)),
             _ => drop(self.node.context.metrics.malformed_messages.inc()),
         }
     }
 
     /// A store was rid of a replica that is a member all the same: it was taken in again under its old id.
     /// It never comes back, so a leader lets the learner go.
-    fn buried(&self, from: StoreId, message: &Message) {
+    fn tombstoned(&self, from: StoreId, message: &Message) {
         let Some(replica) = self.node.registry.replica(message.range) else { return };
         let descriptor = replica.descriptor();
         let learner = descriptor.replica(message.from).filter(|it| {
@@ -260,8 +262,11 @@ impl Inbound {
         if replica.replica_id() != message.to || !replica.leadership().is_elected() {
             return;
         }
-        let Some(live) = replica.live() else { return };
-        self.node.context.runtime.spawn(Box::pin(async move { live.raft.cut_first().await }));
+        let Some(active) = replica.active() else { return };
+        self.node
+            .context
+            .runtime
+            .spawn(Box::pin(async move { active.raft.compact_first_entry().await }));
     }
 }
 
@@ -282,7 +287,7 @@ impl Node {
             range: message.range,
             from: message.to,
             to: message.from,
-            kind: kind::WHO_IS_THIS,
+            kind: kind::DESCRIPTOR_LOOKUP,
             call: 0,
             payload: bytes::Bytes::new(),
         };

@@ -86,7 +86,7 @@ impl MultiRaft {
 
     /// True while this node elects so many leaders that work which nobody waits for had better wait: after a
     /// start of all nodes, or the death of one.
-    pub fn elects_many(&self) -> bool {
+    pub fn has_election_backlog(&self) -> bool {
         self.node.context.elections.are_many()
     }
 

@@ -7,8 +7,8 @@ use crate::store::MultiRaft;
 impl MultiRaft {
     /// Tells the node what a range's leader has applied, as placement knows it. A replica of this
     /// store that is no member of it any more is removed. True if so.
-    pub fn check_gone(&self, now: &RangeDescriptor) -> bool {
-        self.node.applier.check_gone(now)
+    pub fn remove_if_stale(&self, now: &RangeDescriptor) -> bool {
+        self.node.applier.remove_if_stale(now)
     }
 }
 
@@ -16,7 +16,7 @@ impl MultiRaft {
     /// Placement knows `newer`, which holds the first key of a range that this store holds a replica of, at
     /// a later version: that range was merged away. A replica that no merge here waits for is
     /// removed. True if so.
-    pub fn check_merged(&self, range: RangeId, newer: &RangeDescriptor) -> bool {
+    pub fn remove_if_merged(&self, range: RangeId, newer: &RangeDescriptor) -> bool {
         let Some(replica) = self.node.registry.replica(range) else { return false };
         let mine = replica.descriptor();
         let merged = newer.id != range

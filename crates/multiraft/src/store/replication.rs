@@ -23,12 +23,12 @@ impl MultiRaft {
     /// Cold replicas are neither visited nor woken. A leader goes cold only when all members have its whole log.
     pub fn replication(&self) -> Vec<Replication> {
         let leaders =
-            self.node.registry.live_replicas().into_iter().filter(|replica| replica.leads());
+            self.node.registry.active_replicas().into_iter().filter(|replica| replica.leads());
         let progress = leaders.filter_map(|replica| {
-            let (live, descriptor) = (replica.live()?, replica.descriptor());
+            let (active, descriptor) = (replica.active()?, replica.descriptor());
             let applied = replica.applied_index();
             let others = descriptor.voters().filter(|voter| voter.id != replica.replica_id());
-            let voters = others.map(|it| (it.store, live.raft.matched(it.id).unwrap_or(0)));
+            let voters = others.map(|it| (it.store, active.raft.matched(it.id).unwrap_or(0)));
             let (range, term) = (replica.range_id(), replica.leader().term);
             Some(Replication { range, term, applied, voters: voters.collect() })
         });

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cribwork_types::{FeatureLevel, RangeId, StoreId};
 
-use crate::context::disk_usage::Room;
+use crate::context::disk_usage::DiskUsage;
 use crate::error::RaftError;
 use crate::store::MultiRaft;
 
@@ -20,20 +20,20 @@ impl MultiRaft {
 impl MultiRaft {
     /// From now on replicas that were written to go cold when they have been idle for this long (two leases at least); zero
     /// for never, unless there are more instances than [`crate::MultiRaftOptions::live_idle_max`].
-    pub fn set_cold_after(&self, after: Duration) {
+    pub fn set_quiesce_after(&self, after: Duration) {
         self.node.context.quiesce.set(after);
     }
 }
 
 impl MultiRaft {
     /// How much this store may still write, from now on.
-    pub fn set_room(&self, room: Room) {
-        self.node.context.rooms.set_own(self.node.context.options.store, room);
+    pub fn set_disk_usage(&self, usage: DiskUsage) {
+        self.node.context.disks.set_own(self.node.context.options.store, usage);
     }
 
     /// Which stores have full disks, as placement says.
     pub fn set_full_stores(&self, full: BTreeSet<StoreId>) {
-        self.node.context.rooms.set_others(self.node.context.options.store, full);
+        self.node.context.disks.set_others(self.node.context.options.store, full);
     }
 
     /// Whether the leader of `range`, which is this store, may take new data; `from_reserve` if it may use
@@ -41,10 +41,10 @@ impl MultiRaft {
     ///
     /// # Errors
     /// [`RaftError::DiskFull`] if it may not.
-    pub fn check_room(&self, range: RangeId, from_reserve: bool) -> Result<(), RaftError> {
-        if !self.node.context.rooms.any_full() {
+    pub fn check_disk_space(&self, range: RangeId, from_reserve: bool) -> Result<(), RaftError> {
+        if !self.node.context.disks.any_full() {
             return Ok(());
         }
-        self.replica(range).map_or(Ok(()), |replica| replica.check_room(from_reserve))
+        self.replica(range).map_or(Ok(()), |replica| replica.check_disk_space(from_reserve))
     }
 }

@@ -10,14 +10,14 @@ use crate::replica::{Replica, deferred_follower};
 use crate::store::MultiRaft;
 
 /// Leaderships that a stopping node hands over at once.
-const HAND_OVERS_AT_ONCE: usize = 16;
+const TRANSFERS_AT_ONCE: usize = 16;
 
 /// From when on a stopping node hands over nothing more that is cold.
-const COLD_HAND_OVER_MAX: Duration = Duration::from_secs(2);
+const QUIESCED_TRANSFERS_MAX: Duration = Duration::from_secs(2);
 
 /// Moves one leadership away, to the first member that takes it. The order in which members are tried differs
 /// from range to range, so that one node's ranges spread.
-async fn hand_over(replica: &Arc<Replica>) {
+async fn transfer_away(replica: &Arc<Replica>) {
     let descriptor = replica.descriptor();
     let mut targets: Vec<StoreId> = descriptor
         .voters()
@@ -41,19 +41,19 @@ impl MultiRaft {
     pub async fn shutdown(&self) {
         let mut leading = self.replicas().to_vec();
         leading.retain(|replica| replica.leader().is_self);
-        leading.iter().for_each(Replica::hurry_proposals);
+        leading.iter().for_each(Replica::flush_proposals);
         // For all at once, so that not each transfer waits for the beat of its spare member.
-        leading.iter().for_each(|replica| replica.hurry_followers());
+        leading.iter().for_each(|replica| replica.flush_followers());
         // Those in use first. Of a cold one nobody wants anything now, and whoever does later finds that
         // this store is gone, so that thousands of them are not worth the wait.
-        leading.sort_by_key(|replica| replica.live().is_none());
+        leading.sort_by_key(|replica| replica.active().is_none());
         let runtime = &self.node.context.runtime;
-        let patience = runtime.now() + COLD_HAND_OVER_MAX;
-        for chunk in leading.chunks(HAND_OVERS_AT_ONCE) {
-            if chunk.iter().all(|replica| replica.live().is_none()) && runtime.now() > patience {
+        let time_left = runtime.now() + QUIESCED_TRANSFERS_MAX;
+        for chunk in leading.chunks(TRANSFERS_AT_ONCE) {
+            if chunk.iter().all(|replica| replica.active().is_none()) && runtime.now() > time_left {
                 break;
             }
-            futures::future::join_all(chunk.iter().map(hand_over)).await;
+            futures::future::join_all(chunk.iter().map(transfer_away)).await;
         }
         self.node.context.stop();
         for replica in self.replicas().iter() {

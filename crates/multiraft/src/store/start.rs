@@ -9,7 +9,7 @@ use crate::apply::{Applier, task};
 use crate::context::StoreContext;
 use crate::context::parts::{NodeParts, Sender};
 use crate::error::RaftError;
-use crate::format::initial_state::{Beginning, Seed};
+use crate::format::initial_state::{InitialRole, InitialState};
 use crate::format::records::{AppliedRecord, ReplicaRecord, decode_vote};
 use crate::format::{keys, tombstone};
 use crate::options::MultiRaftOptions;
@@ -22,7 +22,7 @@ use crate::store::{MultiRaft, Node, ticker};
 /// Fills the registry; gives the replicas that are members no longer.
 fn load(node: &Arc<Node>) -> Result<Vec<Arc<Replica>>, RaftError> {
     let (context, host) = (&node.context, node.as_host());
-    let unended = staging::resume(context.engine.as_ref())?;
+    let unfinished = staging::resume(context.engine.as_ref())?;
     let mut forgotten = Vec::new();
     let snapshot = context.engine.snapshot();
     let mut cursor = snapshot.cursor(Cf::State, &keys::all_replicas());
@@ -45,14 +45,17 @@ fn load(node: &Arc<Node>) -> Result<Vec<Arc<Replica>>, RaftError> {
         }
         found = cursor.next()?;
     }
-    unended.damaged.iter().for_each(|installation| node.applier.leave_out(installation));
-    unended.put_off.into_iter().for_each(|installation| node.applier.put_off(installation));
+    unfinished.damaged.iter().for_each(|installation| node.applier.mark_stalled(installation));
+    unfinished
+        .postponed
+        .into_iter()
+        .for_each(|installation| node.applier.install_when_space_allows(installation));
     for range in tombstone::tombstones(snapshot.as_ref())?.into_keys() {
         let here = node.registry.replica(range).is_some();
         let mut left = snapshot.cursor(Cf::Raft, &keys::whole_group(range));
         if !here && left.seek_to_first()? {
             // Its range was absorbed, and the crash came before the end of its instance.
-            tombstone::sweep(context.engine.as_ref(), range)?;
+            tombstone::delete_log(context.engine.as_ref(), range)?;
         }
     }
     Ok(forgotten)
@@ -113,10 +116,10 @@ impl MultiRaft {
         &self,
         ranges: Vec<(RangeDescriptor, ReplicaDescriptor)>,
     ) -> Result<(), RaftError> {
-        self.node.registry.while_creating(self.seed_ranges(ranges)).await
+        self.node.registry.while_creating(self.write_initial_states(ranges)).await
     }
 
-    async fn seed_ranges(
+    async fn write_initial_states(
         &self,
         ranges: Vec<(RangeDescriptor, ReplicaDescriptor)>,
     ) -> Result<(), RaftError> {
@@ -130,7 +133,7 @@ impl MultiRaft {
             let mine = descriptor.replica_on(self.node.context.options.store).ok_or_else(|| {
                 RaftError::Refused { range, why: "this store is not a member".into() }
             })?;
-            let seed = Seed {
+            let seed = InitialState {
                 record: ReplicaRecord { id: mine.id, initialised: true, descriptor },
                 leader: leader.id,
                 term: 1,
@@ -139,9 +142,9 @@ impl MultiRaft {
             };
             let applied = seed.write(&mut batch);
             let begin = match mine.id == leader.id {
-                true if range == RangeId::PLACEMENT => Beginning::Lead,
-                true => Beginning::LeadCold,
-                false => Beginning::Follow(None),
+                true if range == RangeId::PLACEMENT => InitialRole::Lead,
+                true => InitialRole::LeadQuiesced,
+                false => InitialRole::Follow(None),
             };
             made.push((seed, applied, begin));
         }

@@ -16,12 +16,12 @@ use super::*;
 use crate::apply::{Committed, destroy};
 use crate::context::parts::NodeParts;
 use crate::format::command::{Body, Command, Evaluated, ProposalId, SplitCommand, encode_payload};
-use crate::format::initial_state::{Seed, put_record};
-use crate::format::log_id::{Position, VoteRecord};
+use crate::format::initial_state::{InitialState, put_record};
+use crate::format::log_id::{HardState, LogId};
 use crate::format::records::{Payload, ReplicaRecord, encode_vote};
 use crate::format::{keys, kind};
 use crate::log::tests::OneThread;
-use crate::machine::outcome::Fate;
+use crate::machine::outcome::ProposalOutcome;
 use crate::metrics::MultiRaftMetrics;
 use crate::observer::NoObserver;
 use crate::options::MultiRaftOptions;
@@ -67,7 +67,7 @@ pub(crate) fn follower_with(initialised: bool, mut batch: WriteBatch) -> MultiRa
     let descriptor = RangeDescriptor { id: RANGE, replicas, ..RangeDescriptor::default() };
     let engine = MemoryEngine::new();
     put_record(&mut batch, &ReplicaRecord { id: ReplicaId(72), initialised, descriptor });
-    let vote = VoteRecord { term: 5, candidate: ReplicaId(71), committed: true };
+    let vote = HardState { term: 5, candidate: ReplicaId(71), committed: true };
     batch.put(Cf::Raft, keys::vote(RANGE), encode_vote(vote));
     engine.write(&batch).unwrap();
     open(engine, StoreId(2))
@@ -80,28 +80,28 @@ fn led_by(multi: &MultiRaft) -> (u64, Option<ReplicaId>) {
 
 /// A message of store 1.
 fn tell(multi: &MultiRaft, kind: u8, payload: Bytes) {
-    let (range, nobody) = (RangeId::PLACEMENT, ReplicaId(0));
-    let message = Message { range, from: nobody, to: nobody, kind, call: 0, payload };
+    let (range, no_replica) = (RangeId::PLACEMENT, ReplicaId(0));
+    let message = Message { range, from: no_replica, to: no_replica, kind, call: 0, payload };
     Inbound { node: multi.node.clone() }.on_message(StoreId(1), message);
 }
 
 /// Store 1 says what it says to show that it lives.
-pub(crate) fn say_alive_from_store_1(multi: &MultiRaft) {
-    tell(multi, kind::LIVENESS, multi.node.context.say_alive(StoreId(1)));
+pub(crate) fn heartbeat_from_store_1(multi: &MultiRaft) {
+    tell(multi, kind::LIVENESS, multi.node.context.liveness_heartbeat(StoreId(1)));
 }
 
 /// Store 1 is alive, and has said that its replica leads in term 7.
 fn led_in_term_7() -> MultiRaft {
     let multi = follower(true);
     assert!(!multi.replica(RANGE).unwrap().has_live_leader(), "not heard of yet");
-    say_alive_from_store_1(&multi);
-    tell(&multi, kind::LEADS, claim(71, 7));
+    heartbeat_from_store_1(&multi);
+    tell(&multi, kind::LEADER_HINTS, hint(71, 7));
     assert_eq!(led_by(&multi), (7, Some(ReplicaId(71))));
     assert!(multi.replica(RANGE).unwrap().has_live_leader());
     multi
 }
 
-fn claim(leader: u64, term: u64) -> Bytes {
+fn hint(leader: u64, term: u64) -> Bytes {
     let mut out = BytesMut::new();
     out.put_u8(1);
     [RANGE.get(), leader, term].iter().for_each(|number| out.put_u64(*number));
@@ -111,7 +111,7 @@ fn claim(leader: u64, term: u64) -> Bytes {
 /// A snapshot is preceded by its leader's vote. If the power goes in between, the vote is all there is, and
 /// the leader does not repeat it: it sees one that has it already.
 #[tokio::test]
-async fn a_replica_without_data_remembers_whom_it_follows() {
+async fn an_uninitialised_replica_remembers_its_leader() {
     assert_eq!(led_by(&follower(false)), (5, Some(ReplicaId(71))));
 }
 
@@ -137,20 +137,20 @@ async fn a_range_that_is_half_installed_is_out_of_service_and_nothing_else_is() 
 async fn what_is_committed_is_applied_before_its_instance_is_closed() {
     let multi = follower(true);
     let replica = multi.replica(RANGE).unwrap();
-    let live = replica.instance().await.unwrap();
+    let active = replica.instance().await.unwrap();
     // So that closing does not wait for that, and the apply task gets no turn by it.
-    live.raft.shutdown().await;
-    let (id, term) = (ProposalId { nonce: multi.node.context.nonce, number: 1 }, 5);
-    let (caller, mut fate) = oneshot::channel();
+    active.raft.shutdown().await;
+    let (id, term) = (ProposalId { incarnation: multi.node.context.incarnation, number: 1 }, 5);
+    let (caller, mut outcome) = oneshot::channel();
     replica.proposals().pending().register(id.number, term, vec![caller]);
     let evaluated = Evaluated { term, epoch: replica.descriptor().epoch };
     let command = Command { evaluated, body: Body::Barrier }.encode();
     let payload = Payload::Commands(encode_payload(id, &[command]));
-    let entry = Committed { position: Position { term, index: 1 }, payload };
-    let applied = multi.node.applier.apply(&replica, live.log.clone(), vec![entry]);
-    let (applied, closed) = futures::future::join(applied, replica.finish_instance(&live)).await;
+    let entry = Committed { position: LogId { term, index: 1 }, payload };
+    let applied = multi.node.applier.apply(&replica, active.log.clone(), vec![entry]);
+    let (applied, closed) = futures::future::join(applied, replica.finish_instance(&active)).await;
     applied.and(closed).unwrap();
-    assert!(matches!(fate.try_recv(), Ok(Fate::Applied(_))));
+    assert!(matches!(outcome.try_recv(), Ok(ProposalOutcome::Applied(_))));
 }
 
 /// Store 2 has voted for the right side's replica 81 before it comes to the split: as a replica without data, or as
@@ -162,13 +162,13 @@ async fn a_split_keeps_a_vote_that_was_given_before() {
         let replicas = vec![member(first, 1), member(second, 2)];
         RangeDescriptor { id, replicas, ..RangeDescriptor::default() }
     };
-    let vote = encode_vote(VoteRecord { term: 9, candidate: ReplicaId(81), committed: false });
+    let vote = encode_vote(HardState { term: 9, candidate: ReplicaId(81), committed: false });
     for has_replica in [true, false] {
         let (engine, mut batch) = (MemoryEngine::new(), WriteBatch::new());
         let (id, descriptor) = (ReplicaId(72), of(RANGE, 71, 72));
         let record = ReplicaRecord { id, initialised: true, descriptor };
         let (leader, safe_point) = (ReplicaId(71), Timestamp::ZERO);
-        Seed { record, leader, term, keep_vote: false, safe_point }.write(&mut batch);
+        InitialState { record, leader, term, keep_vote: false, safe_point }.write(&mut batch);
         if has_replica {
             let (id, descriptor) = (ReplicaId(82), of(right, 81, 82));
             put_record(&mut batch, &ReplicaRecord { id, initialised: false, descriptor });
@@ -186,9 +186,9 @@ async fn a_split_keeps_a_vote_that_was_given_before() {
         };
         let evaluated = Evaluated { term, epoch: left.descriptor().epoch };
         let command = Command { evaluated, body: Body::Split(split) }.encode();
-        let id = ProposalId { nonce: 0, number: 1 };
+        let id = ProposalId { incarnation: 0, number: 1 };
         let payload = Payload::Commands(encode_payload(id, &[command]));
-        let entry = Committed { position: Position { term, index: 1 }, payload };
+        let entry = Committed { position: LogId { term, index: 1 }, payload };
         let log = left.instance().await.unwrap().log.clone();
         multi.node.applier.apply(&left, log, vec![entry]).await.unwrap();
         assert_eq!(left.descriptor().epoch.version, evaluated.epoch.version + 1, "it is split");
@@ -201,9 +201,9 @@ async fn a_split_keeps_a_vote_that_was_given_before() {
 /// What waited behind it was proposed to nobody, so its callers may try elsewhere at once.
 #[tokio::test]
 async fn an_instance_that_has_stopped_takes_no_proposal() {
-    let live = follower(true).replica(RANGE).unwrap().instance().await.unwrap();
-    live.raft.shutdown().await;
-    let refused = live.raft.write(5, Bytes::new()).await;
+    let active = follower(true).replica(RANGE).unwrap().instance().await.unwrap();
+    active.raft.shutdown().await;
+    let refused = active.raft.write(5, Bytes::new()).await;
     assert!(matches!(refused, Err(WriteError::NotLeader)), "{refused:?}");
 }
 
@@ -212,20 +212,20 @@ async fn an_instance_that_has_stopped_takes_no_proposal() {
 #[tokio::test]
 async fn a_late_vote_hides_no_newer_leader() {
     let multi = led_in_term_7();
-    let late = VoteRecord { term: 6, candidate: ReplicaId(72), committed: false };
+    let late = HardState { term: 6, candidate: ReplicaId(72), committed: false };
     multi.replica(RANGE).unwrap().vote_changed(late);
     assert_eq!(led_by(&multi), (7, Some(ReplicaId(71))));
-    multi.replica(RANGE).unwrap().vote_changed(VoteRecord { term: 8, ..late });
+    multi.replica(RANGE).unwrap().vote_changed(HardState { term: 8, ..late });
     assert_eq!(led_by(&multi), (8, None));
 }
 
 /// Else nobody would be elected with the vote of a member that was away while its leader was deposed.
 #[tokio::test]
-async fn who_leads_no_more_says_so() {
+async fn a_deposed_leader_denies_its_leadership() {
     let multi = led_in_term_7();
-    tell(&multi, kind::LEADS, claim(0, 7));
+    tell(&multi, kind::LEADER_HINTS, hint(0, 7));
     assert!(multi.replica(RANGE).unwrap().has_live_leader(), "it has nothing newer to tell");
-    tell(&multi, kind::LEADS, claim(0, 8));
+    tell(&multi, kind::LEADER_HINTS, hint(0, 8));
     assert!(!multi.replica(RANGE).unwrap().has_live_leader());
     assert_eq!(led_by(&multi), (7, None));
 }
@@ -234,12 +234,12 @@ async fn who_leads_no_more_says_so() {
 /// 186: the new life took it for the answer to a question of its own, about another range, which had the same
 /// number.
 #[tokio::test]
-async fn an_answer_to_an_earlier_life_finds_nobody() {
+async fn a_response_to_an_earlier_incarnation_is_dropped() {
     let store_1 = || open(MemoryEngine::new(), StoreId(1));
-    let (asked, _) = store_1().node.context.calls.open(StoreId(2), Duration::ZERO);
+    let (asked, _) = store_1().node.context.rpcs.open(StoreId(2), Duration::ZERO);
     let multi = store_1();
     let mut asked_now: Vec<_> =
-        (0..1000).map(|_| multi.node.context.calls.open(StoreId(2), Duration::ZERO)).collect();
+        (0..1000).map(|_| multi.node.context.rpcs.open(StoreId(2), Duration::ZERO)).collect();
     let (range, payload) = (RangeId::PLACEMENT, Bytes::from_static(b"late"));
     let (from, to) = (ReplicaId(0), ReplicaId(0));
     let late = Message { range, from, to, kind: kind::APPEND_RESULT, call: asked, payload };

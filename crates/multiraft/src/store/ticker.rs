@@ -16,74 +16,74 @@ use cribwork_transport::{Class, Message};
 use cribwork_types::quirk::{Quirk, at_work, strikes};
 use cribwork_types::{RangeId, ReplicaId, StoreId};
 
-use crate::context::scan::unhurried;
+use crate::context::scan::scan_interval;
 use crate::format::kind;
 use crate::replica::Replica;
 use crate::replica::leader_lease::renew_lease;
 use crate::store::Node;
-use crate::store::campaign_queue::{Agenda, LOOK_PAUSE, campaigns};
+use crate::store::campaign_queue::{CHECK_PAUSE, CampaignQueue, campaigns};
 
-/// Sweeps between two looks at every replica while nothing has changed and replicas are few ([`unhurried`]).
-const QUIET_SWEEPS: u32 = 10;
+/// Sweeps between two looks at every replica while nothing has changed and replicas are few ([`scan_interval`]).
+const QUIET_TICKS: u32 = 10;
 /// Sweeps between two looks at logs, dead instances and unanswered calls.
-const SLOW_SWEEPS: u64 = 5;
+const MAINTENANCE_TICKS: u64 = 5;
 
 /// Looks at logs and instances, among which each idle replica is looked at once.
-const IDLE_LOOKS: u64 = 10;
+const IDLE_TURNS: u64 = 10;
 
 /// Cold leaders that one such look wakes for members that are back: a node may return to thousands.
 const WOKEN_MAX: usize = 64;
 
 /// Runs until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
-    let mut sweeps = 0;
+    let mut ticks = 0;
     let mut last = node.context.runtime.now();
-    let mut looked = last;
+    let mut scanned = last;
     let mut peers = Vec::new();
-    let mut agenda = Agenda::default();
+    let mut queue = CampaignQueue::default();
     let mut renewals = Renewals { last: node.context.runtime.now() };
     while !node.context.is_stopping() {
         let now = node.context.runtime.now();
         node.context
             .liveness
-            .excuse(now.saturating_sub(last), node.context.options.liveness_period);
+            .discount_pause(now.saturating_sub(last), node.context.options.liveness_period);
         last = now;
-        ping_peers(&node);
-        let before = std::mem::replace(&mut peers, lives(&node));
+        send_heartbeats(&node);
+        let before = std::mem::replace(&mut peers, incarnations(&node));
         let quiet = before == peers
-            && peers.iter().all(|(_, life)| life.is_some())
+            && peers.iter().all(|(_, incarnation)| incarnation.is_some())
             && !node.context.within_first_lease();
         ask_for_leaders(&node, &before, &peers);
         let changed = node.context.take_leader_change();
-        let quiet_period = node.context.options.liveness_period * QUIET_SWEEPS;
-        let rest = match agenda.all_led {
-            true => unhurried(quiet_period, node.registry.replicas().len()),
+        let quiet_period = node.context.options.liveness_period * QUIET_TICKS;
+        let rest = match queue.all_led {
+            true => scan_interval(quiet_period, node.registry.replicas().len()),
             false => quiet_period,
         };
-        if !quiet || changed || agenda.due(now).is_some() || now >= looked + rest {
-            agenda = campaigns(&node, &node.registry.replicas());
-            looked = now;
+        if !quiet || changed || queue.due(now).is_some() || now >= scanned + rest {
+            queue = campaigns(&node, &node.registry.replicas());
+            scanned = now;
         }
-        sweep(&node, sweeps);
-        sweeps += 1;
-        renewals.look(&node);
+        tick(&node, ticks);
+        ticks += 1;
+        renewals.check(&node);
         let next = now + node.context.options.liveness_period;
         // Campaigns and renewals that fall due before the next sweep are not kept waiting for it.
-        let earliest = |agenda: &Agenda, renewals: &Renewals| {
-            let due = agenda.due(node.context.runtime.now());
-            due.into_iter().chain(renewals.due(&node)).min().filter(|at| *at + LOOK_PAUSE < next)
+        let earliest = |queue: &CampaignQueue, renewals: &Renewals| {
+            let due = queue.due(node.context.runtime.now());
+            due.into_iter().chain(renewals.due(&node)).min().filter(|at| *at + CHECK_PAUSE < next)
         };
-        while let Some(at) = earliest(&agenda, &renewals) {
-            let pause = at.saturating_sub(node.context.runtime.now()).max(agenda.pause());
+        while let Some(at) = earliest(&queue, &renewals) {
+            let pause = at.saturating_sub(node.context.runtime.now()).max(queue.pause());
             node.context.runtime.sleep(pause).await;
-            agenda.go_on(&node);
-            renewals.look(&node);
+            queue.go_on(&node);
+            renewals.check(&node);
         }
         node.context.runtime.sleep(next.saturating_sub(node.context.runtime.now())).await;
     }
 }
 
-fn ping_peers(node: &Node) {
+fn send_heartbeats(node: &Node) {
     for store in node.context.peers() {
         let message = Message {
             range: RangeId::PLACEMENT,
@@ -91,7 +91,7 @@ fn ping_peers(node: &Node) {
             to: ReplicaId(0),
             kind: kind::LIVENESS,
             call: 0,
-            payload: node.context.say_alive(store),
+            payload: node.context.liveness_heartbeat(store),
         };
         node.context.send(store, Class::Control, message);
     }
@@ -103,40 +103,40 @@ fn ask_for_leaders(
     before: &[(StoreId, Option<u64>)],
     peers: &[(StoreId, Option<u64>)],
 ) {
-    for (store, life) in peers {
-        if life.is_some() && !before.contains(&(*store, *life)) {
-            node.ask_who_leads(*store);
+    for (store, incarnation) in peers {
+        if incarnation.is_some() && !before.contains(&(*store, *incarnation)) {
+            node.query_leaders(*store);
         }
     }
 }
 
 /// The peers, and which life each is in; none for one that is dead.
-fn lives(node: &Node) -> Vec<(StoreId, Option<u64>)> {
-    let life = |store| (store, node.context.liveness.incarnation(store));
-    node.context.peers().into_iter().map(life).collect()
+fn incarnations(node: &Node) -> Vec<(StoreId, Option<u64>)> {
+    let incarnation = |store| (store, node.context.liveness.incarnation(store));
+    node.context.peers().into_iter().map(incarnation).collect()
 }
 
 /// Looks after logs, instances and unanswered calls, when it is time.
-fn sweep(node: &Arc<Node>, number: u64) {
-    if !number.is_multiple_of(SLOW_SWEEPS) {
+fn tick(node: &Arc<Node>, number: u64) {
+    if !number.is_multiple_of(MAINTENANCE_TICKS) {
         return;
     }
-    node.context.calls.expire(node.context.runtime.now());
+    node.context.rpcs.expire(node.context.runtime.now());
     node.snapshots.expire(&node.context);
-    let turn = number / SLOW_SWEEPS % IDLE_LOOKS;
-    for replica in node.registry.live_replicas() {
-        let has_turn = replica.range_id().get() % IDLE_LOOKS == turn || at_work(Quirk::EagerCold);
+    let turn = number / MAINTENANCE_TICKS % IDLE_TURNS;
+    for replica in node.registry.active_replicas() {
+        let has_turn = replica.range_id().get() % IDLE_TURNS == turn || at_work(Quirk::EagerCold);
 
         if has_turn || replica.retention().has_advanced(replica.applied_index()) {
             maintain(node, &replica, has_turn);
-        } else if let Some(live) = replica.live() {
-            replica.rest(&live);
+        } else if let Some(active) = replica.active() {
+            replica.quiesce_if_idle(&active);
         }
     }
     let mut woken = 0;
-    for replica in node.registry.replicas().iter().skip(turn as usize).step_by(IDLE_LOOKS as usize)
+    for replica in node.registry.replicas().iter().skip(turn as usize).step_by(IDLE_TURNS as usize)
     {
-        woken += usize::from(woken < WOKEN_MAX && replica.wake_for_absent());
+        woken += usize::from(woken < WOKEN_MAX && replica.wake_for_uninformed());
     }
 }
 
@@ -152,37 +152,37 @@ impl Renewals {
         node.context.served_reads_lately().then(|| self.last + node.context.options.lease_renewal)
     }
 
-    fn look(&mut self, node: &Arc<Node>) {
+    fn check(&mut self, node: &Arc<Node>) {
         let now = node.context.runtime.now();
         if self.due(node).is_some_and(|due| due <= now) {
             self.last = now;
-            node.registry.live_replicas().iter().for_each(renew_lease);
+            node.registry.active_replicas().iter().for_each(renew_lease);
         }
     }
 }
 
 /// Cuts a log that is long, restarts an instance that died.
 fn maintain(node: &Node, replica: &Arc<Replica>, periodic: bool) {
-    let Some(live) = replica.live() else { return };
-    if let Some(why) = live.raft.fatal() {
+    let Some(active) = replica.active() else { return };
+    if let Some(why) = active.raft.fatal() {
         if node.context.is_stopping() {
             return;
         }
         tracing::error!(range = %replica.range_id(), why, "raft stopped, restarting it");
         node.context.metrics.rebuilt.inc();
         let replica = replica.clone();
-        node.context.runtime.spawn(Box::pin(async move { replica.restart(&live).await }));
+        node.context.runtime.spawn(Box::pin(async move { replica.restart(&active).await }));
         return;
     }
     if strikes(Quirk::Rebuild) {
-        let (replica, live) = (replica.clone(), live.clone());
-        node.context.runtime.spawn(Box::pin(async move { replica.restart(&live).await }));
+        let (replica, active) = (replica.clone(), active.clone());
+        node.context.runtime.spawn(Box::pin(async move { replica.restart(&active).await }));
         return;
     }
     replica.finish_joint();
-    replica.ask_if_behind(&live);
-    replica.rest(&live);
-    replica.compact_log(live, periodic);
+    replica.ask_if_behind(&active);
+    replica.quiesce_if_idle(&active);
+    replica.compact_log(active, periodic);
 }
 
 #[cfg(test)]
@@ -191,16 +191,16 @@ mod tests {
     use crate::store::tests::{RANGE, follower};
 
     #[tokio::test]
-    async fn an_instance_that_has_died_is_built_anew() {
+    async fn a_failed_instance_is_rebuilt() {
         let multi = follower(true);
         let replica = multi.replica(RANGE).unwrap();
         let dead = replica.instance().await.unwrap();
         dead.raft.shutdown().await;
-        (0..IDLE_LOOKS).for_each(|look| sweep(&multi.node, look * SLOW_SWEEPS));
+        (0..IDLE_TURNS).for_each(|check| tick(&multi.node, check * MAINTENANCE_TICKS));
         assert_eq!(multi.node.context.metrics.rebuilt.get(), 1);
-        while replica.live().is_none_or(|live| Arc::ptr_eq(&live, &dead)) {
+        while replica.active().is_none_or(|active| Arc::ptr_eq(&active, &dead)) {
             replica.leadership().changed().await;
         }
-        assert_eq!(replica.live().unwrap().raft.fatal(), None);
+        assert_eq!(replica.active().unwrap().raft.fatal(), None);
     }
 }

@@ -158,7 +158,7 @@ async fn a_large_snapshot_that_fits_only_once_is_refused_before_anything_is_repl
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_all_have_is_dropped_early_and_what_one_misses_is_kept() {
+async fn replicated_entries_are_compacted_early_and_missing_ones_are_kept() {
     // Each log is looked at every 50 periods.
     let quick = |options: &mut MultiRaftOptions| options.liveness_period /= 10;
     let mut cluster = Cluster::start_tuned(quick).await;

@@ -60,7 +60,7 @@ async fn write_entries(cluster: &Cluster, count: usize) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_leader_sends_little_of_a_long_log_to_who_has_it() {
+async fn a_new_leader_sends_little_to_a_follower_with_a_long_log() {
     let mut cluster = Cluster::start().await;
     write_entries(&cluster, 1000).await;
     cluster.settle(RANGE).await;
@@ -91,7 +91,7 @@ async fn a_new_leader_finds_the_end_of_a_shorter_log_wherever_it_is() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_no_majority_hears_gives_up() {
+async fn a_leader_without_a_quorum_steps_down() {
     let five = [1, 2, 3, 4, 5].map(StoreId);
     let [old, witness, dead, near, far] = five;
     let mut cluster = Cluster::start_with(|_| {}, vec![descriptor_on(&five)]).await;
@@ -154,7 +154,7 @@ async fn a_quiet_leader_reads_by_the_support_of_its_members() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leadership_is_handed_over() {
+async fn leadership_is_transferred() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
     let from = home(&cluster);
@@ -179,7 +179,7 @@ async fn a_transfer_to_a_dead_store_is_refused_and_harmless() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_hands_leaders_over_first() {
+async fn a_shutdown_transfers_leaderships_first() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
     let from = home(&cluster);
@@ -197,7 +197,7 @@ async fn a_shutdown_hands_leaders_over_first() {
 
 /// So the ranges of one node spread.
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_hands_over_by_range_not_by_the_order_of_members() {
+async fn a_shutdown_picks_transfer_targets_by_range() {
     let [first, second, third] = stores();
     // Whatever the order in which members came, the third store is the first in line.
     let members = descriptor_on(&[first, third, second]);

@@ -2,21 +2,21 @@
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, missing_docs, unreachable_pub)]
 
-mod cold;
-mod cold_elections;
 mod compare;
+mod conf_change;
+mod consistency_check;
+mod deferred;
+mod disk_usage;
 mod dying;
-mod follow;
+mod follower_read;
 mod harness;
 mod installs;
-mod lazy;
 mod leadership;
-mod majority_loss;
-mod members;
 mod merges;
+mod quiesce;
+mod quiesced_elections;
+mod quorum_loss;
 mod recovery;
-mod room;
 mod safe_points;
 mod splits;
-mod verify;
 mod writes;

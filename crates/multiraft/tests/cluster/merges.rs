@@ -8,8 +8,8 @@ use cribwork_engine::MemoryEngine;
 use cribwork_multiraft::{MergePart, NewRange, RaftError, Replica, ReplicaChange};
 use cribwork_types::{KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaId, StoreId};
 
+use crate::conf_change::{change_range, is_forgotten};
 use crate::harness::{Cluster, RANGE, bound, descriptor, one_put, put, stores, wait_for};
-use crate::members::{change_range, is_forgotten};
 use crate::safe_points;
 use crate::splits::{RIGHT, new_range};
 
@@ -51,8 +51,8 @@ async fn plan(cluster: &Cluster) -> (MergePart, MergePart) {
 /// Both sides have promised, and every store is ready; the source as it is frozen.
 async fn promise(cluster: &Cluster) -> Arc<RangeDescriptor> {
     let (target, source) = plan(cluster).await;
-    let frozen = cluster.leader(RIGHT).await.freeze(source).await.unwrap();
-    cluster.leader(RANGE).await.pin(target).await.unwrap();
+    let frozen = cluster.leader(RIGHT).await.prepare_merge_source(source).await.unwrap();
+    cluster.leader(RANGE).await.prepare_merge_target(target).await.unwrap();
     for store in stores() {
         ready(cluster, store, RANGE).await;
         ready(cluster, store, RIGHT).await;
@@ -63,18 +63,18 @@ async fn promise(cluster: &Cluster) -> Arc<RangeDescriptor> {
 async fn ready(cluster: &Cluster, store: StoreId, range: RangeId) {
     let replica = || cluster.replica(store, range);
     wait_for("a promise", || replica().is_some_and(|it| it.is_merging())).await;
-    replica().unwrap().has_promised(MERGE).await.unwrap();
+    replica().unwrap().check_merge_prepared(MERGE).await.unwrap();
 }
 
-async fn absorb(cluster: &Cluster, frozen: &RangeDescriptor) -> Arc<RangeDescriptor> {
+async fn commit_merge(cluster: &Cluster, frozen: &RangeDescriptor) -> Arc<RangeDescriptor> {
     let planned = RangeEpoch::INITIAL;
-    cluster.leader(RANGE).await.absorb(MERGE, planned, frozen.clone()).await.unwrap()
+    cluster.leader(RANGE).await.commit_merge(MERGE, planned, frozen.clone()).await.unwrap()
 }
 
 async fn merged() -> Cluster {
     let cluster = neighbours().await;
     let frozen = promise(&cluster).await;
-    absorb(&cluster, &frozen).await;
+    commit_merge(&cluster, &frozen).await;
     cluster
 }
 
@@ -114,7 +114,8 @@ async fn a_range_absorbs_its_neighbour() {
     let now = cluster.leader(RANGE).await.descriptor();
     assert_eq!((now.span.end.clone(), now.epoch.version), (Bytes::new(), 3), "above both");
     check_one_range(&cluster).await;
-    let again = absorb(&cluster, &RangeDescriptor { span: now.span.clone(), ..descriptor() }).await;
+    let again =
+        commit_merge(&cluster, &RangeDescriptor { span: now.span.clone(), ..descriptor() }).await;
     assert_eq!(again.epoch.version, 3, "asked again, it is done already");
     // Also if it has lost those keys since.
     let leader = cluster.leader(RANGE).await;
@@ -125,7 +126,7 @@ async fn a_range_absorbs_its_neighbour() {
         id.0 += 1000;
     }
     leader.split(&token, bound("c"), right).await.unwrap();
-    assert_eq!(absorb(&cluster, &now).await.epoch.version, 4);
+    assert_eq!(commit_merge(&cluster, &now).await.epoch.version, 4);
 }
 
 #[tokio::test(start_paused = true)]
@@ -138,7 +139,7 @@ async fn a_merge_survives_a_power_cut_of_all() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn promises_survive_a_power_cut_of_all() {
+async fn a_prepared_merge_survives_a_power_cut_of_all() {
     let mut cluster = neighbours().await;
     let frozen = promise(&cluster).await;
     for (store, engine) in stores().map(|store| (store, cluster.kill(store))) {
@@ -148,7 +149,7 @@ async fn promises_survive_a_power_cut_of_all() {
         cluster.leader(RIGHT).await.token().await,
         Err(RaftError::Merging { .. } | RaftError::NotLeader { .. })
     ));
-    absorb(&cluster, &frozen).await;
+    commit_merge(&cluster, &frozen).await;
     check_one_range(&cluster).await;
 }
 
@@ -158,7 +159,7 @@ async fn nothing_is_read_or_written_behind_the_freeze() {
     let leader = cluster.leader(RIGHT).await;
     let token = leader.token().await.unwrap();
     let (_, source) = plan(&cluster).await;
-    leader.freeze(source).await.unwrap();
+    leader.prepare_merge_source(source).await.unwrap();
     let late = leader.propose(&token, one_put("z", "late")).await;
     assert!(matches!(late, Err(RaftError::EpochChanged { .. })), "{late:?}");
     assert!(leader.try_read().is_none() && leader.lease_term().is_none());
@@ -167,19 +168,19 @@ async fn nothing_is_read_or_written_behind_the_freeze() {
     for store in stores() {
         ready(&cluster, store, RIGHT).await;
         let replica = cluster.replica(store, RIGHT).unwrap();
-        let behind = replica.read_behind(1, Duration::from_secs(1)).await;
+        let behind = replica.follower_read(1, Duration::from_secs(1)).await;
         assert!(matches!(behind, Err(RaftError::Merging { .. })), "followers neither");
     }
 }
 
 /// Who waits for a frozen range is sent to the one that absorbs it.
 #[tokio::test(start_paused = true)]
-async fn who_waits_is_told_where_the_keys_are() {
+async fn a_waiting_request_is_redirected_to_the_merge_target() {
     let cluster = neighbours().await;
     let frozen = promise(&cluster).await;
     let leader = cluster.leader(RIGHT).await;
     let waits = tokio::spawn(async move { put(&leader, "z", "late").await });
-    absorb(&cluster, &frozen).await;
+    commit_merge(&cluster, &frozen).await;
     match waits.await.unwrap() {
         Err(RaftError::EpochChanged { current, .. }) => assert_eq!(current[0].id, RANGE),
         other => panic!("expected an epoch error, got {other:?}"),
@@ -188,20 +189,20 @@ async fn who_waits_is_told_where_the_keys_are() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_abandoned_merge_leaves_both_as_they_were() {
+async fn a_rolled_back_merge_leaves_both_ranges_unchanged() {
     let cluster = neighbours().await;
     let (target, source) = plan(&cluster).await;
     promise(&cluster).await;
     let (left, right) = (cluster.leader(RANGE).await, cluster.leader(RIGHT).await);
-    right.abandon_merge(MERGE, source.planned).await.unwrap();
-    left.abandon_merge(MERGE, target.planned).await.unwrap();
-    right.abandon_merge(MERGE, source.planned).await.unwrap();
+    right.rollback_merge(MERGE, source.planned).await.unwrap();
+    left.rollback_merge(MERGE, target.planned).await.unwrap();
+    right.rollback_merge(MERGE, source.planned).await.unwrap();
     cluster.put(RIGHT, "z", "on").await;
     assert_eq!(cluster.get(RIGHT, "z").await.as_deref(), Some(&b"on"[..]));
     for (replica, part) in [(&right, source), (&left, target)] {
         let again = match part.with == RANGE {
-            true => replica.freeze(part).await,
-            false => replica.pin(part).await,
+            true => replica.prepare_merge_source(part).await,
+            false => replica.prepare_merge_target(part).await,
         };
         assert!(matches!(again, Err(RaftError::EpochChanged { .. })), "what comes late: {again:?}");
     }
@@ -209,22 +210,25 @@ async fn an_abandoned_merge_leaves_both_as_they_were() {
 
 /// The order to begin may still be under way when the merge is abandoned.
 #[tokio::test(start_paused = true)]
-async fn a_merge_that_was_abandoned_first_never_begins() {
+async fn a_merge_that_was_rolled_back_first_never_begins() {
     let cluster = neighbours().await;
     let (target, source) = plan(&cluster).await;
     let (left, right) = (cluster.leader(RANGE).await, cluster.leader(RIGHT).await);
-    right.abandon_merge(MERGE, source.planned).await.unwrap();
-    left.abandon_merge(MERGE, target.planned).await.unwrap();
-    assert!(matches!(right.freeze(source).await, Err(RaftError::EpochChanged { .. })));
-    assert!(matches!(left.pin(target).await, Err(RaftError::EpochChanged { .. })));
+    right.rollback_merge(MERGE, source.planned).await.unwrap();
+    left.rollback_merge(MERGE, target.planned).await.unwrap();
+    assert!(matches!(
+        right.prepare_merge_source(source).await,
+        Err(RaftError::EpochChanged { .. })
+    ));
+    assert!(matches!(left.prepare_merge_target(target).await, Err(RaftError::EpochChanged { .. })));
     let right_now = right.descriptor().as_ref().clone();
-    let never = left.absorb(MERGE, left.descriptor().epoch, right_now).await;
+    let never = left.commit_merge(MERGE, left.descriptor().epoch, right_now).await;
     assert!(matches!(never, Err(RaftError::Refused { .. })), "{never:?}");
     cluster.put(RIGHT, "z", "on").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_promised_keeps_its_bounds_and_members() {
+async fn a_prepared_range_keeps_its_bounds_and_members() {
     let cluster = neighbours().await;
     promise(&cluster).await;
     let left = cluster.leader(RANGE).await;
@@ -248,7 +252,7 @@ async fn what_was_promised_keeps_its_bounds_and_members() {
 
 /// Leaders of both move in the middle; the next ones know.
 #[tokio::test(start_paused = true)]
-async fn promises_outlive_their_leaders() {
+async fn a_prepared_merge_survives_leader_changes() {
     let cluster = neighbours().await;
     let frozen = promise(&cluster).await;
     for range in [RIGHT, RANGE] {
@@ -262,7 +266,7 @@ async fn promises_outlive_their_leaders() {
     }
     let right = cluster.leader(RIGHT).await;
     assert!(right.try_read().is_none());
-    absorb(&cluster, &frozen).await;
+    commit_merge(&cluster, &frozen).await;
     check_one_range(&cluster).await;
 }
 
@@ -274,7 +278,7 @@ async fn a_member_that_slept_through_a_merge_catches_up() {
     let leader = cluster.leader(RANGE).await;
     let behind = stores().into_iter().find(|store| *store != home(&leader)).unwrap();
     let engine = cluster.kill(behind);
-    absorb(&cluster, &frozen).await;
+    commit_merge(&cluster, &frozen).await;
     cluster.put(RANGE, "a", "left").await;
     cluster.boot(behind, engine);
     check_one_range(&cluster).await;
@@ -282,13 +286,13 @@ async fn a_member_that_slept_through_a_merge_catches_up() {
 
 /// The same with a log that is cut: the snapshot of the target takes the place of both.
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_past_a_merge_buries_what_it_covers() {
+async fn a_snapshot_past_a_merge_destroys_the_source() {
     let mut cluster = neighbours_tuned(short_logs).await;
     let frozen = promise(&cluster).await;
     let leader = cluster.leader(RANGE).await;
     let behind = stores().into_iter().find(|store| *store != home(&leader)).unwrap();
     let engine = cluster.kill(behind);
-    absorb(&cluster, &frozen).await;
+    commit_merge(&cluster, &frozen).await;
     for number in 0..40 {
         cluster.put(RANGE, "b", &number.to_string()).await;
     }
@@ -302,7 +306,7 @@ async fn a_snapshot_past_a_merge_buries_what_it_covers() {
 /// Simulator, seed 45 of that build: a store that had a promise by snapshot did not know of it, and went
 /// its own way when the merge was abandoned.
 #[tokio::test(start_paused = true)]
-async fn promises_come_with_snapshots() {
+async fn snapshots_carry_a_prepared_merge() {
     let mut cluster = neighbours_tuned(short_logs).await;
     let leads = [home(&cluster.leader(RANGE).await), home(&cluster.leader(RIGHT).await)];
     let behind = stores().into_iter().find(|store| !leads.contains(store)).unwrap();
@@ -315,8 +319,8 @@ async fn promises_come_with_snapshots() {
         cluster.wait_for_cut_log(store, range).await;
     }
     let (target, source) = plan(&cluster).await;
-    cluster.leader(RIGHT).await.freeze(source).await.unwrap();
-    cluster.leader(RANGE).await.pin(target).await.unwrap();
+    cluster.leader(RIGHT).await.prepare_merge_source(source).await.unwrap();
+    cluster.leader(RANGE).await.prepare_merge_target(target).await.unwrap();
     cluster.boot(behind, engine);
     ready(&cluster, behind, RANGE).await;
     ready(&cluster, behind, RIGHT).await;
@@ -325,13 +329,13 @@ async fn promises_come_with_snapshots() {
 
 /// The target was split inside of what it had absorbed before the late store came to it.
 #[tokio::test(start_paused = true)]
-async fn what_was_absorbed_may_be_split_before_everybody_knows() {
+async fn a_merged_range_may_split_before_all_stores_apply_the_merge() {
     let mut cluster = neighbours_tuned(short_logs).await;
     let frozen = promise(&cluster).await;
     let leader = home_of_target(&cluster).await;
     let behind = stores().into_iter().find(|store| *store != leader).unwrap();
     let engine = cluster.kill(behind);
-    absorb(&cluster, &frozen).await;
+    commit_merge(&cluster, &frozen).await;
     let leader = cluster.leader(RANGE).await;
     let token = leader.token().await.unwrap();
     let third = RangeId(9);
@@ -376,20 +380,20 @@ async fn a_store_that_missed_a_split_moves_and_a_merge_forgets_what_it_held() {
         change_range(&cluster, range, members).await;
     }
     let (target, source) = plan(&cluster).await;
-    let frozen = cluster.leader(RIGHT).await.freeze(source).await.unwrap();
+    let frozen = cluster.leader(RIGHT).await.prepare_merge_source(source).await.unwrap();
     let leader = cluster.leader(RANGE).await;
-    leader.pin(target).await.unwrap();
+    leader.prepare_merge_target(target).await.unwrap();
     for member in &frozen.replicas {
         ready(&cluster, member.store, RANGE).await;
         ready(&cluster, member.store, RIGHT).await;
     }
-    let merged = leader.absorb(MERGE, target.planned, frozen.as_ref().clone()).await.unwrap();
+    let merged = leader.commit_merge(MERGE, target.planned, frozen.as_ref().clone()).await.unwrap();
     assert_eq!((merged.span.clone(), merged.replica_on(away)), (KeyRange::all(), None));
 
     cluster.wire.heal(away);
     wait_for("the late replica to go", || {
         // Placement shows it the range if nobody else does.
-        cluster.nodes[&away].multi.check_gone(&merged);
+        cluster.nodes[&away].multi.remove_if_stale(&merged);
         cluster.replica(away, RANGE).is_none()
     })
     .await;
@@ -407,7 +411,7 @@ async fn the_higher_safe_point_holds_for_both() {
         safe_points::raise(&cluster, RANGE, points.0).await;
         safe_points::raise(&cluster, RIGHT, points.1).await;
         let frozen = promise(&cluster).await;
-        absorb(&cluster, &frozen).await;
+        commit_merge(&cluster, &frozen).await;
         safe_points::check(&cluster, RANGE, 60).await;
     }
 }

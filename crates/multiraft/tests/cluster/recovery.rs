@@ -31,7 +31,7 @@ async fn acknowledged_writes_survive_a_power_cut_of_all() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_ranges_than_there_is_room_for_elections_are_all_led_after_a_power_cut_of_all() {
+async fn more_ranges_than_election_slots_all_elect_leaders_after_a_power_cut() {
     let range = |number: u64| {
         let mut range = descriptor();
         range.id = RangeId(number);
@@ -92,7 +92,7 @@ async fn a_closed_instance_comes_back_where_it_was() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_behind_a_cut_log_gets_a_snapshot() {
+async fn a_replica_behind_a_compacted_log_gets_a_snapshot() {
     let mut cluster = Cluster::start_tuned(|options| {
         options.log_entries_max = 40;
         options.log_entries_kept = 5;
@@ -123,7 +123,7 @@ async fn a_replica_behind_a_cut_log_gets_a_snapshot() {
 
 /// The placement group's tables lie outside the key space, and its snapshot carries them all the same.
 #[tokio::test(start_paused = true)]
-async fn a_placement_replica_behind_a_cut_log_gets_its_tables() {
+async fn a_placement_replica_behind_a_compacted_log_gets_its_tables() {
     let mut cluster = Cluster::start_tuned(|options| {
         options.log_entries_max = 40;
         options.log_entries_kept = 5;

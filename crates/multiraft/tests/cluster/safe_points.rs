@@ -1,6 +1,6 @@
 //! Safe points are replicated state, and deletions that hang on what is there.
 
-use cribwork_multiraft::StaleRow;
+use cribwork_multiraft::ConditionalDelete;
 use cribwork_types::{Cf, RangeId, Timestamp};
 
 use crate::harness::{Cluster, RANGE, bound, put, stores, wait_for};
@@ -71,11 +71,15 @@ async fn what_was_written_since_is_not_deleted() {
     }
     let leader = cluster.leader(RANGE).await;
     let token = leader.token().await.unwrap();
-    let row = |key: &str| StaleRow { cf: Cf::Raw, key: key.to_owned().into(), head: "ol".into() };
+    let row = |key: &str| ConditionalDelete {
+        cf: Cf::Raw,
+        key: key.to_owned().into(),
+        head: "ol".into(),
+    };
     let rows = ["a", "b", "c"].map(row).to_vec();
     // Proposed first, and often applied in the same round.
     let (written, deleted) =
-        tokio::join!(put(&leader, "b", "new"), leader.delete_stale(&token, rows));
+        tokio::join!(put(&leader, "b", "new"), leader.delete_if_unchanged(&token, rows));
     written.unwrap();
     deleted.unwrap();
     assert_eq!(cluster.get(RANGE, "a").await, None);

@@ -15,12 +15,13 @@ fn apply_then_barrier(bodies: Vec<Body>) -> [bool; 2] {
     let evaluated = Evaluated { term: 5, epoch: replica.descriptor().epoch };
     let commands: Vec<_> =
         bodies.into_iter().map(|body| Command { evaluated, body }.encode()).collect();
-    let payload = Payload::Commands(encode_payload(ProposalId { nonce: 0, number: 1 }, &commands));
-    let entries = vec![Committed { position: Position { term: 5, index: 1 }, payload }];
+    let payload =
+        Payload::Commands(encode_payload(ProposalId { incarnation: 0, number: 1 }, &commands));
+    let entries = vec![Committed { position: LogId { term: 5, index: 1 }, payload }];
     let ((done, applied), (barrier, reached)) = (oneshot::channel(), oneshot::channel());
     let log = replica.open_log().unwrap();
     let jobs = [Job::Entries { replica, log, entries, done }, Job::Barrier { done: barrier }];
-    apply_round(&multi.node.applier, jobs.into_iter());
+    apply_batch(&multi.node.applier, jobs.into_iter());
     [applied, reached].map(|mut answer| answer.try_recv().unwrap().is_ok())
 }
 
@@ -37,5 +38,5 @@ async fn a_barrier_fails_if_the_write_before_it_fails() {
     let rejected = || put(vec![b'k'; 1 << 20]);
     assert_eq!(apply_then_barrier(vec![rejected()]), [false, false]);
     // A checksum command forces a write before the apply batch ends.
-    assert_eq!(apply_then_barrier(vec![rejected(), Body::Fingerprint]), [false, false]);
+    assert_eq!(apply_then_barrier(vec![rejected(), Body::Checksum]), [false, false]);
 }

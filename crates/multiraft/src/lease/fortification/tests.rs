@@ -12,82 +12,88 @@ const OTHER: StoreId = StoreId(3);
 fn a_supported_leader_keeps_the_vote() {
     let (leader, _) = store(11);
     let (support, clock) = store(22);
-    let bond = Bond::default();
+    let fortification = Fortification::default();
     hear(&support, &leader, 11);
-    assert!(bond.acknowledge(&support, 5, LEADER));
-    assert!(!bond.part(&support, 6, OTHER, false), "it is supported");
-    assert_eq!(bond.term(), 5);
+    assert!(fortification.acknowledge(&support, 5, LEADER));
+    assert!(!fortification.grant_vote(&support, 6, OTHER, false), "it is supported");
+    assert_eq!(fortification.term(), 5);
     clock.set(200);
     hear(&support, &leader, 11);
     clock.set(499);
-    assert_eq!(bond.bars(&support, OTHER), Some((LEADER, Duration::from_millis(500))));
-    assert_eq!(bond.bars(&support, LEADER), None, "its own vote is its own");
-    assert!(!bond.part(&support, 6, OTHER, false));
+    assert_eq!(
+        fortification.blocks_vote(&support, OTHER),
+        Some((LEADER, Duration::from_millis(500)))
+    );
+    assert_eq!(fortification.blocks_vote(&support, LEADER), None, "its own vote is its own");
+    assert!(!fortification.grant_vote(&support, 6, OTHER, false));
     clock.set(500);
-    assert_eq!(bond.bars(&support, OTHER), None);
-    assert!(bond.part(&support, 6, OTHER, false));
-    assert!(!bond.acknowledge(&support, 5, LEADER), "the vote of a later term is given");
-    assert!(bond.acknowledge(&support, 6, OTHER));
+    assert_eq!(fortification.blocks_vote(&support, OTHER), None);
+    assert!(fortification.grant_vote(&support, 6, OTHER, false));
+    assert!(!fortification.acknowledge(&support, 5, LEADER), "the vote of a later term is given");
+    assert!(fortification.acknowledge(&support, 6, OTHER));
 }
 
 #[test]
-fn support_that_comes_back_binds_again() {
+fn returning_support_restores_the_fortification() {
     let (leader, _) = store(11);
     let (support, clock) = store(22);
-    let bond = Bond::default();
+    let fortification = Fortification::default();
     hear(&support, &leader, 11);
-    assert!(bond.acknowledge(&support, 5, LEADER));
+    assert!(fortification.acknowledge(&support, 5, LEADER));
     clock.set(1_000);
     hear(&support, &leader, 11);
-    assert!(!bond.part(&support, 6, OTHER, false));
+    assert!(!fortification.grant_vote(&support, 6, OTHER, false));
     // In another life it leads nothing of what it led.
     let (leader, _) = store(12);
     hear(&support, &leader, 12);
-    assert!(bond.part(&support, 6, OTHER, false));
+    assert!(fortification.grant_vote(&support, 6, OTHER, false));
 }
 
 #[test]
-fn each_acknowledgement_binds_to_the_life_that_is_supported_now() {
+fn each_acknowledgement_fortifies_the_current_incarnation() {
     let ((earlier, _), (later, _)) = (store(11), store(12));
     let (support, _) = store(22);
-    let bond = Bond::default();
+    let fortification = Fortification::default();
     // A message of the leader's earlier life was late: it arrived after that of the later life was lost.
     hear(&support, &earlier, 11);
-    assert!(bond.acknowledge(&support, 5, LEADER));
+    assert!(fortification.acknowledge(&support, 5, LEADER));
     hear(&support, &later, 12);
-    assert!(bond.acknowledge(&support, 5, LEADER));
-    assert!(!bond.part(&support, 6, OTHER, false));
+    assert!(fortification.acknowledge(&support, 5, LEADER));
+    assert!(!fortification.grant_vote(&support, 6, OTHER, false));
 }
 
 #[test]
-fn without_support_nobody_is_bound_until_the_next_acknowledgement() {
+fn an_acknowledgement_without_support_does_not_fortify() {
     let (leader, _) = store(11);
     let (support, _) = store(22);
-    let bond = Bond::default();
-    assert!(bond.acknowledge(&support, 5, LEADER));
+    let fortification = Fortification::default();
+    assert!(fortification.acknowledge(&support, 5, LEADER));
     hear(&support, &leader, 11);
-    assert_eq!(bond.bars(&support, OTHER), None);
-    assert!(bond.acknowledge(&support, 5, LEADER));
-    assert!(bond.bars(&support, OTHER).is_some());
+    assert_eq!(fortification.blocks_vote(&support, OTHER), None);
+    assert!(fortification.acknowledge(&support, 5, LEADER));
+    assert!(fortification.blocks_vote(&support, OTHER).is_some());
 }
 
 #[test]
-fn a_leader_that_hands_over_or_leads_no_more_lets_go() {
+fn a_transfer_or_a_later_term_releases_the_fortification() {
     let (leader, _) = store(11);
     let (support, _) = store(22);
-    let bond = Bond::default();
+    let fortification = Fortification::default();
     hear(&support, &leader, 11);
-    assert!(bond.acknowledge(&support, 5, LEADER));
-    assert!(bond.part(&support, 6, OTHER, true), "the leader has asked for it");
-    assert_eq!(bond.bars(&support, OTHER), None);
+    assert!(fortification.acknowledge(&support, 5, LEADER));
+    assert!(fortification.grant_vote(&support, 6, OTHER, true), "the leader has asked for it");
+    assert_eq!(fortification.blocks_vote(&support, OTHER), None);
 
-    assert!(bond.acknowledge(&support, 7, LEADER));
-    bond.is_over(7, Some(LEADER));
-    bond.is_over(8, Some(OTHER));
-    assert!(bond.bars(&support, OTHER).is_some(), "not later, or not said by its store");
-    bond.is_over(8, Some(LEADER));
-    assert_eq!(bond.bars(&support, OTHER), None);
-    assert!(bond.acknowledge(&support, 7, LEADER));
-    bond.is_over(8, None);
-    assert_eq!(bond.bars(&support, OTHER), None, "somebody else leads");
+    assert!(fortification.acknowledge(&support, 7, LEADER));
+    fortification.release(7, Some(LEADER));
+    fortification.release(8, Some(OTHER));
+    assert!(
+        fortification.blocks_vote(&support, OTHER).is_some(),
+        "not later, or not said by its store"
+    );
+    fortification.release(8, Some(LEADER));
+    assert_eq!(fortification.blocks_vote(&support, OTHER), None);
+    assert!(fortification.acknowledge(&support, 7, LEADER));
+    fortification.release(8, None);
+    assert_eq!(fortification.blocks_vote(&support, OTHER), None, "somebody else leads");
 }

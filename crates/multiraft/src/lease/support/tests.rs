@@ -44,19 +44,19 @@ const LEASE: Duration = Duration::from_millis(300);
 const SAFE: Duration = Duration::from_millis(260);
 
 /// A store of this life, whose clock is its own.
-pub(crate) fn store(life: u64) -> (Support, Arc<Clock>) {
+pub(crate) fn store(incarnation: u64) -> (Support, Arc<Clock>) {
     let clock = Arc::new(Clock::default());
-    (Support::new(life, LEASE, SAFE, clock.clone()), clock)
+    (Support::new(incarnation, LEASE, SAFE, clock.clone()), clock)
 }
 
-/// `to`, on store 2, hears what `from`, on store 1 in its life `life`, says now.
-pub(crate) fn hear(to: &Support, from: &Support, life: u64) {
-    to.heard(StoreId(1), life, from.word(StoreId(2)));
+/// `to`, on store 2, hears what `from`, on store 1 in its life `incarnation`, says now.
+pub(crate) fn hear(to: &Support, from: &Support, incarnation: u64) {
+    to.receive(StoreId(1), incarnation, from.heartbeat(StoreId(2)));
 }
 
-/// `to`, on store 1, hears what `from`, on store 2 in its life `life`, says now.
-fn answer(to: &Support, from: &Support, life: u64) {
-    to.heard(StoreId(2), life, from.word(StoreId(1)));
+/// `to`, on store 1, hears what `from`, on store 2 in its life `incarnation`, says now.
+fn answer(to: &Support, from: &Support, incarnation: u64) {
+    to.receive(StoreId(2), incarnation, from.heartbeat(StoreId(1)));
 }
 
 const MEMBER: StoreId = StoreId(2);
@@ -67,42 +67,42 @@ fn at(ms: u64) -> Duration {
 }
 
 #[test]
-fn a_leader_counts_from_when_it_spoke_by_its_own_clock() {
+fn a_leader_counts_support_from_its_own_send_time() {
     let (leader, its) = store(11);
     let (member, theirs) = store(22);
     its.set(1_000);
     theirs.set(70_000);
     hear(&member, &leader, 11);
     assert_eq!(member.given_to(LEADER), Some((11, at(70_300))));
-    assert_eq!(leader.stamp_of(MEMBER), None, "it has not been told yet");
+    assert_eq!(leader.epoch_of(MEMBER), None, "it has not been told yet");
     // The answer is late: the promise does not get longer by that.
     its.set(1_200);
     theirs.set(70_200);
     answer(&leader, &member, 22);
-    let stamp = leader.stamp_of(MEMBER).unwrap();
-    assert!(leader.holds(MEMBER, stamp, at(1_259)));
-    assert!(!leader.holds(MEMBER, stamp, at(1_260)));
+    let epoch_id = leader.epoch_of(MEMBER).unwrap();
+    assert!(leader.holds(MEMBER, epoch_id, at(1_259)));
+    assert!(!leader.holds(MEMBER, epoch_id, at(1_260)));
     theirs.set(70_299);
     assert!(member.given_to(LEADER).is_some());
     theirs.set(70_300);
     assert_eq!(member.given_to(LEADER), None);
-    assert_eq!(member.word(LEADER).promise, None);
+    assert_eq!(member.heartbeat(LEADER).grant, None);
 }
 
 #[test]
-fn support_without_a_gap_keeps_its_name() {
+fn uninterrupted_support_keeps_its_epoch() {
     let (leader, its) = store(11);
     let (member, theirs) = store(22);
     its.set(10);
     hear(&member, &leader, 11);
     answer(&leader, &member, 22);
-    let first = leader.stamp_of(MEMBER).unwrap();
+    let first = leader.epoch_of(MEMBER).unwrap();
     for ms in [210, 410, 610] {
         its.set(ms);
         theirs.set(ms - 10);
         hear(&member, &leader, 11);
         answer(&leader, &member, 22);
-        assert_eq!(leader.stamp_of(MEMBER), Some(first));
+        assert_eq!(leader.epoch_of(MEMBER), Some(first));
         assert!(leader.holds(MEMBER, first, at(ms + 259)));
     }
     // What comes late takes nothing back, and what claims to be of the future adds nothing.
@@ -113,17 +113,17 @@ fn support_without_a_gap_keeps_its_name() {
 }
 
 #[test]
-fn support_that_begins_anew_has_another_name() {
+fn restarted_support_has_a_new_epoch() {
     let (leader, its) = store(11);
     let (member, theirs) = store(22);
     hear(&member, &leader, 11);
     answer(&leader, &member, 22);
-    let first = leader.stamp_of(MEMBER).unwrap();
+    let first = leader.epoch_of(MEMBER).unwrap();
     its.set(300);
     theirs.set(300);
     hear(&member, &leader, 11);
     answer(&leader, &member, 22);
-    let second = leader.stamp_of(MEMBER).unwrap();
+    let second = leader.epoch_of(MEMBER).unwrap();
     assert_ne!(first, second, "it had lapsed for a moment");
     assert!(!leader.holds(MEMBER, first, at(301)));
     assert!(leader.holds(MEMBER, second, at(301)));
@@ -141,22 +141,22 @@ fn support_that_begins_anew_has_another_name() {
     let (leader, its) = store(12);
     its.set(900);
     answer(&leader, &member, 23);
-    assert_eq!(leader.stamp_of(MEMBER), None);
-    let of_the_old_life = member.word(LEADER).promise.unwrap();
+    assert_eq!(leader.epoch_of(MEMBER), None);
+    let of_the_old_incarnation = member.heartbeat(LEADER).grant.unwrap();
     hear(&member, &leader, 12);
     answer(&leader, &member, 23);
-    assert!(leader.stamp_of(MEMBER).unwrap().epoch > of_the_old_life.epoch);
+    assert!(leader.epoch_of(MEMBER).unwrap().epoch > of_the_old_incarnation.epoch);
 }
 
 #[test]
-fn words_survive_the_wire() {
-    let promise = Promise { life: u64::MAX, epoch: 3, heard: at(17) };
-    for promise in [None, Some(promise)] {
-        let word = Word { sent: at(5), promise };
+fn support_heartbeats_round_trip() {
+    let grant = SupportGrant { incarnation: u64::MAX, epoch: 3, peer_sent: at(17) };
+    for grant in [None, Some(grant)] {
+        let heartbeat = SupportHeartbeat { sent: at(5), grant };
         let mut out = BytesMut::new();
-        word.encode_into(&mut out);
+        heartbeat.encode_into(&mut out);
         let mut reader = Reader::new("word", out.freeze());
-        assert_eq!(Word::decode(&mut reader), Ok(word));
+        assert_eq!(SupportHeartbeat::decode(&mut reader), Ok(heartbeat));
         reader.finish().unwrap();
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use cribwork_types::{RangeDescriptor, ReplicaId, StoreId};
 
-use crate::format::log_id::Position;
+use crate::format::log_id::LogId;
 use crate::format::records::Members;
 
 /// A replica that is left, and holds data.
@@ -17,7 +17,7 @@ pub(super) struct Survivor {
     pub(super) store: StoreId,
     pub(super) id: ReplicaId,
     /// Its last entry.
-    pub(super) end: Position,
+    pub(super) end: LogId,
     /// The newest term that it knows of.
     pub(super) term: u64,
     /// It was elected in that term.
@@ -107,7 +107,7 @@ mod tests {
         Survivor {
             store: StoreId(store),
             id: ReplicaId(store),
-            end: Position { term, index },
+            end: LogId { term, index },
             term,
             led: false,
             members: Members::of(&descriptor),
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn who_can_elect_a_leader_is_left_alone() {
+    fn a_range_that_can_elect_a_leader_is_unchanged() {
         let three = [1, 2, 3];
         let mut two = [survivor(1, &three, (2, 9)), survivor(2, &three, (2, 7))];
         assert_eq!(chosen(&two, false), (1, GoesOn::Whole));
@@ -169,7 +169,7 @@ mod tests {
 
     /// Stores 1 and 2 slept while the range moved away from them. By their own word they are two of three.
     #[test]
-    fn who_was_removed_has_no_say() {
+    fn removed_replicas_do_not_count() {
         let mut now = survivor(4, &[4, 5, 6], (7, 80));
         Arc::make_mut(&mut now.descriptor).epoch.conf_ver = 9;
         let old = [1, 2].map(|store| survivor(store, &[1, 2, 3], (3, 20)));

@@ -7,7 +7,7 @@ use cribwork_types::{KeyRange, RangeDescriptor, RangeId, key};
 
 /// How ranges fit together.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Tiles {
+pub(super) struct Coverage {
     /// Others have absorbed these: a range never loses its first key but by a merge.
     pub(super) absorbed: BTreeSet<RangeId>,
     /// Keys that no range has any more, from left to right.
@@ -18,13 +18,13 @@ pub(super) struct Tiles {
 ///
 /// # Errors
 /// Two of them that are not of one time: the second has keys that the first has not given away yet.
-pub(super) fn tile<'a>(
+pub(super) fn check_coverage<'a>(
     ranges: impl IntoIterator<Item = &'a RangeDescriptor>,
-) -> Result<Tiles, [RangeId; 2]> {
+) -> Result<Coverage, [RangeId; 2]> {
     let mut ranges: Vec<&RangeDescriptor> = ranges.into_iter().collect();
     // Of two with the same first key, the later one comes first.
     ranges.sort_by(|a, b| (&a.span.start, b.epoch.version).cmp(&(&b.span.start, a.epoch.version)));
-    let mut tiles = Tiles::default();
+    let mut coverage = Coverage::default();
     let (mut last, mut reached): (Option<&RangeDescriptor>, _) = (None, Bytes::new());
     for range in ranges {
         if let Some(last) = last
@@ -33,23 +33,23 @@ pub(super) fn tile<'a>(
             if last.epoch.version <= range.epoch.version {
                 return Err([last.id, range.id]);
             }
-            tiles.absorbed.insert(range.id);
+            coverage.absorbed.insert(range.id);
             continue;
         }
         if reached < range.span.start {
-            tiles.gap(KeyRange { start: reached, end: range.span.start.clone() });
+            coverage.gap(KeyRange { start: reached, end: range.span.start.clone() });
         }
         reached = range.span.end.clone();
         last = Some(range);
     }
     // An empty end is that of the key space.
     if last.is_none_or(|last| !last.span.end.is_empty()) {
-        tiles.gap(KeyRange { start: reached, end: Bytes::new() });
+        coverage.gap(KeyRange { start: reached, end: Bytes::new() });
     }
-    Ok(tiles)
+    Ok(coverage)
 }
 
-impl Tiles {
+impl Coverage {
     fn gap(&mut self, gap: KeyRange) {
         // The bound above all keys of users stays one.
         let top = key::top_bound();
@@ -78,45 +78,45 @@ mod tests {
     }
 
     /// Ids that were absorbed, and gaps.
-    fn tiled(ranges: &[RangeDescriptor]) -> Result<(Vec<u64>, Vec<KeyRange>), [u64; 2]> {
-        let tiles = tile(ranges).map_err(|both| both.map(RangeId::get))?;
-        Ok((tiles.absorbed.iter().map(|it| it.get()).collect(), tiles.gaps))
+    fn covered(ranges: &[RangeDescriptor]) -> Result<(Vec<u64>, Vec<KeyRange>), [u64; 2]> {
+        let coverage = check_coverage(ranges).map_err(|both| both.map(RangeId::get))?;
+        Ok((coverage.absorbed.iter().map(|it| it.get()).collect(), coverage.gaps))
     }
 
     #[test]
     fn what_is_missing_is_named_up_to_the_bound_above_all_keys() {
         let top = key::top_bound();
         let whole = [range(2, 3, "m", ""), range(1, 3, "", "m")];
-        assert_eq!(tiled(&whole), Ok((vec![], vec![])));
+        assert_eq!(covered(&whole), Ok((vec![], vec![])));
         let (first, rest) = (KeyRange::new("", "c"), KeyRange::new("m", top.clone()));
         let above = KeyRange::new(top.clone(), "");
         let gaps = vec![first, KeyRange::new("d", "f"), rest, above.clone()];
-        assert_eq!(tiled(&[range(1, 3, "c", "d"), range(4, 1, "f", "m")]), Ok((vec![], gaps)));
-        assert_eq!(tiled(&[]), Ok((vec![], vec![KeyRange::new("", top.clone()), above.clone()])));
+        assert_eq!(covered(&[range(1, 3, "c", "d"), range(4, 1, "f", "m")]), Ok((vec![], gaps)));
+        assert_eq!(covered(&[]), Ok((vec![], vec![KeyRange::new("", top.clone()), above.clone()])));
         let mut below = range(1, 1, "", "");
         below.span.end = top;
-        assert_eq!(tiled(&[below]), Ok((vec![], vec![above])));
+        assert_eq!(covered(&[below]), Ok((vec![], vec![above])));
     }
 
     #[test]
     fn a_range_whose_first_key_another_has_later_was_absorbed() {
         // The second was absorbed by the first, which has given away its end since.
         let ranges = [range(1, 9, "", "p"), range(2, 5, "m", ""), range(3, 9, "p", "")];
-        assert_eq!(tiled(&ranges), Ok((vec![2], vec![])));
+        assert_eq!(covered(&ranges), Ok((vec![2], vec![])));
         assert_eq!(
-            tiled(&ranges[..2]),
+            covered(&ranges[..2]),
             Ok((
                 vec![2],
                 vec![KeyRange::new("p", key::top_bound()), KeyRange::new(key::top_bound(), ""),]
             ))
         );
         let same_start = [range(1, 5, "", "m"), range(2, 7, "", "")];
-        assert_eq!(tiled(&same_start), Ok((vec![1], vec![])));
+        assert_eq!(covered(&same_start), Ok((vec![1], vec![])));
     }
 
     /// The first has slept through the split that made the second.
     #[test]
     fn ranges_of_different_times_do_not_fit() {
-        assert_eq!(tiled(&[range(1, 1, "", ""), range(2, 2, "m", "")]), Err([1, 2]));
+        assert_eq!(covered(&[range(1, 1, "", ""), range(2, 2, "m", "")]), Err([1, 2]));
     }
 }

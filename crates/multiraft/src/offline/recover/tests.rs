@@ -41,7 +41,7 @@ fn store(store: u64, ranges: &[RangeDescriptor]) -> Arc<MemoryEngine> {
         let id = range.replica_on(StoreId(store)).unwrap().id;
         let record = ReplicaRecord { id, initialised: true, descriptor: range.clone() };
         let (leader, safe_point) = (range.replicas[0].id, Timestamp::ZERO);
-        Seed { record, leader, term: 1, keep_vote: false, safe_point }.write(&mut batch);
+        InitialState { record, leader, term: 1, keep_vote: false, safe_point }.write(&mut batch);
     }
     let engine = MemoryEngine::new();
     engine.write(&batch).unwrap();
@@ -52,7 +52,7 @@ fn store(store: u64, ranges: &[RangeDescriptor]) -> Arc<MemoryEngine> {
 fn append(engine: &MemoryEngine, range: RangeId, index: u64, body: Body) {
     let evaluated = Evaluated { term: 1, epoch: RangeEpoch::INITIAL };
     let command = Command { evaluated, body }.encode();
-    let payload = encode_payload(ProposalId { nonce: 1, number: index }, &[command]);
+    let payload = encode_payload(ProposalId { incarnation: 1, number: index }, &[command]);
     let mut batch = WriteBatch::new();
     let entry = records::encode_entry(1, &Payload::Commands(payload));
     batch.put(Cf::Raft, keys::entry(range, index), entry);
@@ -133,7 +133,7 @@ fn the_whole_log_counts_and_a_split_in_it_makes_both_sides() {
 fn a_split_in_the_log_keeps_a_vote_that_was_given_before() {
     let late = store(1, &[range(4, "", "")]);
     append_split(&late, 1);
-    let vote = VoteRecord { term: 9, candidate: ReplicaId(92), committed: false };
+    let vote = HardState { term: 9, candidate: ReplicaId(92), committed: false };
     let vote = records::encode_vote(vote);
     let mut batch = WriteBatch::new();
     batch.put(Cf::Raft, keys::vote(RangeId(9)), vote.clone());
@@ -149,7 +149,7 @@ fn a_split_in_the_log_keeps_a_vote_that_was_given_before() {
 }
 
 #[test]
-fn a_range_with_a_majority_is_not_touched() {
+fn a_range_with_a_quorum_is_not_touched() {
     let ranges = [range(4, "", "")];
     let (first, second) = (store(1, &ranges), store(2, &ranges));
     let plan = recover(&[(1, &first), (2, &second)]).unwrap();
@@ -229,7 +229,7 @@ fn the_same_again_ends_what_was_interrupted_between_two_stores() {
 }
 
 #[test]
-fn keys_of_which_nothing_is_left_begin_anew() {
+fn keys_without_a_surviving_replica_get_an_empty_range() {
     let last = store(3, &[range(4, "", "f"), range(6, "m", "")]);
     let mut stray = WriteBatch::new();
     stray.put(Cf::Raw, bound("g"), "left over");
@@ -274,7 +274,7 @@ fn replicas_of_different_times_are_refused() {
 fn no_id_that_a_store_names_is_free() {
     let last = store(3, &[range(4, "", "")]);
     let mut batch = WriteBatch::new();
-    tombstone::bury(&mut batch, RangeId(8), ReplicaId(77));
+    tombstone::write_tombstone(&mut batch, RangeId(8), ReplicaId(77));
     last.write(&batch).unwrap();
     let snapshot = last.snapshot();
     let view = StoreView { store: StoreId(3), snapshot: &*snapshot };

@@ -11,12 +11,12 @@ use crate::format::records::Payload;
 
 type Rt = TokioRuntime;
 
-fn at(term: u64, index: u64) -> types::LogId {
-    types::log_id(Position { term, index })
+fn at(term: u64, index: u64) -> types::RaftLogId {
+    types::log_id(LogId { term, index })
 }
 
 fn voted(committed: bool) -> types::Vote {
-    types::vote(VoteRecord { term: 5, candidate: cribwork_types::ReplicaId(2), committed })
+    types::vote(HardState { term: 5, candidate: cribwork_types::ReplicaId(2), committed })
 }
 
 fn check<T: OptionalSend>(
@@ -61,7 +61,7 @@ fn raft_appends() {
         vote: voted(true),
         prev_log_id: Some(at(4, 6)),
         entries: entries
-            .map(|(payload, index)| types::entry(Position { term: 5, index }, payload))
+            .map(|(payload, index)| types::entry(LogId { term: 5, index }, payload))
             .collect(),
         leader_commit: Some(at(4, 5)),
     };
@@ -107,7 +107,7 @@ fn raft_append_results() {
 
 #[test]
 fn appends_without_a_log() {
-    let seed = StreamId { life: 7, number: 8 }.prefix(&unfit_append());
+    let seed = StreamId { incarnation: 7, number: 8 }.prefix(&unfit_append());
     target("appends_without_a_log").seed(seed).run(|bytes| {
         let append = stream_append(&Bytes::copy_from_slice(bytes));
         assert_eq!(append.is_some(), bytes.len() >= 16, "a name, and the append behind it");

@@ -5,7 +5,7 @@ use openraft_rt_tokio::TokioRuntime;
 
 use super::*;
 use crate::format::keys;
-use crate::format::log_id::Position;
+use crate::format::log_id::LogId;
 use crate::format::records::{AppliedRecord, Payload, encode_entry};
 use crate::snapshot::{RangeSnapshot, SnapshotData};
 use crate::store::tests::{RANGE, follower, follower_with};
@@ -19,7 +19,7 @@ async fn a_snapshot_that_ends_within_the_log_only_tells_what_is_committed() {
     let replica = multi.replica(RANGE).unwrap();
     let log = replica.open_log().unwrap();
     let raft = open::<TokioRuntime>(&services, &replica, &log, false).await.unwrap();
-    let (vote, at) = (types::vote(log.vote().unwrap()), |index| Position { term: 5, index });
+    let (vote, at) = (types::vote(log.vote().unwrap()), |index| LogId { term: 5, index });
     let entries = (0..=3).map(|index| types::entry(at(index), Payload::Blank)).collect();
     let append = AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: None };
     assert!(raft.append_entries(append).await.unwrap().is_success());
@@ -43,7 +43,7 @@ async fn a_snapshot_that_ends_within_the_log_only_tells_what_is_committed() {
 /// a later term, whose leader committed nothing.
 #[tokio::test]
 async fn a_crash_between_an_installation_and_its_purge_is_made_up_for() {
-    let (installed, next) = (Position { term: 3, index: 6 }, Position { term: 5, index: 7 });
+    let (installed, next) = (LogId { term: 3, index: 6 }, LogId { term: 5, index: 7 });
     for replaced_term in 2..=4 {
         let mut left = WriteBatch::new();
         for index in 0..4 {

@@ -10,7 +10,7 @@ use openraft_rt_tokio::TokioRuntime;
 
 use super::*;
 use crate::store::MultiRaft;
-use crate::store::tests::{RANGE, follower, say_alive_from_store_1};
+use crate::store::tests::{RANGE, follower, heartbeat_from_store_1};
 
 /// What comes at once of asking for votes in term 6.
 fn ask(multi: &MultiRaft, asked_to: bool) -> String {
@@ -26,14 +26,22 @@ fn ask(multi: &MultiRaft, asked_to: bool) -> String {
 }
 
 #[tokio::test]
-async fn a_bound_candidate_asks_nobody_for_its_vote() {
+async fn a_candidate_with_a_fortified_leader_requests_no_votes() {
     let multi = follower(true);
-    say_alive_from_store_1(&multi);
+    heartbeat_from_store_1(&multi);
     let replica = multi.replica(RANGE).unwrap();
-    assert!(replica.leadership().bond().acknowledge(&replica.context().support, 5, StoreId(1)));
+    assert!(replica.leadership().fortification().acknowledge(
+        &replica.context().support,
+        5,
+        StoreId(1)
+    ));
     assert!(ask(&multi, false).contains("bound to a leader"));
-    assert_eq!(replica.leadership().bond().term(), 5);
+    assert_eq!(replica.leadership().fortification().term(), 5);
     // There is no wire to send on, but it tries.
     assert!(ask(&multi, true).contains("unknown"));
-    assert_eq!(replica.leadership().bond().term(), 6, "it acknowledges nobody of term 5 any more");
+    assert_eq!(
+        replica.leadership().fortification().term(),
+        6,
+        "it acknowledges nobody of term 5 any more"
+    );
 }

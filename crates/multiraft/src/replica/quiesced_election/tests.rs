@@ -6,13 +6,13 @@ use cribwork_engine::{Engine, MemoryEngine};
 use cribwork_types::{Cf, RangeDescriptor, ReplicaId, Timestamp, WriteBatch};
 
 use super::*;
-use crate::format::initial_state::Seed;
+use crate::format::initial_state::InitialState;
 use crate::format::keys;
 use crate::format::records::{Payload, ReplicaRecord, encode_entry};
 use crate::log::tests::OneThread;
 use crate::store::tests::{RANGE, member, open_on};
 
-const END: Position = Position { term: 5, index: 0 };
+const END: LogId = LogId { term: 5, index: 0 };
 
 /// Store 2 of a new range on three, in term 5.
 fn disk() -> Arc<MemoryEngine> {
@@ -21,7 +21,7 @@ fn disk() -> Arc<MemoryEngine> {
     let record = ReplicaRecord { id: ReplicaId(2), initialised: true, descriptor };
     let (leader, safe_point) = (ReplicaId(1), Timestamp::ZERO);
     let (engine, mut batch) = (MemoryEngine::new(), WriteBatch::new());
-    Seed { record, leader, term: END.term, keep_vote: false, safe_point }.write(&mut batch);
+    InitialState { record, leader, term: END.term, keep_vote: false, safe_point }.write(&mut batch);
     engine.write(&batch).unwrap();
     engine.sync().unwrap();
     engine
@@ -35,12 +35,12 @@ fn voter(engine: Arc<MemoryEngine>, age_ms: u64) -> Arc<Replica> {
 }
 
 /// Whether it is granted; none if an instance has to say.
-async fn ask(voter: &Arc<Replica>, kind: u8, who: u64, term: u64, last: Position) -> Option<bool> {
+async fn ask(voter: &Arc<Replica>, kind: u8, who: u64, term: u64, last: LogId) -> Option<bool> {
     let (from, to) = (ReplicaId(who), voter.replica_id());
-    let vote = VoteRecord { term, candidate: from, committed: false };
+    let vote = HardState { term, candidate: from, committed: false };
     let payload = Candidacy { vote, last: Some(last), transfer: false }.encode();
     let request = Message { range: RANGE, from, to, kind, call: 1, payload };
-    voter.vote_cold(StoreId(who), &request).await.map(|ballot| ballot.granted)
+    voter.vote_quiesced(StoreId(who), &request).await.map(|ballot| ballot.granted)
 }
 
 #[tokio::test]
@@ -55,31 +55,31 @@ async fn one_vote_in_a_term_also_after_a_power_cut() {
 }
 
 #[tokio::test]
-async fn a_promise_of_an_earlier_life_is_kept() {
+async fn a_vote_lease_of_an_earlier_incarnation_is_honoured() {
     assert_eq!(ask(&voter(disk(), 100), kind::VOTE, 3, 6, END).await, Some(false));
 }
 
 #[tokio::test]
 async fn a_log_that_differs_is_left_to_an_instance() {
-    for last in [Position { term: 4, index: 9 }, Position { index: 1, ..END }] {
+    for last in [LogId { term: 4, index: 9 }, LogId { index: 1, ..END }] {
         assert_eq!(ask(&voter(disk(), 1000), kind::VOTE, 3, 6, last).await, None);
     }
 }
 
 /// The entry may change the members, or be a write that a leader has to know.
 #[tokio::test]
-async fn who_has_not_applied_its_log_needs_an_instance() {
+async fn a_replica_with_unapplied_entries_needs_an_instance() {
     let (engine, mut batch) = (disk(), WriteBatch::new());
     batch.put(Cf::Raft, keys::entry(RANGE, 1), encode_entry(END.term, &Payload::Blank));
     engine.write(&batch).unwrap();
     let replica = voter(engine, 1000);
-    assert_eq!(ask(&replica, kind::VOTE, 3, 6, Position { index: 1, ..END }).await, None);
-    assert_eq!(replica.campaign_cold().await, Err(NotElected::NeedsInstance));
+    assert_eq!(ask(&replica, kind::VOTE, 3, 6, LogId { index: 1, ..END }).await, None);
+    assert_eq!(replica.campaign_quiesced().await, Err(NotElected::NeedsInstance));
 }
 
 #[tokio::test]
-async fn who_is_alone_stays_cold_and_raises_no_term() {
+async fn an_isolated_replica_stays_quiesced_and_keeps_its_term() {
     let replica = voter(disk(), 1000);
-    assert_eq!(replica.campaign_cold().await, Err(NotElected::Refused));
-    assert_eq!((replica.live().is_none(), replica.leader().term), (true, END.term));
+    assert_eq!(replica.campaign_quiesced().await, Err(NotElected::Refused));
+    assert_eq!((replica.active().is_none(), replica.leader().term), (true, END.term));
 }

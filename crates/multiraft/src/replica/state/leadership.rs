@@ -17,25 +17,25 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use crate::context::StoreContext;
-use crate::format::log_id::VoteRecord;
-use crate::lease::fortification::Bond;
+use crate::format::log_id::HardState;
+use crate::lease::fortification::Fortification;
 use crate::lease::liveness::Liveness;
-use crate::lease::quorum::Acks;
+use crate::lease::quorum::QuorumTracker;
 use crate::replica::state::lifecycle::Lifecycle;
 
 /// A copy of what a replica knows about its leader: the last committed vote or leader hint.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct LeaderSeen {
+pub(crate) struct KnownLeader {
     pub(crate) leader: Option<ReplicaId>,
     pub(crate) term: u64,
     /// True if this process has received a message from that leader.
-    pub(crate) heard: bool,
+    pub(crate) contacted: bool,
     /// The store that the leader's messages come from. The descriptor may not list the leader yet.
     pub(crate) store: Option<StoreId>,
     /// The incarnation of that store in which it leads, once a liveness heartbeat has reported it.
     pub(crate) incarnation: Option<u64>,
     /// When the leader's last message arrived, in milliseconds of the runtime clock. The vote lease starts then.
-    pub(crate) heard_ms: u64,
+    pub(crate) last_message_ms: u64,
 }
 
 /// When a replica without a leader campaigns next. Times are in milliseconds of the runtime clock.
@@ -82,7 +82,7 @@ impl CampaignTimer {
 #[derive(Default)]
 pub(crate) struct Leadership {
     me: ReplicaId,
-    known: Mutex<LeaderSeen>,
+    known: Mutex<KnownLeader>,
     /// The term in which this replica leads and has applied everything that earlier leaders committed; otherwise 0.
     serving_term: AtomicU64,
     /// The last term in which this replica led and will never lead again, whatever vote it finds on disk.
@@ -93,8 +93,8 @@ pub(crate) struct Leadership {
     checking_quorum: AtomicBool,
     /// The number of pending commands that may take keys from the range. No read is served unless it is 0.
     fences: AtomicU32,
-    acks: Acks,
-    bond: Bond,
+    quorum_tracker: QuorumTracker,
+    fortification: Fortification,
     campaign: Mutex<CampaignTimer>,
     changed: Notify,
 }
@@ -104,12 +104,12 @@ impl Leadership {
         Self { me, ..Self::default() }
     }
 
-    pub(crate) fn known(&self) -> LeaderSeen {
+    pub(crate) fn known(&self) -> KnownLeader {
         *self.known.lock()
     }
 
     /// The known leader, and whether it is this replica and serving.
-    pub(crate) fn view(&self) -> (LeaderSeen, bool) {
+    pub(crate) fn view(&self) -> (KnownLeader, bool) {
         let known = self.known();
         let serving = self.serving_term();
         (known, known.leader == Some(self.me) && serving == known.term && serving != 0)
@@ -143,7 +143,7 @@ impl Leadership {
         !fenced
             && is_readable()
             && (!transferring || has(Bug::TransferKeepsLease))
-            && self.bond.term() <= term
+            && self.fortification.term() <= term
             && self.serving_term.load(Ordering::SeqCst) == term
     }
 
@@ -161,7 +161,7 @@ impl Leadership {
         }
         let Some(store) = store_of(leader, known.store) else { return false };
         let now = liveness.incarnation(store);
-        if known.heard && known.incarnation.is_none() {
+        if known.contacted && known.incarnation.is_none() {
             known.incarnation = now;
         }
         now.is_some() && (known.incarnation == now || has(Bug::OldLifeLeads))
@@ -176,7 +176,7 @@ impl Leadership {
     }
 
     /// Records a saved vote, and ends serving and any transfer. Returns false if the vote is stale or already known.
-    pub(crate) fn observe_vote(&self, vote: VoteRecord, context: &StoreContext) -> bool {
+    pub(crate) fn observe_vote(&self, vote: HardState, context: &StoreContext) -> bool {
         let (leader, term) = (vote.committed.then_some(vote.candidate), vote.term);
         {
             let mut known = self.known.lock();
@@ -185,8 +185,14 @@ impl Leadership {
                 return false;
             }
             // A vote for a candidate starts no vote lease.
-            let heard_ms = if leader.is_some() { context.now_ms() } else { 0 };
-            *known = LeaderSeen { leader, term, heard: true, heard_ms, ..LeaderSeen::default() };
+            let last_message_ms = if leader.is_some() { context.now_ms() } else { 0 };
+            *known = KnownLeader {
+                leader,
+                term,
+                contacted: true,
+                last_message_ms,
+                ..KnownLeader::default()
+            };
             self.serving_term.store(0, Ordering::SeqCst);
         }
         self.transfer_target.store(0, Ordering::SeqCst);
@@ -213,7 +219,7 @@ impl Leadership {
         if known.term > term {
             return false;
         }
-        *known = LeaderSeen { leader: Some(self.me), term, ..LeaderSeen::default() };
+        *known = KnownLeader { leader: Some(self.me), term, ..KnownLeader::default() };
         // A request that finds this replica serving may build the instance, which must resume the term.
         lifecycle.set_resumes_term(true);
         self.serving_term.store(term, Ordering::Release);
@@ -238,16 +244,16 @@ impl Leadership {
 
     /// Takes the last leader from a stored vote, with its incarnation unknown. This replica does not lead, even if the
     /// vote names it.
-    pub(crate) fn recall_leader(&self, vote: VoteRecord) {
+    pub(crate) fn recall_leader(&self, vote: HardState) {
         let leader = (vote.committed && vote.candidate != self.me).then_some(vote.candidate);
-        *self.known.lock() = LeaderSeen { leader, term: vote.term, ..LeaderSeen::default() };
+        *self.known.lock() = KnownLeader { leader, term: vote.term, ..KnownLeader::default() };
     }
 
     /// Treats the first leader of a new range as live in `incarnation`, so that this replica does not campaign before
     /// that leader's first message.
     pub(crate) fn expect_leader(&self, incarnation: Option<u64>, now_ms: u64) {
         let mut known = self.known.lock();
-        *known = LeaderSeen { heard: true, incarnation, heard_ms: now_ms, ..*known };
+        *known = KnownLeader { contacted: true, incarnation, last_message_ms: now_ms, ..*known };
     }
 
     /// Records a message from `leader`: it leads in the current incarnation of `store`.
@@ -260,9 +266,9 @@ impl Leadership {
         let incarnation = context.liveness.incarnation(store);
         let mut known = self.known.lock();
         if known.leader == Some(leader) {
-            known.heard = true;
+            known.contacted = true;
             known.store = Some(store);
-            known.heard_ms = context.now_ms();
+            known.last_message_ms = context.now_ms();
             known.incarnation = incarnation.or(known.incarnation);
         }
     }
@@ -282,17 +288,17 @@ impl Leadership {
             if !is_news || known.leader == Some(self.me) {
                 return false;
             }
-            *known = LeaderSeen {
+            *known = KnownLeader {
                 leader: Some(leader),
                 term,
-                heard: true,
+                contacted: true,
                 store: Some(store),
                 incarnation: Some(incarnation),
-                heard_ms: known.heard_ms,
+                last_message_ms: known.last_message_ms,
             };
             self.serving_term.store(0, Ordering::SeqCst);
         }
-        self.bond.is_over(term, None);
+        self.fortification.release(term, None);
         self.notify();
         true
     }
@@ -360,13 +366,13 @@ impl Leadership {
     }
 
     /// The acknowledgements that this replica has received as leader.
-    pub(crate) fn acks(&self) -> &Acks {
-        &self.acks
+    pub(crate) fn quorum_tracker(&self) -> &QuorumTracker {
+        &self.quorum_tracker
     }
 
     /// The leader that this replica has fortified as follower.
-    pub(crate) fn bond(&self) -> &Bond {
-        &self.bond
+    pub(crate) fn fortification(&self) -> &Fortification {
+        &self.fortification
     }
 
     pub(crate) fn campaign_timer(&self) -> parking_lot::MutexGuard<'_, CampaignTimer> {
@@ -393,6 +399,6 @@ impl Leadership {
     ) {
         self.known.lock().leader = Some(leader);
         self.note_leader_message(store, leader, context);
-        self.known.lock().heard_ms -= ago_ms;
+        self.known.lock().last_message_ms -= ago_ms;
     }
 }

@@ -16,9 +16,9 @@ use cribwork_types::StoreId;
 use parking_lot::Mutex;
 
 use crate::context::StoreContext;
-use crate::format::log_id::VoteRecord;
+use crate::format::log_id::HardState;
 use crate::options::WAKING_MESSAGES_MAX;
-use crate::replica::instance::LiveInstance;
+use crate::replica::instance::ActiveInstance;
 use crate::replica::state::activity::{Activity, Event};
 
 /// Proof that no other task builds or closes the replica's Raft instance, or opens its log.
@@ -29,7 +29,7 @@ pub(crate) struct BuildLock<'a> {
 /// What the caller of [`Lifecycle::route`] must do with a message.
 pub(crate) enum Routed {
     /// Deliver it to this instance.
-    Deliver(Arc<LiveInstance>, Message),
+    Deliver(Arc<ActiveInstance>, Message),
     /// Build an instance: the message is the first in the queue.
     Build,
     /// Nothing: it was queued, or refused because the queue is full.
@@ -39,14 +39,14 @@ pub(crate) enum Routed {
 /// The lifecycle state of one replica.
 #[derive(Default)]
 pub(crate) struct Lifecycle {
-    instance: ArcSwapOption<LiveInstance>,
+    instance: ArcSwapOption<ActiveInstance>,
     building: tokio::sync::Mutex<()>,
     /// Messages that wait while the instance is built or closed; `None` at all other times.
     waiting: Mutex<Option<VecDeque<(StoreId, Message)>>>,
     /// True for a quiesced leader, whose next instance resumes its term.
     resumes_term: AtomicBool,
     /// The last vote that this replica cast without an instance.
-    quiesced_vote: Mutex<Option<VoteRecord>>,
+    quiesced_vote: Mutex<Option<HardState>>,
     /// Stores whose members may not know that this replica won a quiesced election.
     uninformed: Mutex<Vec<StoreId>>,
     /// True once the replica is removed, merged away or half installed. No instance is built then.
@@ -56,7 +56,7 @@ pub(crate) struct Lifecycle {
 }
 
 impl Lifecycle {
-    pub(crate) fn instance(&self) -> Option<Arc<LiveInstance>> {
+    pub(crate) fn instance(&self) -> Option<Arc<ActiveInstance>> {
         self.instance.load_full()
     }
 
@@ -73,7 +73,7 @@ impl Lifecycle {
     }
 
     /// Drops the quiesced state, and then publishes a new instance.
-    pub(crate) fn activate(&self, _: &BuildLock<'_>, instance: Arc<LiveInstance>, now_ms: u64) {
+    pub(crate) fn activate(&self, _: &BuildLock<'_>, instance: Arc<ActiveInstance>, now_ms: u64) {
         self.set_resumes_term(false);
         *self.quiesced_vote.lock() = None;
         *self.uninformed.lock() = Vec::new();
@@ -90,8 +90,8 @@ impl Lifecycle {
     pub(crate) fn take_instance_if<T>(
         &self,
         _: &BuildLock<'_>,
-        check: impl FnOnce(&Arc<LiveInstance>) -> Option<T>,
-    ) -> Option<(Arc<LiveInstance>, T)> {
+        check: impl FnOnce(&Arc<ActiveInstance>) -> Option<T>,
+    ) -> Option<(Arc<ActiveInstance>, T)> {
         let instance = self.instance.swap(None)?;
         let Some(checked) = check(&instance) else {
             self.instance.store(Some(instance));
@@ -168,11 +168,11 @@ impl Lifecycle {
         self.set_resumes_term(leads);
     }
 
-    pub(crate) fn quiesced_vote(&self) -> Option<VoteRecord> {
+    pub(crate) fn quiesced_vote(&self) -> Option<HardState> {
         *self.quiesced_vote.lock()
     }
 
-    pub(crate) fn note_quiesced_vote(&self, _: &BuildLock<'_>, vote: VoteRecord) {
+    pub(crate) fn note_quiesced_vote(&self, _: &BuildLock<'_>, vote: HardState) {
         *self.quiesced_vote.lock() = Some(vote);
     }
 

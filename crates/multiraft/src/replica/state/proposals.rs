@@ -9,13 +9,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::options::{ENTRY_BYTES_TARGET, PROPOSAL_BYTES_QUEUED_MAX, PROPOSALS_QUEUED_MAX};
-use crate::replica::pending::{FateSender, FateTable};
+use crate::replica::pending::{OutcomeSender, PendingProposals};
 
 /// The proposals in flight on one replica.
 #[derive(Default)]
 pub(crate) struct Proposals {
     batcher: Batcher,
-    pending: FateTable,
+    pending: PendingProposals,
     /// Held during a conf change or a merge step, so that only one runs at a time.
     conf_change: tokio::sync::Mutex<()>,
 }
@@ -25,7 +25,7 @@ impl Proposals {
         &self.batcher
     }
 
-    pub(crate) fn pending(&self) -> &FateTable {
+    pub(crate) fn pending(&self) -> &PendingProposals {
         &self.pending
     }
 
@@ -46,7 +46,7 @@ impl Proposals {
 pub(crate) struct Queued {
     pub(crate) term: u64,
     pub(crate) bytes: Bytes,
-    pub(crate) caller: FateSender,
+    pub(crate) caller: OutcomeSender,
     /// Runtime clock.
     pub(crate) since: Duration,
 }
@@ -110,7 +110,7 @@ impl Batcher {
     }
 
     /// Whatever is here is to leave now. True if the caller has to start the rounds for that.
-    pub(crate) fn hurry(&self) -> bool {
+    pub(crate) fn flush(&self) -> bool {
         let mut queue = self.queue.lock();
         queue.due = queue.commands.len();
         queue.due > 0 && !std::mem::replace(&mut queue.running, true)
@@ -118,7 +118,7 @@ impl Batcher {
 
     /// For how much longer the first of those that wait for company may do so, if each may for `limit`. None if
     /// there are none: the timer ends then.
-    pub(crate) fn patience(&self, now: Duration, limit: Duration) -> Option<Duration> {
+    pub(crate) fn time_left(&self, now: Duration, limit: Duration) -> Option<Duration> {
         let mut queue = self.queue.lock();
         let until = queue.commands.get(queue.due).map(|command| command.since + limit);
         queue.timed = until.is_some();
@@ -126,14 +126,14 @@ impl Batcher {
     }
 
     /// Whether another round is due. If not, the rounds are over until somebody starts them again.
-    pub(crate) fn goes_on(&self) -> bool {
+    pub(crate) fn has_due(&self) -> bool {
         let mut queue = self.queue.lock();
         queue.running = queue.due > 0;
         queue.running
     }
 
     /// Commands for one entry: all of one term, up to a size.
-    pub(crate) fn next_round(&self) -> Option<(u64, Vec<Queued>)> {
+    pub(crate) fn next_batch(&self) -> Option<(u64, Vec<Queued>)> {
         let mut queue = self.queue.lock();
         let term = queue.commands.first()?.term;
         let mut bytes = 0;
@@ -148,8 +148,8 @@ impl Batcher {
             .max(1);
         // Those that wait for company and still fit have found it.
         queue.due = queue.due.saturating_sub(count);
-        let round: Vec<Queued> = queue.commands.drain(..count).collect();
-        queue.bytes -= round.iter().map(|command| command.bytes.len()).sum::<usize>();
-        Some((term, round))
+        let batch: Vec<Queued> = queue.commands.drain(..count).collect();
+        queue.bytes -= batch.iter().map(|command| command.bytes.len()).sum::<usize>();
+        Some((term, batch))
     }
 }

@@ -10,8 +10,8 @@ use cribwork_types::{ReplicaDescriptor, ReplicaId, ReplicaRole, StoreId};
 
 use super::*;
 use crate::format::fuzz;
-use crate::format::keys::parts;
-use crate::format::log_id::Position;
+use crate::format::keys::data_spans;
+use crate::format::log_id::LogId;
 use crate::format::records::Members;
 use crate::store::tests::open;
 
@@ -31,7 +31,7 @@ fn record() -> ReplicaRecord {
 
 fn applied(index: u64) -> AppliedRecord {
     let members = Members::of(&record().descriptor).into();
-    AppliedRecord { position: Some(Position { term: 1, index }), members, ..Default::default() }
+    AppliedRecord { position: Some(LogId { term: 1, index }), members, ..Default::default() }
 }
 
 /// A replica with an old row, beside a neighbour's.
@@ -59,7 +59,7 @@ fn install(engine: &MemoryEngine) {
     }
     let installation = Installation { staged: STAGED, record: record(), applied: applied(90) };
     let mut batch = WriteBatch::new();
-    for (cf, span) in parts(&record().descriptor) {
+    for (cf, span) in data_spans(&record().descriptor) {
         batch.delete_range(cf, span);
     }
     installation.begin(&mut batch, &record().descriptor);
@@ -210,7 +210,7 @@ async fn all_get_on() {
 
 /// Others have filled the disk since it began. To go on would stop the node, and so would each start.
 #[tokio::test]
-async fn an_installation_goes_on_only_while_there_is_room() {
+async fn an_installation_continues_only_with_disk_space() {
     let (engine, available_bytes) = (interrupted(), AtomicU64::new(1 << 20));
     let disk = Arc::new(Disk { engine: engine.clone(), available_bytes });
     let multi = open(disk.clone(), StoreId(1));
@@ -222,11 +222,11 @@ async fn an_installation_goes_on_only_while_there_is_room() {
 
     // There is room for it now, but somebody else is faster.
     disk.available_bytes.store(1 << 30, Ordering::Relaxed);
-    multi.set_room(Room::Spent);
+    multi.set_disk_usage(DiskUsage::Spent);
     all_get_on().await;
     assert_eq!((waiting(), held(&engine).0.len()), (1, 1));
 
-    multi.set_room(Room::Reserve);
+    multi.set_disk_usage(DiskUsage::Reserve);
     all_get_on().await;
     assert_eq!((waiting(), held(&engine).0.len() as u64), (0, ROWS + 1));
     assert!(is_clean(&engine) && replica.is_initialised());

@@ -116,7 +116,7 @@ async fn a_member_that_was_removed_while_it_was_away_forgets_the_range_when_it_r
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_was_rid_of_a_replica_takes_a_new_one_but_never_the_old() {
+async fn a_store_with_a_tombstone_accepts_only_a_new_replica_id() {
     let cluster = four_nodes().await;
     cluster.put(RANGE, "a", "1").await;
     add_learner(&cluster, FOURTH, NEWCOMER).await;
@@ -211,7 +211,7 @@ async fn a_change_survives_a_power_cut_of_all() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_is_removed_while_those_that_stay_have_not_caught_up() {
+async fn no_voter_is_removed_until_the_remaining_ones_have_caught_up() {
     let mut cluster = Cluster::start().await;
     let (away, _) = follower(&cluster).await;
     let engine = cluster.kill(away);

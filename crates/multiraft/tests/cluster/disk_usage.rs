@@ -3,23 +3,23 @@
 use std::collections::BTreeSet;
 
 use cribwork_engine::Engine;
-use cribwork_multiraft::{RaftError, Room};
+use cribwork_multiraft::{DiskUsage, RaftError};
 use cribwork_types::{Cf, StoreId};
 
 use crate::harness::{Cluster, RANGE, stores, wait_for};
 
 /// The disks of `full` are full, everybody knows, and all nodes have heard of each other.
-async fn fill(cluster: &Cluster, full: &[StoreId], room: Room) {
+async fn fill(cluster: &Cluster, full: &[StoreId], room: DiskUsage) {
     for (store, node) in &cluster.nodes {
         node.multi.set_full_stores(full.iter().copied().collect());
-        let own = if full.contains(store) { room } else { Room::Enough };
-        node.multi.set_room(own);
+        let own = if full.contains(store) { room } else { DiskUsage::Enough };
+        node.multi.set_disk_usage(own);
         wait_for("the others", || stores().iter().all(|it| node.multi.store_is_live(*it))).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_without_room_is_left_out_until_it_has_some() {
+async fn a_store_with_a_full_disk_is_left_out_until_it_has_space() {
     let mut cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
     cluster.settle(RANGE).await;
@@ -29,9 +29,9 @@ async fn a_store_without_room_is_left_out_until_it_has_some() {
     else {
         panic!("three stores")
     };
-    fill(&cluster, &[full], Room::Spent).await;
+    fill(&cluster, &[full], DiskUsage::Spent).await;
     let before = cluster.replica(full, RANGE).unwrap().applied_index();
-    cluster.nodes[&home].multi.check_room(RANGE, false).unwrap();
+    cluster.nodes[&home].multi.check_disk_space(RANGE, false).unwrap();
     for number in 0..20 {
         cluster.put(RANGE, &format!("k{number}"), "v").await;
     }
@@ -42,13 +42,13 @@ async fn a_store_without_room_is_left_out_until_it_has_some() {
     let engine = cluster.kill(other);
     wait_for("the death", || !cluster.nodes[&full].multi.store_is_live(other)).await;
     cluster.put(RANGE, "k", "w").await;
-    let refused = cluster.nodes[&home].multi.check_room(RANGE, false).unwrap_err();
+    let refused = cluster.nodes[&home].multi.check_disk_space(RANGE, false).unwrap_err();
     assert!(
         matches!(&refused, RaftError::DiskFull { stores, .. } if *stores == [full]),
         "{refused}"
     );
     cluster.boot(other, engine);
-    fill(&cluster, &[], Room::Enough).await;
+    fill(&cluster, &[], DiskUsage::Enough).await;
     cluster.settle(RANGE).await;
 }
 
@@ -60,23 +60,23 @@ async fn with_most_disks_full_there_is_the_reserve() {
     let home = leader.descriptor().replica(leader.replica_id()).unwrap().store;
     let multi = &cluster.nodes[&home].multi;
     for full in [&stores()[..2], &stores()[1..], &stores()[..]] {
-        fill(&cluster, full, Room::Reserve).await;
-        match multi.check_room(RANGE, false).unwrap_err() {
+        fill(&cluster, full, DiskUsage::Reserve).await;
+        match multi.check_disk_space(RANGE, false).unwrap_err() {
             RaftError::DiskFull { stores, .. } => {
                 assert_eq!(BTreeSet::from_iter(&stores), BTreeSet::from_iter(full));
             }
             error => panic!("{error}"),
         }
-        multi.check_room(RANGE, true).unwrap();
+        multi.check_disk_space(RANGE, true).unwrap();
         // What does not ask gets through everywhere.
         cluster.put(RANGE, "k", "w").await;
         cluster.settle(RANGE).await;
     }
-    fill(&cluster, &stores(), Room::Spent).await;
-    assert!(multi.check_room(RANGE, true).is_err(), "the reserve is gone");
+    fill(&cluster, &stores(), DiskUsage::Spent).await;
+    assert!(multi.check_disk_space(RANGE, true).is_err(), "the reserve is gone");
     cluster.put(RANGE, "k", "x").await;
     cluster.settle(RANGE).await;
     assert_eq!(cluster.get(RANGE, "k").await.as_deref(), Some(&b"x"[..]));
-    fill(&cluster, &[], Room::Enough).await;
-    multi.check_room(RANGE, false).unwrap();
+    fill(&cluster, &[], DiskUsage::Enough).await;
+    multi.check_disk_space(RANGE, false).unwrap();
 }

@@ -29,13 +29,13 @@ async fn a_follower_waits_for_what_its_leader_names() {
         let value = round.to_string();
         cluster.put(RANGE, "k", &value).await;
         let index = cluster.leader(RANGE).await.applied_index();
-        let handle = follower.read_behind(index, LIMIT).await.unwrap();
+        let handle = follower.follower_read(index, LIMIT).await.unwrap();
         assert_eq!(handle.snapshot.get(Cf::Raw, b"k").unwrap().unwrap(), value);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_hears_nothing_says_that_it_is_behind() {
+async fn an_isolated_follower_reports_that_it_is_behind() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "old").await;
     cluster.settle(RANGE).await;
@@ -43,27 +43,27 @@ async fn a_follower_that_hears_nothing_says_that_it_is_behind() {
     cluster.wire.isolate(store);
     cluster.put(RANGE, "k", "new").await;
     let index = cluster.leader(RANGE).await.applied_index();
-    let error = follower.read_behind(index, Duration::from_millis(200)).await.err();
+    let error = follower.follower_read(index, Duration::from_millis(200)).await.err();
     assert!(matches!(error, Some(RaftError::Behind { .. })), "{error:?}");
     cluster.wire.heal(store);
-    let handle = follower.read_behind(index, LIMIT).await.unwrap();
+    let handle = follower.follower_read(index, LIMIT).await.unwrap();
     assert_eq!(handle.snapshot.get(Cf::Raw, b"k").unwrap().unwrap(), "new");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cold_follower_that_has_applied_enough_stays_cold() {
+async fn a_quiesced_follower_that_has_applied_enough_stays_quiesced() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
     cluster.settle(RANGE).await;
     let (store, follower) = follower(&cluster).await;
-    cluster.nodes[&store].multi.set_cold_after(Duration::from_millis(1));
+    cluster.nodes[&store].multi.set_quiesce_after(Duration::from_millis(1));
     wait_for("it to go cold", || follower.state() == ReplicaState::Cold).await;
-    let handle = follower.read_behind(follower.applied_index(), LIMIT).await.unwrap();
+    let handle = follower.follower_read(follower.applied_index(), LIMIT).await.unwrap();
     assert_eq!(handle.snapshot.get(Cf::Raw, b"k").unwrap().unwrap(), "v");
     assert_eq!(follower.state(), ReplicaState::Cold);
     cluster.put(RANGE, "k", "w").await;
     let index = cluster.leader(RANGE).await.applied_index();
-    let handle = follower.read_behind(index, LIMIT).await.unwrap();
+    let handle = follower.follower_read(index, LIMIT).await.unwrap();
     assert_eq!(handle.snapshot.get(Cf::Raw, b"k").unwrap().unwrap(), "w");
 }
 
@@ -72,10 +72,10 @@ async fn a_view_has_the_bounds_that_its_data_has() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
     let (_, follower) = follower(&cluster).await;
-    let before = follower.read_behind(1, LIMIT).await.unwrap();
+    let before = follower.follower_read(1, LIMIT).await.unwrap();
     let leader = cluster.leader(RANGE).await;
     leader.split(&leader.token().await.unwrap(), bound("m"), new_range()).await.unwrap();
-    let after = follower.read_behind(leader.applied_index(), LIMIT).await.unwrap();
+    let after = follower.follower_read(leader.applied_index(), LIMIT).await.unwrap();
     assert_eq!(before.descriptor.span.end, "");
     assert_eq!(after.descriptor.span.end, bound("m"));
     assert_eq!(after.token.epoch(), leader.descriptor().epoch);

@@ -7,9 +7,9 @@ use cribwork_engine::{DiskSpace, Engine};
 use cribwork_multiraft::{Replica, ReplicaState};
 use cribwork_types::{Cf, Mutation, StoreId};
 
-use crate::cold::{all_are, cold_range, home, replicas};
 use crate::dying::Dying;
 use crate::harness::{Cluster, RANGE, descriptor_on, stores, wait_for};
+use crate::quiesce::{all_are, cold_range, home, replicas};
 
 /// The leader of a term after `term`, once there is one.
 async fn successor(cluster: &Cluster, term: u64) -> Arc<Replica> {
@@ -25,7 +25,7 @@ async fn all_follow(cluster: &Cluster, leader: &Replica) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_leader_is_succeeded_and_nobody_wakes() {
+async fn a_dead_leader_is_replaced_without_waking_replicas() {
     let mut cluster = cold_range().await;
     cluster.kill(StoreId(1));
     let leader = successor(&cluster, 1).await;
@@ -39,7 +39,7 @@ async fn a_dead_leader_is_succeeded_and_nobody_wakes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn votes_given_cold_survive_a_power_cut_of_all() {
+async fn quiesced_votes_survive_a_power_cut_of_all() {
     let mut cluster = cold_range().await;
     cluster.kill(StoreId(1));
     let term = successor(&cluster, 1).await.leader().term;
@@ -53,7 +53,7 @@ async fn votes_given_cold_survive_a_power_cut_of_all() {
 
 /// The vote is in the store then, where an instance that took over would find it, and repeat it.
 #[tokio::test(start_paused = true)]
-async fn a_vote_whose_sync_has_failed_elects_nobody() {
+async fn a_vote_whose_sync_has_failed_elects_no_leader() {
     let mut cluster = cold_range().await;
     let [_, voter, candidate] = stores().map(|store| cluster.kill(store));
     let is_vote = |it: &Mutation| matches!(it, Mutation::Put { cf: Cf::Raft, .. });
@@ -71,7 +71,7 @@ async fn a_vote_whose_sync_has_failed_elects_nobody() {
 
 /// Either of the two may stand first.
 #[tokio::test(start_paused = true)]
-async fn who_has_missed_a_write_is_not_elected_and_gets_it() {
+async fn a_replica_that_missed_a_write_is_not_elected_and_catches_up() {
     for (behind, ahead) in [(StoreId(2), StoreId(3)), (StoreId(3), StoreId(2))] {
         let mut cluster = cold_range().await;
         let old = cluster.kill(behind);
@@ -89,7 +89,7 @@ async fn who_has_missed_a_write_is_not_elected_and_gets_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_slept_through_its_end_is_told_when_it_is_back() {
+async fn a_deposed_quiesced_leader_finds_out_when_it_returns() {
     let cluster = cold_range().await;
     cluster.wire.isolate(StoreId(1));
     let leader = successor(&cluster, 1).await;
@@ -101,7 +101,7 @@ async fn a_leader_that_slept_through_its_end_is_told_when_it_is_back() {
 
 /// A sole voter holds its lease at all times, so nothing else keeps it from reading.
 #[tokio::test(start_paused = true)]
-async fn who_was_elected_cold_reads_only_after_an_entry_of_its_term() {
+async fn a_quiesced_election_winner_reads_only_after_an_entry_of_its_term() {
     let store = StoreId(1);
     let mut cluster = Cluster::start_on(store, descriptor_on(&[store])).await;
     let engine = cluster.kill(store);

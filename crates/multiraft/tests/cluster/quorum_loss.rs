@@ -6,8 +6,8 @@ use cribwork_engine::{Engine, MemoryEngine};
 use cribwork_multiraft::{Continuation, FreeIds, Recovery, ReplicaChange, StoreView};
 use cribwork_types::{RangeId, ReplicaId, StoreId};
 
+use crate::conf_change::change_range;
 use crate::harness::{Cluster, RANGE, bound, stores, wait_for};
-use crate::members::change_range;
 use crate::splits::{RIGHT, new_range};
 
 /// Waits until all members have on their disks what the leader has applied.

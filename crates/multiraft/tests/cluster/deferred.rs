@@ -11,12 +11,12 @@ use crate::harness::{Cluster, RANGE, one_put, put, stores, wait_for};
 const NEVER: Duration = Duration::from_secs(24 * 3600);
 
 #[tokio::test(start_paused = true)]
-async fn a_lazy_write_goes_with_the_next_one() {
+async fn a_deferred_write_joins_the_next_write() {
     let cluster = Cluster::start_tuned(|options| options.lazy_write = NEVER).await;
     cluster.put(RANGE, "first", "1").await;
     let leader = cluster.leader(RANGE).await;
     let token = leader.token().await.unwrap();
-    let mut lazy = pin!(leader.propose_lazily(&token, one_put("lazy", "1"), || false));
+    let mut lazy = pin!(leader.propose_deferred(&token, one_put("lazy", "1"), || false));
     assert!(futures::poll!(lazy.as_mut()).is_pending());
     let (lazy, next) = tokio::join!(lazy, put(&leader, "next", "1"));
     assert_eq!(lazy.unwrap(), next.unwrap(), "one entry");
@@ -24,7 +24,7 @@ async fn a_lazy_write_goes_with_the_next_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lazy_writes_leave_together_when_their_time_is_up() {
+async fn deferred_writes_are_flushed_together_on_timeout() {
     const LIMIT: Duration = Duration::from_millis(50);
     let cluster = Cluster::start_tuned(|options| options.lazy_write = LIMIT).await;
     cluster.put(RANGE, "first", "1").await;
@@ -34,8 +34,8 @@ async fn lazy_writes_leave_together_when_their_time_is_up() {
     for round in ["1", "2"] {
         let begun = Instant::now();
         let (one, other) = tokio::join!(
-            leader.propose_lazily(&token, one_put("one", round), || false),
-            leader.propose_lazily(&token, one_put("other", round), || false),
+            leader.propose_deferred(&token, one_put("one", round), || false),
+            leader.propose_deferred(&token, one_put("other", round), || false),
         );
         assert_eq!(one.unwrap(), other.unwrap(), "one entry");
         assert!(begun.elapsed() >= LIMIT);
@@ -43,20 +43,20 @@ async fn lazy_writes_leave_together_when_their_time_is_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lazy_write_leaves_when_somebody_waits_for_it() {
+async fn a_deferred_write_is_flushed_on_demand() {
     let cluster = Cluster::start_tuned(|options| options.lazy_write = NEVER).await;
     cluster.put(RANGE, "first", "1").await;
     let leader = cluster.leader(RANGE).await;
     let token = leader.token().await.unwrap();
-    let mut lazy = pin!(leader.propose_lazily(&token, one_put("a", "1"), || false));
+    let mut lazy = pin!(leader.propose_deferred(&token, one_put("a", "1"), || false));
     assert!(futures::poll!(lazy.as_mut()).is_pending());
-    leader.hurry_proposals();
+    leader.flush_proposals();
     lazy.await.unwrap();
-    leader.propose_lazily(&token, one_put("b", "1"), || true).await.unwrap();
+    leader.propose_deferred(&token, one_put("b", "1"), || true).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn followers_apply_nothing_until_somebody_waits_for_them() {
+async fn followers_defer_applying_until_flushed() {
     let cluster = Cluster::start_tuned(|options| {
         options.lazy_apply = NEVER;
         options.lazy_append = Duration::from_millis(1);
@@ -79,7 +79,7 @@ async fn followers_apply_nothing_until_somebody_waits_for_them() {
         assert!(begun.elapsed() < Duration::from_secs(10), "they go on applying: {now:?}");
         before = now;
     }
-    leader.hurry_followers();
+    leader.flush_followers();
     put(&leader, "k", "new").await.unwrap();
     cluster.settle(RANGE).await;
 }

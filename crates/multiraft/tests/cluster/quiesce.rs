@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_multiraft::{COLD_AFTER, Replica, ReplicaState};
+use cribwork_multiraft::{QUIESCE_AFTER, Replica, ReplicaState};
 use cribwork_types::StoreId;
 
 use crate::harness::{Cluster, RANGE, put, stores, wait_for};
@@ -21,7 +21,7 @@ pub async fn cold_range() -> Cluster {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
     for node in cluster.nodes.values() {
-        node.multi.set_cold_after(Duration::from_millis(1));
+        node.multi.set_quiesce_after(Duration::from_millis(1));
     }
     // A replica is called cold a moment earlier, before what it has applied is synced.
     wait_for("all instances to close", || cluster.counted("cribwork_raft_live_replicas") == 0)
@@ -34,7 +34,7 @@ pub fn home(replica: &Replica) -> StoreId {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_range_begins_cold_and_led() {
+async fn a_new_range_starts_quiesced_with_a_leader() {
     let cluster = Cluster::start().await;
     assert!(all_are(&cluster, ReplicaState::Cold));
     let first = cluster.leader(RANGE).await;
@@ -45,7 +45,7 @@ async fn a_new_range_begins_cold_and_led() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_range_goes_cold_and_leads_on_when_it_is_needed() {
+async fn an_idle_range_quiesces_and_resumes_its_term_on_demand() {
     let cluster = cold_range().await;
     let leader = cluster.leader(RANGE).await;
     let before = (leader.leader(), leader.applied_index());
@@ -61,11 +61,11 @@ async fn an_idle_range_goes_cold_and_leads_on_when_it_is_needed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_woke_for_a_read_goes_cold_again_soon() {
+async fn a_replica_woken_by_a_read_quiesces_again_soon() {
     let cluster = Cluster::start().await;
     assert_eq!(cluster.get(RANGE, "k").await, None);
     assert_eq!(cluster.leader(RANGE).await.state(), ReplicaState::Live);
-    // It is given up long before `COLD_AFTER`.
+    // It is given up long before `QUIESCE_AFTER`.
     wait_for("all replicas to go cold", || all_are(&cluster, ReplicaState::Cold)).await;
 }
 
@@ -84,9 +84,9 @@ async fn reads_that_need_no_instance_keep_none() {
 #[tokio::test(start_paused = true)]
 async fn above_their_bound_idle_instances_close_whatever_is_set() {
     let cluster = Cluster::start_tuned(|options| options.live_idle_max = 0).await;
-    for (after, closed) in [(COLD_AFTER, 3), (Duration::ZERO, 6)] {
+    for (after, closed) in [(QUIESCE_AFTER, 3), (Duration::ZERO, 6)] {
         for node in cluster.nodes.values() {
-            node.multi.set_cold_after(after);
+            node.multi.set_quiesce_after(after);
         }
         cluster.put(RANGE, "k", "v").await;
         wait_for("all replicas to go cold", || {
@@ -97,7 +97,7 @@ async fn above_their_bound_idle_instances_close_whatever_is_set() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_death_of_a_cold_leader_reaches_cold_followers() {
+async fn quiesced_followers_notice_the_death_of_a_quiesced_leader() {
     let mut cluster = cold_range().await;
     let dead = home(cluster.leader(RANGE).await.as_ref());
     cluster.kill(dead);
@@ -106,7 +106,7 @@ async fn the_death_of_a_cold_leader_reaches_cold_followers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_range_that_is_written_to_all_the_time_never_goes_cold() {
+async fn a_range_under_constant_writes_never_quiesces() {
     let cluster = cold_range().await;
     let leader = cluster.leader(RANGE).await;
     for number in 0..2_000 {
@@ -116,7 +116,7 @@ async fn a_range_that_is_written_to_all_the_time_never_goes_cold() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restarted_node_is_told_who_leads() {
+async fn a_restarted_node_discovers_the_leaders() {
     let mut cluster = cold_range().await;
     let leader = home(cluster.leader(RANGE).await.as_ref());
     let other = stores().into_iter().find(|store| *store != leader).unwrap();

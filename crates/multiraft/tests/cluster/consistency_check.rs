@@ -3,23 +3,23 @@
 use std::time::Duration;
 
 use cribwork_engine::Engine;
-use cribwork_multiraft::{FamilySums, RaftError};
+use cribwork_multiraft::{CfChecksums, RaftError};
 use cribwork_types::Cf;
 
 use crate::harness::{Cluster, RANGE, one_put, stores, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(10);
 
-async fn fingerprints(cluster: &Cluster) -> Vec<FamilySums> {
-    let index = cluster.leader(RANGE).await.ask_for_fingerprints().await.unwrap();
+async fn checksums(cluster: &Cluster) -> Vec<CfChecksums> {
+    let index = cluster.leader(RANGE).await.start_consistency_check().await.unwrap();
     let mut all = Vec::new();
     for store in stores() {
-        all.push(cluster.nodes[&store].multi.fingerprint_at(RANGE, index, LIMIT).await.unwrap());
+        all.push(cluster.nodes[&store].multi.checksum_at(RANGE, index, LIMIT).await.unwrap());
     }
     all
 }
 
-fn rows(sums: &FamilySums, family: Cf) -> u32 {
+fn rows(sums: &CfChecksums, family: Cf) -> u32 {
     let (_, sum) = sums.sums.iter().find(|(cf, _)| *cf == family).unwrap();
     (sum >> 32) as u32
 }
@@ -39,7 +39,7 @@ async fn replicas_agree_at_one_entry_while_others_are_written() {
     });
     let (mut before, mut compared) = (0, 0);
     while !writer.is_finished() {
-        let all = fingerprints(&cluster).await;
+        let all = checksums(&cluster).await;
         assert!(all.iter().all(|one| one.sums == all[0].sums), "{all:?}");
         let now = rows(&all[0], Cf::Raw);
         assert!(now >= before, "{now} rows after {before}");
@@ -48,17 +48,17 @@ async fn replicas_agree_at_one_entry_while_others_are_written() {
     }
     assert!(compared > 0, "the writer was done too soon");
     writer.await.unwrap();
-    assert_eq!(rows(&fingerprints(&cluster).await[0], Cf::Raw), 400);
+    assert_eq!(rows(&checksums(&cluster).await[0], Cf::Raw), 400);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_differs_is_told_apart() {
+async fn an_inconsistent_replica_is_detected() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "a", "1").await;
     cluster.settle(RANGE).await;
     let odd = stores()[2];
     cluster.nodes[&odd].engine.write(&one_put("b", "of nobody else")).unwrap();
-    let all = fingerprints(&cluster).await;
+    let all = checksums(&cluster).await;
     assert_eq!(all[0].sums, all[1].sums);
     assert_ne!(all[0].sums, all[2].sums);
     let differing: Vec<Cf> =
@@ -67,14 +67,14 @@ async fn a_replica_that_differs_is_told_apart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_was_not_there_at_the_entry_says_so() {
+async fn a_replica_that_skipped_the_entry_has_no_checksum() {
     let mut cluster = Cluster::start().await;
     let leader = cluster.leader(RANGE).await;
     let home = leader.descriptor().replica(leader.replica_id()).unwrap().store;
     let late = stores().into_iter().find(|store| *store != home).unwrap();
-    let index = leader.ask_for_fingerprints().await.unwrap();
+    let index = leader.start_consistency_check().await.unwrap();
     let multi = cluster.nodes[&late].multi.clone();
-    multi.fingerprint_at(RANGE, index, LIMIT).await.unwrap();
+    multi.checksum_at(RANGE, index, LIMIT).await.unwrap();
     // What was taken is kept in memory only.
     cluster.put(RANGE, "a", "1").await;
     cluster.settle(RANGE).await;
@@ -85,14 +85,14 @@ async fn who_was_not_there_at_the_entry_says_so() {
     })
     .await;
     let multi = cluster.nodes[&late].multi.clone();
-    match multi.fingerprint_at(RANGE, index, LIMIT).await {
+    match multi.checksum_at(RANGE, index, LIMIT).await {
         // It applied the entry again, and took the same once more.
         Ok(again) => {
-            let others = cluster.nodes[&home].multi.fingerprint_at(RANGE, index, LIMIT).await;
+            let others = cluster.nodes[&home].multi.checksum_at(RANGE, index, LIMIT).await;
             assert_eq!(again.sums, others.unwrap().sums);
         }
         Err(error) => assert!(matches!(error, RaftError::Refused { .. }), "{error}"),
     }
-    let never = multi.fingerprint_at(RANGE, 1_000_000, Duration::from_millis(200)).await;
+    let never = multi.checksum_at(RANGE, 1_000_000, Duration::from_millis(200)).await;
     assert!(matches!(never, Err(RaftError::Refused { .. })), "{never:?}");
 }
