@@ -6,28 +6,27 @@ use cribwork_types::{
     StoreId,
 };
 
-/// Why a replica did not do what it was asked.
+/// Why a replica could not serve a request.
 ///
-/// All variants but [`RaftError::Undetermined`] mean that a proposal certainly was not and will not
-/// be applied.
+/// Every variant but [`RaftError::Undetermined`] means that a proposal has not been and will not be applied.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum RaftError {
-    /// Another replica leads, or none that is known.
-    #[error("range {range}: this replica does not lead it")]
+    /// Another replica leads, or no leader is known.
+    #[error("range {range}: this replica is not the leader")]
     NotLeader {
         /// The range asked for.
         range: RangeId,
-        /// Who leads, if known.
+        /// The leader, if known.
         leader: Option<ReplicaDescriptor>,
     },
-    /// The range changed shape since the command was evaluated.
+    /// The range's epoch has changed since the command was evaluated.
     #[error("range {range}: its epoch is {epoch} now")]
     EpochChanged {
         /// The range asked for.
         range: RangeId,
         /// Its epoch now.
         epoch: RangeEpoch,
-        /// What is known of the ranges that took its place, the range itself first.
+        /// The known ranges that now cover its keys, starting with the range itself.
         current: Vec<RangeDescriptor>,
     },
     /// No replica of the range is here.
@@ -46,33 +45,33 @@ pub enum RaftError {
         /// Which queue.
         what: &'static str,
     },
-    /// The command would make an entry that no log takes.
+    /// The command exceeds the size limit of a log entry.
     #[error("range {range}: a command of {size_bytes} bytes, at most {max_bytes} fit")]
     TooLarge {
         /// The range asked for.
         range: RangeId,
-        /// What was asked.
+        /// The size of the command.
         size_bytes: usize,
         /// The limit.
         max_bytes: usize,
     },
-    /// Too few of the range's stores have room for new data; the store asked may be one that has none.
-    #[error("range {range}: the disk is full of store {}", list(stores))]
+    /// Too few of the range's stores have disk space for new data. This store may be one of the full ones.
+    #[error("range {range}: disk full on store {}", list(stores))]
     DiskFull {
         /// The range asked for.
         range: RangeId,
-        /// Its stores that have no room.
+        /// Its stores with full disks.
         stores: Vec<StoreId>,
     },
     /// Not every store of the cluster is known to be able to read the command.
-    #[error("range {range}: {} is not agreed on by all nodes yet", feature.name())]
+    #[error("range {range}: {} is not yet supported by all nodes", feature.name())]
     NotAgreed {
         /// The range asked for.
         range: RangeId,
-        /// What they have to know.
+        /// The feature that they must support.
         feature: Feature,
     },
-    /// The command was refused for what it asks.
+    /// The request is invalid in the range's current state.
     #[error("range {range}: {why}")]
     Refused {
         /// The range asked for.
@@ -80,44 +79,44 @@ pub enum RaftError {
         /// The reason.
         why: String,
     },
-    /// The command entered the log and its fate is not known: it may or may not be applied.
+    /// The command entered the log, but its outcome is unknown: it may or may not be applied.
     #[error("range {range}: outcome unknown: {why}")]
     Undetermined {
         /// The range asked for.
         range: RangeId,
-        /// What was lost.
+        /// Why the outcome is unknown.
         why: &'static str,
     },
-    /// A transfer of leadership did not complete.
+    /// A leadership transfer did not complete.
     #[error("range {range}: leadership did not move to store {target}: {why}")]
     TransferFailed {
         /// The range asked for.
         range: RangeId,
-        /// The wanted leader.
+        /// The store of the intended leader.
         target: StoreId,
         /// What went wrong.
         why: &'static str,
     },
-    /// A change of members was not made, or only its first part.
-    #[error("range {range}: its members do not change now: {why}")]
+    /// A conf change was not made, or only its first step.
+    #[error("range {range}: cannot change the range now: {why}")]
     ChangeFailed {
         /// The range asked for.
         range: RangeId,
-        /// What stands in the way.
+        /// The reason.
         why: &'static str,
     },
-    /// The range is about to be merged into its neighbour: nothing in it is read or written for a moment.
+    /// The range is frozen for a merge into its neighbour, and briefly serves neither reads nor writes.
     #[error("range {range}: it is being merged")]
     Merging {
         /// The range asked for.
         range: RangeId,
     },
-    /// This replica follows, and has not applied what a reader needs.
+    /// This follower has not applied the entry that a read needs.
     #[error("range {range}: entry {index} of its log is not applied here yet")]
     Behind {
         /// The range asked for.
         range: RangeId,
-        /// Up to where it has to be applied.
+        /// The index that must be applied.
         index: u64,
     },
     /// The node is shutting down.
@@ -129,17 +128,17 @@ pub enum RaftError {
     /// Stored bytes are damaged.
     #[error("stored bytes: {0}")]
     Codec(#[from] CodecError),
-    /// openraft stopped with a fatal error; the supervisor rebuilds the instance.
+    /// openraft stopped with a fatal error. The ticker rebuilds the instance.
     #[error("range {range}: raft stopped: {why}")]
     Fatal {
         /// The range asked for.
         range: RangeId,
-        /// openraft's words.
+        /// openraft's error message.
         why: String,
     },
 }
 
-/// Ids for people.
+/// Formats store ids as a comma-separated list.
 fn list(stores: &[StoreId]) -> String {
     stores.iter().map(StoreId::to_string).collect::<Vec<_>>().join(", ")
 }
@@ -151,7 +150,8 @@ impl From<EngineError> for RaftError {
 }
 
 impl RaftError {
-    /// Logs a failure of background work. It is no warning if the node is stopping or the replica has moved away.
+    /// Logs a failure of background work: at debug level if the node is stopping or the replica has moved, and
+    /// otherwise as a warning.
     pub(crate) fn log(&self, range: RangeId, what: &str) {
         match self {
             RaftError::Shutdown | RaftError::RangeNotFound { .. } | RaftError::Merging { .. } => {
@@ -206,23 +206,27 @@ impl CodedError for RaftError {
             RaftError::NotLeader { .. } => "ask the leader, or wait until one is elected",
             RaftError::EpochChanged { .. } => "look the key up again: the range was split or moved",
             RaftError::RangeNotFound { .. } => "look the key up again: the range is elsewhere",
-            RaftError::Busy { .. } => "back off and retry: the node takes on no more work now",
-            RaftError::TooLarge { .. } => "send less in one request",
+            RaftError::Busy { .. } => "back off and retry: the node is overloaded",
+            RaftError::TooLarge { .. } => "send less data in one request",
             RaftError::DiskFull { .. } => {
-                "delete data or add room: reads and deletes go on, writes do once there is room"
+                "delete data or add disk space: reads and deletes still work, and writes resume once there is space"
             }
             RaftError::NotAgreed { .. } => {
-                "retry; if it lasts, upgrade the nodes that run an older build"
+                "retry; if the error persists, upgrade the nodes that run an older build"
             }
             RaftError::Refused { .. } => "change the request as the message says",
-            RaftError::Undetermined { .. } => "read back before writing again",
+            RaftError::Undetermined { .. } => {
+                "read the data to check the outcome before writing again"
+            }
             RaftError::TransferFailed { .. } => {
                 "check that the target is up and caught up, then retry"
             }
-            RaftError::ChangeFailed { .. } => "wait for what the message names, then retry",
-            RaftError::Merging { .. } => "back off and retry: its keys move to another range",
+            RaftError::ChangeFailed { .. } => "retry once the condition in the message has cleared",
+            RaftError::Merging { .. } => {
+                "back off and retry: the range's keys are moving to another range"
+            }
             RaftError::Behind { .. } => "back off and retry, or read from the leader",
-            RaftError::Shutdown => "ask another node",
+            RaftError::Shutdown => "send the request to another node",
             RaftError::Engine(_) => "check the node's disk and its log",
             RaftError::Codec(_) => "the store is damaged: rebuild this node from the others",
             RaftError::Fatal { .. } => "check the node's log; the replica restarts by itself",

@@ -1,20 +1,35 @@
-//! Many Raft groups in one node: the only crate that names openraft.
+//! Many Raft groups in one node. This is the only crate that depends on openraft.
 //!
 //! ```text
-//!  server --propose--> Replica --batcher--> raft::Instance --append--> RangeLog --> LogWriter (one fsync)
-//!                         ^                      |  |
-//!                         |                      |  +--stream_append--> transport --> peers
-//!                         +---outcome--- ApplyWorker <--committed entries (all groups, one write)
+//!  server --propose--> Replica --batcher--> Instance --append--> RangeLog --> LogWriter (one fsync)
+//!                         ^                   |  |
+//!                         |                   |  +--append stream--> transport --> peers
+//!                         +--outcome-- apply task <--committed entries (all groups, one write)
 //! ```
 //!
-//! * [`MultiRaft`] is a node's set of replicas: registry, start-up, liveness driver.
-//! * [`compare`] tells whether stopped stores hold the same, [`Recovery`] how ranges go on with what is left of them.
-//! * [`Replica`] is one of them: propose, read, split, merge, transfer of leadership.
-//! * Modules under `raft` adapt openraft to the log, the state machine and the transport; they are
-//!   generic over openraft's async runtime, and everything else sees them through one trait.
+//! * [`MultiRaft`] is the set of replicas on a store.
+//! * [`Replica`] is one of them: proposals, reads, splits, merges, conf changes and leadership transfer.
+//! * [`compare`] checks that stopped stores hold the same data, and [`Recovery`] plans loss-of-quorum recovery.
 //!
-//! A replica is *cold* (a descriptor, no Raft instance) until a request, a message or a dead leader
-//! needs it; then it is *live*.
+//! A replica is *quiesced* (a descriptor without a Raft instance) until a request, a message or a dead leader needs it.
+//! Then it is *active*. Settings, metrics and [`ReplicaState`] call these states "cold" and "live".
+//!
+//! # Folders
+//!
+//! Each folder imports only from those listed before it, and from `error`, `options`, `metrics` and `observer`.
+//!
+//! 1. `format`: keys, records, commands and messages as bytes.
+//! 2. `machine`: the deterministic effect of a committed entry, and checksums.
+//! 3. `offline`: comparison and recovery of stopped stores.
+//! 4. `log`: the Raft log and its entry cache.
+//! 5. `lease`: store liveness, support, leader fortification and the quorum tracker.
+//! 6. `context`: the services that all replicas of a store share.
+//! 7. `replica`: one replica, its state and its operations.
+//! 8. `registry`: the replicas of a store, by id and by key.
+//! 9. `snapshot`: sending, receiving and staging snapshots.
+//! 10. `apply`: the apply task, which also installs snapshots and creates and destroys replicas.
+//! 11. `raft`: the openraft adapter.
+//! 12. `store`: [`MultiRaft`], the ticker and inbound messages.
 
 #![forbid(unsafe_code)]
 

@@ -1,11 +1,11 @@
-//! Counters of a node's groups. Dividing one by another gives what an operation costs: commands per
-//! round, entries per apply round.
+//! Metrics of a node's Raft groups. Their ratios show the cost of operations, such as commands per entry or entries per
+//! apply batch.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// One set a node; the registry is passed in, because one process may host several nodes.
+/// The metrics of one node. The registry is passed in, because one process may host several nodes.
 #[derive(Clone, Debug, Default)]
 pub struct MultiRaftMetrics {
     pub(crate) rounds: Counter,
@@ -43,25 +43,29 @@ impl MultiRaftMetrics {
         let m = Self::default();
         let counters = [
             ("rounds", "Entries proposed by this node's leaders", &m.rounds),
-            ("commands", "Commands in those entries", &m.commands),
-            ("applied_entries", "Entries applied, all groups", &m.applied_entries),
-            ("apply_rounds", "Engine writes that applied them", &m.apply_rounds),
-            ("read_index", "Reads that had to ask a majority", &m.read_index),
-            ("campaigns", "Campaigns started by the liveness driver", &m.campaigns),
-            ("elected_cold", "Elections won without a Raft instance", &m.elected_cold),
-            ("lease_renewals", "Heartbeats sent to keep a lease", &m.lease_renewals),
-            ("log_cuts", "Times a log was cut behind a snapshot", &m.log_cuts),
-            ("rebuilt", "Instances rebuilt after a fatal error", &m.rebuilt),
-            ("transfers_failed", "Transfers without a new leader", &m.transfers_failed),
-            ("malformed_messages", "Messages dropped as damaged", &m.malformed_messages),
+            ("commands", "Commands in the entries proposed by this node's leaders", &m.commands),
+            ("applied_entries", "Log entries applied, across all ranges", &m.applied_entries),
+            ("apply_rounds", "Apply batches, each one engine write", &m.apply_rounds),
+            ("read_index", "ReadIndex rounds for reads without a leader lease", &m.read_index),
+            ("campaigns", "Election campaigns started", &m.campaigns),
+            (
+                "elected_cold",
+                "Elections won by quiesced (cold) replicas, without a Raft instance",
+                &m.elected_cold,
+            ),
+            ("lease_renewals", "Heartbeats sent to renew a leader lease", &m.lease_renewals),
+            ("log_cuts", "Raft log compactions", &m.log_cuts),
+            ("rebuilt", "Raft instances rebuilt after a fatal error", &m.rebuilt),
+            ("transfers_failed", "Leadership transfers that timed out", &m.transfers_failed),
+            ("malformed_messages", "Malformed messages dropped", &m.malformed_messages),
             (
                 "messages_unknown_range",
-                "Messages for ranges that are not here",
+                "Messages for replicas that are not on this store",
                 &m.messages_unknown_range,
             ),
             (
                 "made_uninitialised",
-                "Replicas made without data, to be filled by a snapshot",
+                "Uninitialised replicas created to receive a snapshot",
                 &m.made_uninitialised,
             ),
             ("snapshots_sent", "Snapshots sent", &m.snapshots_sent),
@@ -69,12 +73,12 @@ impl MultiRaftMetrics {
             ("snapshot_bytes_sent", "Bytes of snapshots sent", &m.snapshot_bytes_sent),
             ("snapshot_bytes_received", "Bytes of snapshots received", &m.snapshot_bytes_received),
             ("snapshots_refused", "Snapshots refused on arrival", &m.snapshots_refused),
+            ("membership_changes", "Requested conf changes completed", &m.membership_changes),
             (
-                "membership_changes",
-                "Changes of members that were asked for and made",
-                &m.membership_changes,
+                "gone_cold",
+                "Times an idle replica quiesced and closed its Raft instance",
+                &m.gone_cold,
             ),
-            ("gone_cold", "Idle replicas that closed their Raft instance", &m.gone_cold),
             ("destroyed", "Replicas removed from this store", &m.destroyed),
             ("absorbed", "Replicas whose range was merged into its neighbour", &m.absorbed),
         ];
@@ -82,12 +86,12 @@ impl MultiRaftMetrics {
             registry.register(format!("cribwork_raft_{name}"), help, counter.clone());
         }
         let gauges = [
-            ("live_replicas", "Replicas that hold a Raft instance", &m.live_replicas),
-            ("snapshots_sending", "Snapshots that are being sent", &m.snapshots_sending),
-            ("snapshots_receiving", "Snapshots that are arriving", &m.snapshots_receiving),
+            ("live_replicas", "Active replicas, which hold a Raft instance", &m.live_replicas),
+            ("snapshots_sending", "Snapshots being sent", &m.snapshots_sending),
+            ("snapshots_receiving", "Snapshots being received", &m.snapshots_receiving),
             (
                 "installations_waiting",
-                "Snapshots half-way into place that wait for room on the disk",
+                "Snapshot installations waiting for disk space",
                 &m.installations_waiting,
             ),
         ];

@@ -1,4 +1,4 @@
-//! What a node wants to hear of its replicas.
+//! Notifications about a node's replicas.
 
 use std::sync::Arc;
 
@@ -6,8 +6,8 @@ use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor};
 
 /// Receives changes. Called from inside the node's tasks: implementations must not block.
 pub trait Observer: Send + Sync + 'static {
-    /// The leader of `range` as seen here changed. `is_self` once this replica leads AND has
-    /// applied all that earlier leaders committed, so that it can serve.
+    /// The known leader of `range` has changed. `is_self` is true once this replica leads and has applied everything
+    /// that earlier leaders committed, so that it can serve.
     fn leader_changed(
         &self,
         range: RangeId,
@@ -20,7 +20,7 @@ pub trait Observer: Send + Sync + 'static {
     fn range_changed(&self, descriptor: Arc<RangeDescriptor>);
 }
 
-/// Hears nothing.
+/// An observer that ignores all changes.
 pub struct NoObserver;
 
 impl Observer for NoObserver {

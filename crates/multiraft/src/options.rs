@@ -1,4 +1,4 @@
-//! Tunables of a node's Raft groups. The defaults are what the tests and the design assume.
+//! Settings and limits of a node's Raft groups. The tests and the design assume the defaults.
 
 use std::time::Duration;
 
@@ -11,52 +11,51 @@ use cribwork_types::{StoreId, limits};
 pub struct MultiRaftOptions {
     /// This node's store.
     pub store: StoreId,
-    /// How long a follower refuses votes after its leader's last message, and how long a leader may
-    /// serve without hearing from a majority. openraft has one number for both.
+    /// The vote lease and the leader lease: how long a follower refuses votes after its leader's last message, and how
+    /// long a leader may serve without a quorum's acknowledgement. openraft uses one value for both.
     pub lease: Duration,
-    /// How often the driver renews the lease of a leader that serves reads but appends nothing.
+    /// How often the ticker renews the lease of a leader that serves reads but appends nothing.
     pub lease_renewal: Duration,
     /// How long after its last read a range's lease is renewed.
     pub read_activity: Duration,
-    /// Period of liveness messages between each pair of nodes, and of the driver's sweep.
+    /// The period of store liveness heartbeats and of the ticker.
     pub liveness_period: Duration,
-    /// A peer not heard from for this long is taken for dead.
+    /// A peer without a heartbeat for this long is considered dead.
     pub liveness_timeout: Duration,
-    /// Elections under way from which on no more are begun; four times as many while they are quick, and 16 times as
-    /// many for ranges that somebody waits for.
+    /// The limit on concurrent elections. It grows fourfold while elections are quick, and is 16 times as high for
+    /// ranges with waiting requests.
     pub elections_max: usize,
-    /// How long a proposal may wait for its fate before its outcome is reported as undetermined.
+    /// How long a proposal waits for its outcome before it is reported as undetermined.
     pub fate_timeout: Duration,
-    /// How long a read or an evaluation waits for leadership to be proven.
+    /// How long a read or an evaluation waits for leadership to be confirmed.
     pub read_timeout: Duration,
-    /// How long a transfer of leadership may take before the old leader rebuilds its instance.
+    /// How long a leadership transfer may take before the old leader rebuilds its instance.
     pub transfer_timeout: Duration,
-    /// Entries after which the log is cut, and how many of them stay for slow followers.
+    /// A log is compacted when it has this many entries more than `log_entries_kept`.
     pub log_entries_max: u64,
-    /// Entries that stay when a log is cut for its length.
+    /// The entries kept for slow followers when a log is compacted for its length.
     pub log_entries_kept: u64,
-    /// Bytes of entries after which the log is cut.
+    /// A log is compacted when it exceeds this many bytes.
     pub log_bytes_max: u64,
-    /// Bytes of entries that each live replica keeps in memory at most, as long as there is room for those of all.
+    /// The size limit of each active replica's entry cache, in bytes. A store-wide limit also applies.
     pub tail_cache_bytes_max: usize,
-    /// Instances from which on idle ones are closed as early as they may be. Those that have work stay, however
-    /// many they are.
+    /// Above this many Raft instances, idle replicas quiesce as early as possible. Busy ones always stay active.
     pub live_idle_max: usize,
-    /// Bytes of snapshots that the node sends a second, all together; 0 for no limit.
+    /// The node's total snapshot send rate, in bytes per second; 0 for no limit.
     pub snapshot_bytes_per_second: u64,
-    /// Bytes of a snapshot that the node takes into memory. A larger one waits in the store until it is whole.
+    /// The largest snapshot that is received into memory, in bytes. A larger one is staged in the store.
     pub snapshot_memory_bytes_max: usize,
-    /// Bytes of a snapshot that are sent before its receiver is asked, now and then, whether it keeps up, as
-    /// long as there may be older builds. They take in nothing larger than the default, and cannot answer.
+    /// The bytes of a snapshot sent before flow control starts, while older builds may be present. They cannot answer
+    /// flow control requests, and accept no snapshot larger than the default.
     pub snapshot_unasked_bytes: u64,
-    /// How long a message that only carries a commit index is held back for a better one.
+    /// How long a message that only carries a commit index is deferred, in case a newer one replaces it.
     pub lazy_commit: Duration,
-    /// How long members go without news of what is committed while entries flow and nobody waits for them to apply:
-    /// they apply in fewer, larger steps. If no entries come that could bring the news, twice as long.
+    /// How long the commit index is withheld from followers while entries flow and no caller waits for them, so that
+    /// they apply in fewer, larger steps. Twice as long if no entries come to carry it.
     pub lazy_apply: Duration,
-    /// How often members that commits do not need get new entries.
+    /// How often deferred followers, which commits do not need, get new entries.
     pub lazy_append: Duration,
-    /// How long a write that nobody waits for is held back for others to go with.
+    /// How long a deferred write waits to share an entry with another write.
     pub lazy_write: Duration,
 }
 
@@ -89,18 +88,18 @@ impl MultiRaftOptions {
         }
     }
 
-    /// True if so much of a snapshot is too much for memory.
+    /// True if a snapshot of this size must be staged.
     pub(crate) fn is_staged(&self, snapshot_bytes: usize) -> bool {
         snapshot_bytes > self.snapshot_memory_bytes_max || at_work(Quirk::StagedSnapshots)
     }
 
-    /// Bytes of a snapshot that are sent before its receiver is asked, if all stores `can_answer` or not.
+    /// The bytes of a snapshot sent before flow control starts. `can_answer` says whether all stores support it.
     pub(crate) fn snapshot_unasked(&self, can_answer: bool) -> u64 {
         let most = if can_answer { SNAPSHOT_ASKED_BYTES } else { u64::MAX };
         self.snapshot_unasked_bytes.min(most)
     }
 
-    /// Time limit of a vote round. openraft wants `heartbeat_timeout < vote_timeout < lease`.
+    /// The timeout of a vote round. openraft requires `heartbeat_timeout < vote_timeout < lease`.
     pub(crate) fn vote_timeout(&self) -> Duration {
         self.lease * 4 / 5
     }
@@ -126,38 +125,38 @@ pub(crate) const PROPOSALS_QUEUED_MAX: usize = 4096;
 pub(crate) const PROPOSAL_BYTES_QUEUED_MAX: usize = 64 << 20;
 /// Bytes of commands that the batcher puts into one entry (a larger command gets its own).
 pub(crate) const ENTRY_BYTES_TARGET: usize = 1 << 20;
-/// Bytes of entries that the logs of all ranges keep in memory together, beside what is on its way to the disk.
+/// Bytes in the entry caches of all ranges together, excluding entries in flight to the disk.
 pub(crate) const ENTRY_CACHES_BYTES_MAX: usize = 128 << 20;
 /// Bytes of entries that one read of the log returns.
 pub(crate) const LOG_READ_BYTES_MAX: usize = 1 << 20;
-/// Apply jobs of all groups that may wait; one per live replica suffices.
+/// Apply jobs of all groups that may be queued. One per active replica is enough.
 pub(crate) const APPLY_QUEUE_MAX: usize = 4096;
-/// Bytes of mutations that one apply round writes at once.
+/// Bytes of commands after which an apply batch is written.
 pub(crate) const APPLY_BATCH_BYTES_MAX: usize = 8 << 20;
 /// Append messages that one inbound stream may hold before its peer has to send again.
 pub(crate) const INBOUND_STREAM_MAX: usize = 256;
-/// Entries in one append request. openraft reads so many for each probe, be it to a member that is dead.
+/// Entries in one append request. openraft reads this many for each probe, even to a dead member.
 pub(crate) const APPEND_ENTRIES_MAX: usize = 64;
-/// Append requests of one outbound stream that may wait for their answers.
+/// Append requests of one outbound stream that may be in flight.
 pub(crate) const PIPELINE_MAX: usize = 32;
-/// Bytes after which a snapshot chunk is full. The transport's lowest class wants small messages, so
-/// that a frame of them holds up nothing; one value may make a chunk larger.
+/// Bytes after which a snapshot chunk is full. The transport's lowest class needs small messages, so that its frames
+/// delay nothing else. One large value may exceed this.
 pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 96 << 10;
-/// Largest body of a snapshot that a node takes in, bytes: a full chunk and one more row, which came to its
-/// range by an entry.
+/// The largest snapshot body that a node accepts, in bytes: a full chunk plus one row, whose size a log entry limits.
 pub(crate) const SNAPSHOT_BODY_BYTES_MAX: usize =
     SNAPSHOT_CHUNK_BYTES + 2 * limits::ENTRY_BYTES_MAX;
-/// Bodies of one snapshot that wait to be staged: more than what is sent unasked, and between two questions.
+/// Bodies of one snapshot that may wait to be staged. This exceeds what is sent between two flow control requests, or
+/// before the first.
 pub(crate) const SNAPSHOT_BODIES_QUEUED_MAX: usize = 8192;
-/// Bytes of a snapshot that are sent between two questions whether its receiver keeps up.
+/// Bytes of a snapshot sent between two flow control requests.
 pub(crate) const SNAPSHOT_ASKED_BYTES: u64 = 64 << 20;
-/// Bytes of a staged snapshot that are brought into place by one write.
+/// Bytes of a staged snapshot that one write moves into place.
 pub(crate) const SNAPSHOT_PIECE_BYTES: usize = 1 << 20;
-/// At least so much of a snapshot is brought into place in a second: its sender waits no longer.
+/// The slowest installation rate that a sender waits for, in bytes per second.
 pub(crate) const SNAPSHOT_INSTALLED_BYTES_MIN: u64 = 4 << 20;
-/// Snapshots that a node sends at once: so many that fit into memory, and as many larger ones.
+/// Snapshots that a node sends concurrently. The limit applies separately to small and large ones.
 pub(crate) const SNAPSHOTS_SENT_MAX: usize = 2;
-/// Snapshots that a node receives at once: so many that fit into memory, and as many larger ones.
+/// Snapshots that a node receives concurrently. The limit applies separately to small and large ones.
 pub(crate) const SNAPSHOTS_RECEIVED_MAX: usize = 4;
 /// Messages that wait for one replica's instance to be built.
 pub(crate) const WAKING_MESSAGES_MAX: usize = 64;

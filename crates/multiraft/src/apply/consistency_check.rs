@@ -1,9 +1,8 @@
-//! Fingerprints of running replicas, all at one entry of the log.
+//! The consistency check: all replicas of a range checksum their data at the same log index.
 //!
-//! The leader proposes an entry that asks for a fingerprint. Each replica, when it applies that entry, ends
-//! its round there, takes an engine snapshot, and sums up what it holds in the background. So the sums are of
-//! the same moment in the life of the range, whenever each store gets to it, and are equal unless replicas
-//! differ. (TiKV's consistency check and CockroachDB's work the same way.)
+//! The leader proposes a checksum entry. On applying it, each replica ends the apply batch, takes an engine snapshot,
+//! and computes the checksums in the background. The results describe the same state of the range, whenever each store
+//! gets there, so they differ only if the replicas do. TiKV and CockroachDB check consistency the same way.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,23 +20,23 @@ use crate::format::keys::data_spans;
 use crate::machine::checksum::RowChecksum;
 use crate::replica::Replica;
 
-/// Fingerprints that a node keeps; older ones are forgotten.
+/// The number of results that a node keeps. Older ones are dropped.
 const KEPT_MAX: usize = 1024;
-/// Fingerprints that a node works on at once: each holds an engine snapshot.
+/// The number of checksums that a node computes concurrently. Each holds an engine snapshot.
 const RUNNING_MAX: usize = 8;
-/// Rows, and bytes, after which a sum lets other work go on.
+/// The rows, and bytes, after which a checksum task yields.
 const ROWS_AT_ONCE: usize = 512;
 const BYTES_AT_ONCE: usize = 256 << 10;
-/// Pause between two looks at how far a replica has applied.
+/// The pause between two checks of a replica's applied index.
 const CHECK_PAUSE: Duration = Duration::from_millis(100);
 
-/// What one replica held behind one entry.
+/// The checksums of one replica at one log index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CfChecksums {
     /// The replica.
     pub replica: ReplicaId,
-    /// For each column family of the range: CRC-32C over every key and value, and their number in the
-    /// upper half.
+    /// For each column family of the range: a CRC-32C over all keys and values, with the row count in the upper 32
+    /// bits.
     pub sums: Vec<(Cf, u64)>,
 }
 
@@ -48,7 +47,7 @@ enum Slot {
     Failed(String),
 }
 
-/// The fingerprints that this node took lately, and what is known from them.
+/// The checksums that this node is computing or has computed recently.
 #[derive(Default)]
 pub(crate) struct ConsistencyChecker {
     /// By range and index, oldest first.
@@ -58,7 +57,7 @@ pub(crate) struct ConsistencyChecker {
 }
 
 impl ConsistencyChecker {
-    /// The entry at `index` is about to be applied, and asks for a fingerprint.
+    /// Registers the checksum entry at `index`, which is about to be applied.
     pub(crate) fn expect(&self, range: RangeId, index: u64) {
         let mut kept = self.kept.lock();
         if kept.len() == KEPT_MAX {
@@ -100,24 +99,26 @@ impl Applier {
             match self.checker.get(range, index) {
                 Some(Slot::Done(sums)) => return Ok(sums),
                 Some(Slot::Failed(why)) => return refused(&why),
-                None if applied >= index => return refused("it took no fingerprint at that entry"),
+                None if applied >= index => {
+                    return refused("it computed no checksum at that log index");
+                }
                 _ if context.runtime.now() >= deadline => {
-                    return refused("its fingerprint is not ready in time");
+                    return refused("timed out waiting for its checksum");
                 }
                 _ => {}
             }
-            // Whoever gets past the entry by a snapshot tells nobody.
+            // Poll, because a snapshot can pass the entry without a notification.
             let _ = context.runtime.timeout(CHECK_PAUSE, changed).await;
         }
     }
 
-    /// Sums up, in the background, what the store holds of a range now. Called by the apply task, with
-    /// everything up to `index` written and nothing behind it.
+    /// Starts computing the checksums of `replica` in the background. The apply task calls this when exactly the
+    /// entries up to `index` are written.
     pub(crate) fn start_checksum(self: &Arc<Self>, replica: &Arc<Replica>, index: u64) {
         let range = replica.range_id();
         if self.checker.running.fetch_add(1, Ordering::AcqRel) >= RUNNING_MAX {
             self.checker.running.fetch_sub(1, Ordering::AcqRel);
-            let why = "too many fingerprints are being taken".to_owned();
+            let why = "too many consistency checks are running".to_owned();
             return self.checker.settle(range, index, Slot::Failed(why));
         }
         let (applier, snapshot) = (self.clone(), self.context.engine.snapshot());

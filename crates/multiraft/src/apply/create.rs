@@ -12,9 +12,10 @@ use crate::format::{kind, tombstone};
 use crate::replica::instance::Host;
 
 impl Applier {
-    /// Makes a replica without data, which asks for a snapshot, of a range that a leader has introduced.
-    /// While a local range still covers some of it, nothing is done: that one has the split before it,
-    /// in its log or in a snapshot. Called by the apply task only, which makes the other ranges.
+    /// Creates an uninitialised replica for a descriptor that a peer has sent.
+    ///
+    /// Does nothing while a local range covers part of it: that range will get the split through its log or a snapshot.
+    /// Only the apply task calls this, because it also creates all other replicas.
     pub(crate) fn make_uninitialised(
         self: &Arc<Self>,
         host: &Arc<dyn Host>,
@@ -46,7 +47,7 @@ impl Applier {
             Ok(_) => {}
             Err(error) => return tracing::error!(%error, "cannot read a tombstone"),
         }
-        // Of what it is introduced by, it knows the members, and that nothing older concerns it.
+        // Keep only the members and the epoch, so that older descriptors are ignored.
         let RangeDescriptor { epoch, replicas, .. } = descriptor_found.clone();
         let descriptor =
             RangeDescriptor { id: range, epoch, replicas, ..RangeDescriptor::default() };
@@ -54,7 +55,7 @@ impl Applier {
         let mut batch = WriteBatch::new();
         crate::format::initial_state::put_record(&mut batch, &record);
         if let Err(error) = self.context.engine.write(&batch) {
-            tracing::error!(%error, "cannot note a new replica");
+            tracing::error!(%error, "cannot write the record of a new replica");
             return;
         }
         tracing::info!(%range, replica = %id, "waiting for a snapshot");

@@ -1,13 +1,12 @@
-//! Replicas that are members no longer.
+//! Destroying replicas that are no longer members.
 //!
-//! A removed replica learns of it by the entry that removes it, from the leader that removed it, from
-//! any member that it asks for a vote, or from placement. What it is shown is the range's descriptor: it
-//! is gone if that is of a later membership than its own and does not name it. Descriptors come from
-//! applied state, so the removal is committed.
+//! A removed replica finds out from the entry that removes it, from the leader that removed it, from any member that it
+//! asks for a vote, or from the placement driver. Each shows it a range descriptor. The replica is removed if that
+//! descriptor has a later `conf_ver` and does not list it. Descriptors come from applied state, so the removal is
+//! committed.
 //!
-//! Then its store forgets it, in ONE batch: data, log, vote, records. What stays, for ever, is the
-//! *tombstone*: the highest replica id of the range that this store was rid of. No replica with such an
-//! id is made again, so no id ever votes with its memory lost.
+//! The store then deletes the replica's data, log, vote and records in one batch, and leaves a tombstone
+//! ([`crate::format::tombstone`]).
 
 use std::sync::Arc;
 
@@ -21,7 +20,7 @@ use crate::format::keys::data_spans;
 use crate::format::tombstone::write_tombstone;
 use crate::replica::Replica;
 
-/// True if `now`, an applied state of the replica's range, says that the replica is no member any more.
+/// True if `now`, an applied descriptor of the replica's range, shows that the replica was removed.
 fn is_removed(replica: &Replica, now: &RangeDescriptor) -> bool {
     let mine = replica.descriptor();
     now.id == mine.id
@@ -29,15 +28,15 @@ fn is_removed(replica: &Replica, now: &RangeDescriptor) -> bool {
         && now.replica(replica.replica_id()).is_none()
 }
 
-/// Forgets a replica, in one batch. Called by the apply task only.
+/// Destroys a replica in one batch. Only the apply task calls this.
 pub(crate) fn destroy(applier: &Arc<Applier>, replica: &Arc<Replica>) -> Result<(), RaftError> {
     let range = replica.range_id();
     if !applier.registry.contains(replica) {
         return Ok(());
     }
     if applier.context.installations.contains(range) {
-        // The next start of the process would go on with that, and bring the replica back.
-        let why = "a snapshot of it is not in place yet".to_owned();
+        // The next process start would resume the installation and bring the replica back.
+        let why = "it is still installing a snapshot".to_owned();
         return Err(RaftError::Refused { range, why });
     }
     let descriptor = replica.descriptor();
@@ -52,12 +51,12 @@ pub(crate) fn destroy(applier: &Arc<Applier>, replica: &Arc<Replica>) -> Result<
     applier.registry.forget(replica);
     replica.proposals().pending().lose(u64::MAX, "the replica was removed");
     applier.context.metrics.destroyed.inc();
-    tracing::info!(%range, replica = %replica.replica_id(), "removed: forgotten here");
+    tracing::info!(%range, replica = %replica.replica_id(), "destroyed a removed replica");
     Ok(())
 }
 
 impl Applier {
-    /// Stops this replica and has its store forget it, in the background.
+    /// Closes and destroys `replica` in the background.
     pub(crate) fn remove(self: &Arc<Self>, replica: &Arc<Replica>) {
         if has(Bug::RemovedStays) || !replica.lifecycle().begin_removal() {
             return;
@@ -65,7 +64,7 @@ impl Applier {
         let (applier, replica) = (self.clone(), replica.clone());
         self.context.runtime.spawn(Box::pin(async move {
             if let Err(error) = applier.close_and_destroy(&replica).await {
-                error.log(replica.range_id(), "cannot forget a replica");
+                error.log(replica.range_id(), "cannot destroy a removed replica");
                 let stays_so = replica.applied().absorbed_by().is_some()
                     || replica.context().installations.is_stalled(replica.range_id());
                 replica.lifecycle().abort_removal(stays_so);
@@ -80,8 +79,8 @@ impl Applier {
         forgotten.await.map_err(|_| RaftError::Shutdown)?
     }
 
-    /// Entries were applied that changed the range from what it was `before`. A member that they
-    /// removed goes; a leader tells those that are sent nothing any more.
+    /// Reacts to applied entries that changed the descriptor from `before`. A removed replica destroys itself. A leader
+    /// notifies the removed members, because it no longer replicates to them.
     pub(crate) fn members_changed(
         self: &Arc<Self>,
         replica: &Arc<Replica>,
@@ -99,11 +98,9 @@ impl Applier {
             replica.send_removed(*store, *id, &now);
         }
     }
-}
 
-impl Applier {
-    /// A replica of this store may be no member any more: `now` is an applied state of its range.
-    /// True if so; it is on its way out then.
+    /// Starts removing the local replica if `now`, an applied descriptor of its range, shows that it was removed.
+    /// Returns true in that case.
     pub(crate) fn remove_if_stale(self: &Arc<Self>, now: &RangeDescriptor) -> bool {
         let Some(replica) = self.registry.replica(now.id) else {
             return false;

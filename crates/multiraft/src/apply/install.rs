@@ -16,8 +16,8 @@ use crate::replica::Replica;
 use crate::snapshot::staging::{Installation, fits, move_all, wait_for_space};
 use crate::snapshot::{RangeSnapshot, SnapshotData};
 
-/// Replaces what this store holds of the range; `done` hears of it. Called by the apply task only, which
-/// does not wait for the data of a large snapshot.
+/// Replaces the local data of a range with a snapshot, and reports to `done`. Only the apply task calls this. It does
+/// not wait for the data of a staged snapshot.
 pub(crate) fn install(
     applier: &Arc<Applier>,
     replica: &Arc<Replica>,
@@ -33,7 +33,7 @@ pub(crate) fn install(
     let _ = done.send(ended);
 }
 
-/// The data of a large snapshot is in place. Called by the apply task only.
+/// Finishes an installation whose staged data is in place. Only the apply task calls this.
 pub(crate) fn end_installation(
     applier: &Arc<Applier>,
     replica: &Arc<Replica>,
@@ -60,17 +60,17 @@ fn may_replace(
         return Err(refuse("the snapshot is older than the replica"));
     }
     if descriptor.replica(replica.replica_id()).is_none() {
-        return Err(refuse("the snapshot is from before this replica was a member"));
+        return Err(refuse("the snapshot predates this replica's membership"));
     }
     applier.registry.check_overlap(descriptor).map_err(refuse)?;
     if !applier.registry.contains(replica) {
-        return Err(refuse("the replica was replaced by the range's own beginning"));
+        return Err(refuse("the replica was replaced in the meantime"));
     }
     Ok(())
 }
 
-/// Writes the snapshot, all of it in one batch if it is in memory. Else only what was there goes, and the
-/// rest is to be done.
+/// Writes an in-memory snapshot in one batch. For a staged one, deletes the old data and returns the installation that
+/// remains to be done.
 fn replace(
     applier: &Arc<Applier>,
     replica: &Arc<Replica>,
@@ -83,7 +83,7 @@ fn replace(
     let mut batch = WriteBatch::new();
     let mut replaced = if replica.is_initialised() { data_spans(&old) } else { Vec::new() };
     let absorbed = applier.registry.merged_into(&descriptor);
-    // What was merged may have been split since, elsewhere than here.
+    // The merged range may have been split again on other stores.
     replaced.extend(absorbed.iter().flat_map(|source| data_spans(&source.descriptor())));
     for (cf, span) in replaced.into_iter().chain(data_spans(&descriptor)) {
         if !has(Bug::SnapshotOverOldData) {
@@ -125,13 +125,13 @@ fn replace(
             Some(installation)
         }
     };
-    // Who has not applied all before the freeze knows nothing of what it has proposed.
-    let lost = || ProposalOutcome::Lost("a snapshot of the range that absorbed this one");
+    // A source that has not applied everything up to its freeze cannot know the outcome of its proposals.
+    let lost = || ProposalOutcome::Lost("a snapshot of the merge target replaced this range");
     absorbed.iter().for_each(|source| source.end_absorbed(lost()));
     Ok(rest)
 }
 
-/// Shows the world what was installed.
+/// Publishes an installed snapshot.
 fn publish(applier: &Arc<Applier>, replica: &Arc<Replica>, installation: Installation) {
     let Installation { record, applied, .. } = installation;
     applier.context.metrics.snapshots_installed.inc();
@@ -146,7 +146,7 @@ fn publish(applier: &Arc<Applier>, replica: &Arc<Replica>, installation: Install
     applier.context.observer.range_changed(replica.descriptor());
 }
 
-/// Brings a snapshot into place in the background; the apply task ends it.
+/// Moves a staged snapshot into place in the background, and then has the apply task finish the installation.
 fn install_staged(
     applier: &Arc<Applier>,
     replica: &Arc<Replica>,
@@ -168,14 +168,14 @@ fn install_staged(
 }
 
 impl Applier {
-    /// This installation could not be ended when the process started, and stays half.
+    /// Keeps the range of an installation that failed at start-up out of service.
     pub(crate) fn mark_stalled(&self, installation: &Installation) {
         if let Some(replica) = self.resume_installation(installation) {
             replica.installation_ended(false);
         }
     }
 
-    /// There was no room for this installation when the process started: it goes on once there is.
+    /// Resumes an installation that lacked disk space at start-up, once there is enough.
     pub(crate) fn install_when_space_allows(self: &Arc<Self>, installation: Installation) {
         let Some(replica) = self.resume_installation(&installation) else { return };
         replica.applied().raise_safe_point(installation.applied.safe_point);
@@ -193,9 +193,9 @@ impl Applier {
         }));
     }
 
-    /// The replica of an installation that an earlier life of the process has begun.
+    /// Registers an installation that an earlier incarnation began, and returns its replica.
     fn resume_installation(&self, installation: &Installation) -> Option<Arc<Replica>> {
-        // What comes of other snapshots is staged under other numbers.
+        // New snapshots must be staged under other ids.
         self.context.skip_numbers_through(installation.staged_id());
         let replica = self.registry.replica(installation.range())?;
         replica.installation_began(&installation.record.descriptor);

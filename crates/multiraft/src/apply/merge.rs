@@ -10,11 +10,10 @@ use crate::error::RaftError;
 use crate::format::tombstone;
 use crate::replica::Replica;
 
-/// The replica of `right` on this store, which is about to be absorbed; its burial goes into `batch`.
+/// Adds the tombstone of the local merge source to `batch`, and returns that replica.
 ///
 /// # Errors
-/// [`RaftError::Fatal`] if there is none that is frozen: this store would have a hole, so it goes no
-/// further.
+/// [`RaftError::Fatal`] if there is no frozen source. The target would have a hole on this store, so it stops.
 pub(crate) fn tombstone_source(
     applier: &Applier,
     target: RangeId,
@@ -32,7 +31,7 @@ pub(crate) fn tombstone_source(
         if has(Bug::MergeUnready) {
             return Ok(None);
         }
-        let why = format!("range {} is to be absorbed and is not frozen here", merge_of.id);
+        let why = format!("merge source {} is not frozen on this store", merge_of.id);
         return Err(RaftError::Fatal { range: target, why });
     };
     if !has(Bug::SourceStays) {
@@ -41,7 +40,7 @@ pub(crate) fn tombstone_source(
     Ok(Some(source))
 }
 
-/// A replica whose range was absorbed, as was just written, is one no more.
+/// Takes a merge source out of service, after its tombstone is written.
 pub(crate) fn retire_source(applier: &Applier, source: &Arc<Replica>, target: RangeId) {
     if has(Bug::SourceStays) {
         return;

@@ -1,4 +1,11 @@
-//! x
+//! The apply task: the one task of a store that changes applied state. [`Applier`] submits jobs to it.
+//!
+//! * [`task`]: applies the committed entries of all groups, with one engine write per batch.
+//! * [`install`]: installs snapshots.
+//! * [`create`], [`destroy`]: create uninitialised replicas and destroy removed ones.
+//! * [`merge`]: retires the source of a merge.
+//! * [`consistency_check`]: computes checksums at a log index.
+//! * [`mutants`]: deliberate bugs for the simulator.
 
 pub(crate) mod consistency_check;
 pub(crate) mod create;
@@ -38,32 +45,32 @@ pub(crate) type Done = oneshot::Sender<Result<(), RaftError>>;
 pub(crate) enum Job {
     Entries {
         replica: Arc<Replica>,
-        /// Of the instance that hands them over.
+        /// The log of the instance that submits the entries.
         log: Arc<RangeLog>,
         entries: Vec<Committed>,
         done: Done,
     },
     Install {
         replica: Arc<Replica>,
-        /// Of the instance that hands it over.
+        /// The log of the instance that submits the snapshot.
         log: Arc<RangeLog>,
         applied: AppliedRecord,
         snapshot: Box<RangeSnapshot>,
         done: Done,
     },
-    /// The data of a large snapshot is in place.
+    /// The data of a staged snapshot has been moved into place.
     Installed { replica: Arc<Replica>, installation: Installation, done: Done },
-    /// A range was introduced that this store should hold a replica of, named by its id.
+    /// A peer has sent the descriptor of a range in which this store should hold replica `id`.
     CreateUninitialised {
         host: Arc<dyn Host>,
         descriptor: RangeDescriptor,
         id: ReplicaId,
-        /// Who introduced it.
+        /// The sender of the descriptor.
         by: (StoreId, ReplicaId),
     },
-    /// The replica is no member any more, and its instance is closed.
+    /// Destroys a removed replica whose instance is closed.
     Destroy { replica: Arc<Replica>, done: Done },
-    /// The node stops: nothing comes after this.
+    /// Ends the apply task.
     Stop,
     /// Completes once all earlier jobs are done. Fails if a write of its apply batch fails.
     Barrier { done: Done },
@@ -86,14 +93,12 @@ impl Applier {
         let (jobs, queue) = mpsc::channel(APPLY_QUEUE_MAX);
         (Arc::new(Self { context, registry, jobs, checker: ConsistencyChecker::default() }), queue)
     }
-}
 
-impl Applier {
     pub(crate) async fn submit_apply(&self, job: Job) -> Result<(), RaftError> {
         self.jobs.send(job).await.map_err(|_| RaftError::Shutdown)
     }
 
-    /// Queues a job that comes again if there is no room for it now.
+    /// Queues a job, or drops it if the queue is full. Only for jobs that are requested again.
     pub(crate) fn offer_apply(&self, job: Job) {
         let _ = self.jobs.try_send(job);
     }
@@ -103,10 +108,8 @@ impl Applier {
         self.submit_apply(Job::Barrier { done }).await?;
         reached.await.map_err(|_| RaftError::Shutdown)?
     }
-}
 
-impl Applier {
-    /// Hands committed entries of `log` to the node's apply task and waits until they are applied.
+    /// Submits committed entries of `log` and waits until they are applied.
     pub(crate) async fn apply(
         &self,
         replica: &Arc<Replica>,
@@ -119,7 +122,7 @@ impl Applier {
         applied.await.map_err(|_| RaftError::Shutdown)?
     }
 
-    /// Replaces this replica's data by a snapshot, which came to the instance with this `log`.
+    /// Replaces the data of `replica` with a snapshot, received by the instance that owns `log`.
     pub(crate) async fn install(
         &self,
         replica: &Arc<Replica>,
@@ -132,7 +135,7 @@ impl Applier {
         let job = Job::Install { replica: replica.clone(), log, applied, snapshot, done };
         self.submit_apply(job).await?;
         installed.await.map_err(|_| RaftError::Shutdown)??;
-        // The leader is about to be told that this member has everything up to here.
+        // The response tells the leader that this member has everything up to here, so it must be durable.
         if !has(Bug::SnapshotUnsynced) {
             self.context.writer.barrier().await?;
         }

@@ -1,11 +1,10 @@
-//! The node's apply task: takes committed entries of all groups and writes them with one engine
-//! write a round.
+//! The apply loop: takes the committed entries of all groups, and writes them with one engine write per apply batch.
 //!
 //! Invariants:
-//! * an entry's data, its applied index and the range's new state are in one batch, so that after a
-//!   crash a replica is exactly at some applied index;
-//! * applying reads no clock, no randomness and no configuration: same log, same bytes;
-//! * a command takes effect only under the epoch and the leader it was evaluated under.
+//! * An entry's data, its applied index and the range's new state are in one write, so after a crash a replica is
+//!   exactly at some applied index.
+//! * Applying reads no clock, randomness or configuration: the same log gives the same bytes.
+//! * A command takes effect only under the epoch and the leader that it was evaluated under.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -31,10 +30,10 @@ use crate::machine::outcome::{Applied, ProposalOutcome};
 use crate::options::APPLY_BATCH_BYTES_MAX;
 use crate::replica::Replica;
 
-/// Mutations that a round has room for from the start.
+/// The initial capacity of an apply batch, in mutations.
 const BATCH_MUTATIONS: usize = 64;
 
-/// What a round will publish once its batch is written.
+/// What is published for one replica once the apply batch is written.
 struct Prepared {
     replica: Arc<Replica>,
     applied: AppliedRecord,
@@ -44,27 +43,27 @@ struct Prepared {
     /// Newest term among the entries.
     term: u64,
     entries: u64,
-    /// Index of an entry that asks for a fingerprint, the last one of these.
+    /// The index of the last entry, if it requests a checksum.
     checksum: Option<u64>,
-    /// The replica whose range the last one of these has absorbed.
+    /// The merge source, if the last entry commits a merge.
     absorbed: Option<Arc<Replica>>,
     /// None if more entries of the same job follow.
     done: Option<Done>,
 }
 
-/// A range that a split made on this store.
+/// A range that a split has created on this store.
 struct Child {
     seed: InitialState,
     applied: AppliedRecord,
-    /// The term in which its parent's leader, if that is here, may start it as leader.
+    /// The term in which it may start as leader, if its parent leads here.
     leads_in: Option<u64>,
 }
 
-/// Runs until the queue closes.
+/// Runs until [`Job::Stop`].
 pub(crate) async fn run(applier: Arc<Applier>, mut jobs: mpsc::Receiver<Job>) {
     let mut group = Vec::new();
     while let Some(first) = jobs.recv().await {
-        // One turn for the other groups to hand over theirs: fewer, larger writes.
+        // Yield once, so that other groups can submit their entries: fewer, larger writes.
         tokio::task::yield_now().await;
         group.push(first);
         let mut bytes = 0;
@@ -105,9 +104,9 @@ fn apply_batch(applier: &Arc<Applier>, group: impl Iterator<Item = Job>) {
     let mut written = Ok(());
     for job in group {
         match job {
-            // openraft empties its queue after it has stopped. By then a later instance may have applied the
-            // same entries, and more, or the replica may be gone. Closing waits for a barrier in this queue, so
-            // that nothing of a closed instance is applied behind it.
+            // openraft drains its queue after it has stopped. By then a later instance may have applied the same
+            // entries and more, or the replica may be gone. Closing waits for a barrier in this queue, so nothing from
+            // a closed instance is applied after it.
             Job::Entries { replica, log, done, .. } | Job::Install { replica, log, done, .. }
                 if log.is_closed() && !has(Bug::LateApplies) =>
             {
@@ -122,7 +121,7 @@ fn apply_batch(applier: &Arc<Applier>, group: impl Iterator<Item = Job>) {
             Job::Barrier { done } => barriers.push(done),
             Job::Stop => {}
             Job::CreateUninitialised { host, descriptor, id, by } => {
-                // What came before it may make this very range.
+                // An earlier job may create this very range.
                 written = written.and(write(applier, take(&mut batch), take(&mut prepared)));
                 applier.make_uninitialised(&host, &descriptor, id, by);
             }
@@ -131,7 +130,7 @@ fn apply_batch(applier: &Arc<Applier>, group: impl Iterator<Item = Job>) {
                 let _ = done.send(destroy::destroy(applier, &replica));
             }
             Job::Install { replica, applied, snapshot, done, .. } => {
-                // A snapshot replaces state: what came before it is written first.
+                // A snapshot replaces the replica's state, so earlier jobs are written first.
                 written = written.and(write(applier, take(&mut batch), take(&mut prepared)));
                 install::install(applier, &replica, applied, *snapshot, done);
             }
@@ -147,9 +146,10 @@ fn apply_batch(applier: &Arc<Applier>, group: impl Iterator<Item = Job>) {
     }
 }
 
-/// Adds entries to the round. An entry that asks for a fingerprint ends it, so that the store holds what
-/// that entry has before it, and nothing more; so does one that ends another range, of which nothing may
-/// be written behind it.
+/// Adds entries to the apply batch. A checksum request forces a write, so that the store holds exactly the entries up
+/// to it. So does a merge commit, after which nothing may be written for the source.
+///
+/// Returns an error only if such a write fails. `done` receives every error.
 fn apply_entries(
     applier: &Arc<Applier>,
     replica: &Arc<Replica>,
@@ -159,7 +159,7 @@ fn apply_entries(
     prepared: &mut Vec<Prepared>,
 ) -> Result<(), RaftError> {
     if replica.applied().absorbed_by().is_some() {
-        // Its range was absorbed by its neighbour, and its instance is about to be closed.
+        // The range was merged away, and its instance is about to be closed.
         let _ = done.send(Ok(()));
         return Ok(());
     }
@@ -197,7 +197,7 @@ fn apply_entries(
     Ok(())
 }
 
-/// Writes a round and tells everybody of it; the error went to those who wait for the round already.
+/// Writes an apply batch and publishes it. An error has already been sent to the batch's submitters.
 fn write(
     applier: &Arc<Applier>,
     batch: WriteBatch,
@@ -208,7 +208,7 @@ fn write(
     }
     applier.context.metrics.apply_rounds.inc();
     if let Err(error) = applier.context.engine.write(&batch) {
-        tracing::error!(%error, "cannot apply: this node stops serving");
+        tracing::error!(%error, "cannot write applied entries: this node stops serving");
         let failed = RaftError::Engine(error.to_string());
         for ready in prepared {
             ready.done.map(|done| done.send(Err(failed.clone())));
@@ -221,7 +221,7 @@ fn write(
     Ok(())
 }
 
-/// Shows the world what was written: first state, then callers.
+/// Publishes what was written: first the state, then the outcomes.
 fn publish(applier: &Arc<Applier>, ready: Prepared) {
     let Prepared { replica, applied, descriptor, children, outcomes, term, entries, .. } = ready;
     let (absorbed, done) = (ready.absorbed, ready.done);
@@ -230,13 +230,13 @@ fn publish(applier: &Arc<Applier>, ready: Prepared) {
         let before = replica.descriptor();
         let target = replica.range_id();
         absorbed.iter().for_each(|source| merge::retire_source(applier, source, target));
-        // The placement group covers no keys, and the map takes in nothing without.
+        // The placement group covers no keys, and the map ignores such a descriptor.
         applier.registry.route(descriptor.clone());
         replica.publish(applied, Some(descriptor));
         applier.context.observer.range_changed(replica.descriptor());
         applier.members_changed(&replica, &before);
         if let Some(source) = absorbed {
-            // What was proposed behind the freeze and has no fate yet had no effect: nothing has, there.
+            // Proposals still pending at the source follow its freeze, so they had no effect.
             let now = replica.descriptor().as_ref().clone();
             source.end_absorbed(ProposalOutcome::StaleEpoch(Box::new(now)));
         }
@@ -263,7 +263,7 @@ fn publish(applier: &Arc<Applier>, ready: Prepared) {
     done.map(|done| done.send(Ok(())));
 }
 
-/// State of one replica while a run of its entries is worked through.
+/// The state of one replica while a run of its entries is applied.
 struct Working<'a> {
     applier: &'a Applier,
     replica: &'a Arc<Replica>,
@@ -275,7 +275,7 @@ struct Working<'a> {
     absorbed: Option<Arc<Replica>>,
 }
 
-/// Works entries into `batch`, up to one that asks for a fingerprint or absorbs another range.
+/// Adds entries to `batch`, up to one that requests a checksum or commits a merge.
 fn prepare(
     applier: &Applier,
     replica: Arc<Replica>,
@@ -301,7 +301,7 @@ fn prepare(
         term = term.max(entry.position.term);
         count += 1;
         if let Err(error) = working.entry(entry, batch) {
-            // Nothing of a run that cannot be understood may take effect.
+            // If one entry cannot be applied, no entry of the run may take effect.
             batch.mutations.truncate(mark);
             return Err(error);
         }
@@ -411,7 +411,7 @@ impl Working<'_> {
         Ok(ProposalOutcome::Applied(Applied { index: position.index }))
     }
 
-    /// Whether a write touches nothing but keys of this range.
+    /// True if `write` touches only keys of this range.
     fn holds(&self, write: &WriteBatch) -> bool {
         let span = &self.state.descriptor.span;
         let inside = |mutation: &Mutation| match mutation {
@@ -433,16 +433,16 @@ impl Working<'_> {
         Ok(ProposalOutcome::Split(Box::new((split.left, split.right))))
     }
 
-    /// Adds the right side's replica on this store, unless it exists already: by a snapshot that
-    /// overtook the split, or without data. That one may be voting at this very moment, so no state is
-    /// put under it: it gets a snapshot.
+    /// Writes the initial state of the right side's local replica, unless the replica exists. It may come from a
+    /// snapshot that overtook the split, or be uninitialised. An uninitialised replica may be voting right now, so its
+    /// state is not overwritten and it gets a snapshot.
     fn seed(
         &self,
         split: &SplitEffect,
         batch: &mut WriteBatch,
     ) -> Result<Option<Child>, RaftError> {
         let right = split.right.id;
-        // Nobody else holds the right side's keys here: what covers them is the parent.
+        // The parent still covers the right side's keys, so no other replica holds them here.
         let delete_data = |batch: &mut WriteBatch| {
             for (cf, span) in data_spans(&split.right) {
                 batch.delete_range(cf, span);
@@ -460,7 +460,7 @@ impl Working<'_> {
         };
         let tombstoned = tombstone::read(self.applier.context.engine.as_ref(), right)?;
         if tombstoned.is_some_and(|gone| gone >= seed.record.id) {
-            // This member was removed before this store got to its beginning.
+            // This member was removed before this store applied the split that creates it.
             delete_data(batch);
             return Ok(None);
         }

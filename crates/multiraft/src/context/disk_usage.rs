@@ -1,13 +1,13 @@
-//! Room on the disks of stores: which ranges take writes, and which entries a store with a full disk takes.
+//! Disk usage: which ranges accept writes, and which entries a store with a full disk accepts.
 //!
-//! A disk is *full* while less than a reserve is free, long before a write fails: what fails stops the node. The
-//! reserve is for what frees room or keeps groups going: deletes, the end of transactions, changes of members,
-//! barriers, purges.
+//! A disk counts as full when only a reserve is free, long before a write fails and stops the node. The reserve is for
+//! work that frees space or keeps groups running: deletes, commits and rollbacks, conf changes, barriers and log
+//! compaction.
 //!
-//! * A range takes new data as long as a majority of its voters answer and have room. One full disk stops
-//!   nothing: whoever has it goes on from its reserve, and its leaderships move away.
-//! * Once most of the reserve is gone, too, a store takes no entries and no snapshots of ranges that go on
-//!   without it. It is to them as if it were down, but it lives: it votes, and serves what it leads.
+//! * A range accepts new data while a quorum of its voters is live and has space. One full disk stops nothing: that
+//!   store continues on its reserve, and its leaderships move away.
+//! * Once most of the reserve is used too, a store refuses entries and snapshots of ranges that have a quorum without
+//!   it. To them it appears down, but it still votes and serves the ranges that it leads.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -15,27 +15,27 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use cribwork_types::StoreId;
 use parking_lot::RwLock;
 
-/// How much a store may still write.
+/// How full a store's disk is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum DiskUsage {
-    /// Anything.
+    /// Normal: all writes are allowed.
     #[default]
     Enough,
-    /// The disk is full but for the reserve.
+    /// Almost full: only the reserve is free.
     Reserve,
-    /// Most of the reserve is gone, too.
+    /// Full: most of the reserve is used too.
     Spent,
 }
 
-/// What a node knows of the disks of its cluster.
+/// What a store knows about the disks of its cluster.
 #[derive(Default)]
 pub(crate) struct DiskUsages {
-    /// A [`DiskUsage`], of this store.
+    /// This store's [`DiskUsage`].
     own: AtomicU8,
-    /// Stores whose disks are full, this one or not.
+    /// The stores with full disks, which may include this one.
     full: RwLock<BTreeSet<StoreId>>,
-    /// False while no disk is full: then nobody looks further.
+    /// False while no disk is full, so that the write path can skip the lock.
     any_full: AtomicBool,
 }
 
@@ -66,7 +66,7 @@ impl DiskUsages {
         self.any_full.store(!full.is_empty(), Ordering::Relaxed);
     }
 
-    /// Of itself, a store knows best.
+    /// Replaces the set of full stores, but keeps the entry of `store`, which knows its own disk best.
     pub(crate) fn set_others(&self, store: StoreId, others: BTreeSet<StoreId>) {
         let mut full = self.full.write();
         let own = full.contains(&store);

@@ -1,27 +1,27 @@
-//! How many elections a node has under way at once.
+//! The election limiter: how many elections a store runs concurrently.
 //!
-//! An election is a chain of messages and syncs, most of which is waiting. With few at a time, processors and
-//! disks idle in between, and ten thousand ranges take long; with too many, none ends before its candidate
-//! tries again, and no range gets a leader at all. So there is room for more of them while they are quick, and
-//! for as few as were always safe as soon as they are not. Ranges that somebody waits for have much more room at any
-//! time, so that a few hundred clients need not wait for each other; but no number of clients begins thousands.
+//! An election mostly waits for messages and syncs. With too few at a time, CPUs and disks idle, and ten thousand
+//! ranges take long. With too many, none ends before its candidate retries, and no range gets a leader. So the limit
+//! grows while elections are quick, and falls back to a safe minimum when they are not. Ranges with waiting requests
+//! have a much higher, fixed limit: a few hundred clients need not wait for each other, but no number of clients starts
+//! thousands of elections.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// An election that takes longer says that there are enough.
+/// An election that takes longer than this lowers the limit.
 const QUICK: Duration = Duration::from_millis(50);
-/// By how much the room may grow while all are quick.
+/// The factor by which the limit may grow.
 const GROWTH_MAX: usize = 4;
-/// How much more room there is for ranges that somebody waits for.
+/// The limit for ranges with waiting requests, as a multiple of the minimum.
 const URGENT_FACTOR: usize = 16;
 
-/// Campaigns of a node that are not decided, and leaders that were elected and do not serve yet.
+/// Counts a store's undecided campaigns, and its elected leaders that do not serve yet.
 pub(crate) struct ElectionLimiter {
     in_flight: AtomicUsize,
-    /// How many there may be now.
+    /// The current limit.
     limit: AtomicUsize,
-    /// There is always room for so many.
+    /// The minimum limit.
     least: usize,
 }
 
@@ -30,19 +30,19 @@ impl ElectionLimiter {
         Self { in_flight: AtomicUsize::new(0), limit: AtomicUsize::new(least), least }
     }
 
-    /// How many more may begin.
+    /// How many more elections may start.
     pub(crate) fn slots(&self) -> usize {
         let limit = self.limit.load(Ordering::Relaxed);
         limit.saturating_sub(self.in_flight.load(Ordering::Relaxed))
     }
 
-    /// The same of ranges that somebody waits for: never less.
+    /// How many more may start for ranges with waiting requests. This is never fewer.
     pub(crate) fn urgent_slots(&self) -> usize {
         let limit = self.least * URGENT_FACTOR;
         limit.saturating_sub(self.in_flight.load(Ordering::Relaxed))
     }
 
-    /// True while so many are under way that whatever nobody waits for had better wait.
+    /// True while so many elections are in flight that background work should wait.
     pub(crate) fn are_many(&self) -> bool {
         self.in_flight.load(Ordering::Relaxed) > self.least / 2
     }
@@ -51,7 +51,7 @@ impl ElectionLimiter {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// One that was begun is decided, or given up.
+    /// Records that an election was decided or abandoned, and adapts the limit.
     pub(crate) fn end(&self, took: Duration) {
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
         let most = self.least * GROWTH_MAX;
@@ -59,7 +59,7 @@ impl ElectionLimiter {
             true => Some((limit + 1).min(most)),
             false => Some((limit / 2).max(self.least)),
         };
-        // It cannot fail: there is always a next limit.
+        // This cannot fail, because `next` always returns a value.
         let _ = self.limit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 }
@@ -97,7 +97,7 @@ mod tests {
         (0..3).for_each(|_| elections.begin());
         assert_eq!((elections.slots(), elections.urgent_slots()), (0, 58));
         (0..60).for_each(|_| elections.begin());
-        assert_eq!(elections.urgent_slots(), 0, "it ends for everybody");
+        assert_eq!(elections.urgent_slots(), 0, "urgent slots are limited too");
         (0..60).for_each(|_| elections.end(Duration::from_secs(1)));
         (0..6).for_each(|_| elections.end(Duration::from_secs(1)));
         assert_eq!((elections.slots(), elections.are_many()), (4, false));

@@ -1,12 +1,12 @@
-//! Rounds of all ranges that a node leads begin together, in waves (docs/decisions/0033).
+//! Cross-range group commit: the proposal batches of all ranges that a store leads start together
+//! (docs/decisions/0033).
 //!
-//! A round that begins alone has an fsync here, a frame there and back, and an fsync at a follower all to itself. Rounds
-//! that begin together stay together on their whole way, and share each of these. So what becomes due while a wave is
-//! under way waits for its end. This is group commit, one level above the log: waves grow with the load, and who writes
-//! alone waits for nobody.
+//! A batch that starts alone pays for its own local fsync, network round trip and follower fsync. Batches that start
+//! together stay together, and share all three. So a batch that becomes due while a group is in flight waits for the
+//! next group. Groups grow with the load, and a lone writer is not delayed.
 //!
-//! Nothing rests on this for safety, or for progress: a range that is slow, or has no majority, holds up the others
-//! for [`WAIT_MAX`] and no longer.
+//! Neither safety nor progress depends on this: a range that is slow or has no quorum delays the others by at most
+//! [`WAIT_MAX`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,23 +15,23 @@ use cribwork_types::{Runtime, RuntimeExt};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// How long the next wave waits for the end of the last one. Within a data centre, rounds take less, even on a busy machine.
+/// How long the next group waits for the previous one. Within a data centre batches take less, even on a busy machine.
 const WAIT_MAX: Duration = Duration::from_millis(16);
-/// After a wave of several ranges, their callers get a moment to come back with more. Else they would just miss the next
-/// wave, and each would be half as large. Where waves are slow so are callers: the moment is this part of the wave's
-/// time, rounded up to a tick of the timers (a millisecond).
+/// After a group of several ranges, the next one lingers so that their callers can submit again. Otherwise they would
+/// just miss it, and groups would be half as large. The linger is the group's duration divided by this, rounded up to a
+/// timer tick (one millisecond).
 const LINGER_DIVISOR: u32 = 3;
 const LINGER_MIN: Duration = Duration::from_micros(1);
 const LINGER_MAX: Duration = Duration::from_millis(2);
 
-/// A round's part in a wave, which is over when all are dropped.
-pub(crate) type Membership = Arc<oneshot::Sender<()>>;
+/// A batch's ticket for a group. The group ends when all are dropped.
+pub(crate) type Ticket = Arc<oneshot::Sender<()>>;
 
-/// The waves of one node.
+/// The group commit state of one store.
 pub(crate) struct GroupCommit {
     runtime: Arc<dyn Runtime>,
-    /// Who waits for the next wave, one or two for each range; none while no task makes waves.
-    waiting: Mutex<Option<Vec<oneshot::Sender<Membership>>>>,
+    /// The waiters for the next group, one or two per range. `None` while the group task is not running.
+    waiting: Mutex<Option<Vec<oneshot::Sender<Ticket>>>>,
 }
 
 impl GroupCommit {
@@ -39,9 +39,9 @@ impl GroupCommit {
         Arc::new(Self { runtime, waiting: Mutex::default() })
     }
 
-    /// Waits until the next wave begins. What it gives is to be held until the round is over.
-    pub(crate) async fn join(self: &Arc<Self>) -> Option<Membership> {
-        let (waiter, part) = oneshot::channel();
+    /// Waits until the next group starts. Hold the result until the batch is done.
+    pub(crate) async fn join(self: &Arc<Self>) -> Option<Ticket> {
+        let (waiter, ticket) = oneshot::channel();
         let is_idle = {
             let mut waiting = self.waiting.lock();
             let is_idle = waiting.is_none();
@@ -49,20 +49,20 @@ impl GroupCommit {
             is_idle
         };
         if is_idle {
-            // Behind the tasks that are ready now, which join the same wave.
+            // The task runs after those that are ready now, so they join the same group.
             self.runtime.spawn(Box::pin(self.clone().run()));
         }
-        part.await.ok()
+        ticket.await.ok()
     }
 
-    /// One wave after the other, until nobody waits.
+    /// Runs one group after another, until there are no waiters.
     async fn run(self: Arc<Self>) {
         while let Some(waiters) = self.take_waiters() {
             let (is_shared, begun) = (waiters.len() > 1, self.runtime.now());
-            let (part, over) = oneshot::channel();
-            let part = Arc::new(part);
-            // Who has gone away has no part.
-            waiters.into_iter().for_each(move |waiter| drop(waiter.send(part.clone())));
+            let (ticket, over) = oneshot::channel();
+            let ticket = Arc::new(ticket);
+            // A cancelled waiter drops its ticket at once.
+            waiters.into_iter().for_each(move |waiter| drop(waiter.send(ticket.clone())));
             if self.runtime.timeout(WAIT_MAX, over).await.is_ok() && is_shared {
                 let linger = self.runtime.now().saturating_sub(begun) / LINGER_DIVISOR;
                 self.runtime.sleep(linger.clamp(LINGER_MIN, LINGER_MAX)).await;
@@ -70,7 +70,7 @@ impl GroupCommit {
         }
     }
 
-    fn take_waiters(&self) -> Option<Vec<oneshot::Sender<Membership>>> {
+    fn take_waiters(&self) -> Option<Vec<oneshot::Sender<Ticket>>> {
         let mut waiting = self.waiting.lock();
         waiting.take_if(|waiters| waiters.is_empty());
         waiting.as_mut().map(std::mem::take)
@@ -110,7 +110,7 @@ mod tests {
         }
     }
 
-    /// When rounds begin that become due at these times and take so long; all in milliseconds.
+    /// The start times of batches with the given due times and durations, all in milliseconds.
     async fn beginnings(batches: &[(u64, u64)]) -> Vec<u128> {
         let runtime = Arc::new(Paused(Instant::now()));
         let group_commit = GroupCommit::new(runtime.clone());

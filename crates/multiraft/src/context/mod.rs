@@ -1,4 +1,12 @@
-//! x
+//! [`StoreContext`]: the services that all replicas of a store share. Nothing here refers to a replica.
+//!
+//! * [`parts`]: what the server provides.
+//! * [`pending_rpcs`]: requests that await a response.
+//! * [`group_commit`]: starts the proposal batches of all ranges together.
+//! * [`election_limiter`], [`rate_limiter`]: limits on concurrent elections and on snapshot bandwidth.
+//! * [`disk_usage`]: which stores have full disks.
+//! * [`range_sets`]: snapshot installations in flight, and inconsistent replicas.
+//! * [`quiesce_policy`], [`scan`]: when replicas quiesce, and how often all of them are scanned.
 
 pub(crate) mod disk_usage;
 pub(crate) mod election_limiter;
@@ -163,15 +171,13 @@ impl StoreContext {
     pub(crate) fn map_active<T>(&self, find: impl FnMut(RangeId) -> Option<T>) -> Vec<T> {
         self.active.lock().iter().copied().filter_map(find).collect()
     }
-}
 
-impl StoreContext {
     /// False if the message could not be queued.
     pub(crate) fn send(&self, to: StoreId, class: Class, message: Message) -> bool {
         self.sender.get().is_some_and(|sender| sender.send(to, class, message).is_ok())
     }
 
-    /// The liveness message for `peer`.
+    /// The store liveness heartbeat for `peer`.
     pub(crate) fn liveness_heartbeat(&self, peer: StoreId) -> Bytes {
         self.liveness.heartbeat(self.support.heartbeat(peer))
     }
@@ -184,7 +190,8 @@ impl StoreContext {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// Promises made before the process started are forgotten, so for one lease it makes none.
+    /// True for one lease after the process starts. Vote leases granted before the start are forgotten, so the store
+    /// neither votes nor campaigns in that time.
     pub(crate) fn within_first_lease(&self) -> bool {
         let age = self.runtime.now().saturating_sub(self.started_at);
         age < self.options.lease && !has(Bug::PromiseForgotten)
@@ -195,7 +202,7 @@ impl StoreContext {
         FeatureLevel(self.features.load(Ordering::Relaxed)).has(feature)
     }
 
-    /// Whether there may be leases to renew.
+    /// True if a read was served recently, so that there may be leader leases to renew.
     pub(crate) fn served_reads_lately(&self) -> bool {
         let at = self.last_read_ms.load(Ordering::Relaxed);
         let now = self.runtime.now().as_millis() as u64;
@@ -211,9 +218,7 @@ impl StoreContext {
             self.peers.lock().insert(store);
         }
     }
-}
 
-impl StoreContext {
     pub(crate) fn send_discovery(&self, to: StoreId, kind: u8, payload: Bytes) {
         let (range, no_replica) = (RangeId::PLACEMENT, ReplicaId(0));
         let message = Message { range, from: no_replica, to: no_replica, kind, call: 0, payload };

@@ -9,7 +9,7 @@ use cribwork_types::{Runtime, StoreId};
 use crate::metrics::MultiRaftMetrics;
 use crate::observer::Observer;
 
-/// Takes messages to other nodes: the transport, or a test's wire.
+/// Sends messages to other nodes: the transport, or an in-memory network in tests.
 pub trait Sender: Send + Sync + 'static {
     /// Queues `message` for `to`; never blocks.
     ///
@@ -24,7 +24,7 @@ impl Sender for Transport {
     }
 }
 
-/// What a node's groups are built on.
+/// The dependencies of a node's Raft groups.
 pub struct NodeParts {
     /// The store's engine.
     pub engine: Arc<dyn Engine>,
@@ -32,7 +32,7 @@ pub struct NodeParts {
     pub writer: LogWriter,
     /// Clock, randomness and tasks.
     pub runtime: Arc<dyn Runtime>,
-    /// Hears of changes.
+    /// Receives leader and range changes.
     pub observer: Arc<dyn Observer>,
     /// Registered by the caller.
     pub metrics: MultiRaftMetrics,

@@ -1,4 +1,4 @@
-//! Requests that wait for an answer from another node.
+//! Pending RPCs: requests that wait for a response from another node.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,28 +11,25 @@ use tokio::sync::oneshot;
 
 use crate::context::StoreContext;
 
-/// How long a call may stay unanswered before the driver's sweep gives it up. One deadline for all,
-/// so that a call costs no timer.
+/// How long an RPC may be pending before the ticker fails it. The shared timeout saves a timer per RPC.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 struct Call {
     to: StoreId,
-    /// Given up when this is older than [`CALL_TIMEOUT`]; `None` for calls with a deadline of their
-    /// own.
+    /// The start time for [`CALL_TIMEOUT`]; `None` for an RPC whose caller has its own deadline.
     since: Option<Duration>,
     answer: oneshot::Sender<Bytes>,
 }
 
-/// Open calls by number. No number is used twice, so a late answer finds nobody: not by this life of the
-/// process, and not by the next, because each begins at a random one. A peer may have been busy with a question
-/// for so long that whoever asked was restarted meanwhile.
+/// The pending RPCs, by number. Numbers are never reused, so a late response matches nothing. That holds across
+/// restarts, because each incarnation starts at a random number: a peer may respond after the caller has restarted.
 pub(crate) struct PendingRpcs {
     next: AtomicU64,
     open: DashMap<u64, Call>,
 }
 
 impl PendingRpcs {
-    /// No call is open. `first`, a random number, is the one of the first.
+    /// `first`, a random number, is the number of the first RPC.
     pub(crate) fn new(first: u64) -> Self {
         Self { next: AtomicU64::new(first), open: DashMap::new() }
     }
@@ -44,17 +41,17 @@ impl PendingRpcs {
         (number, receiver)
     }
 
-    /// Opens a call to `to`; the receiver fails when the call is given up.
+    /// Registers an RPC to `to`. The receiver fails if the RPC times out or its connection breaks.
     pub(crate) fn open(&self, to: StoreId, now: Duration) -> (u64, oneshot::Receiver<Bytes>) {
         self.insert(to, Some(now))
     }
 
-    /// Opens a call whose caller keeps the time.
+    /// Registers an RPC whose caller enforces its own timeout.
     pub(crate) fn open_slow(&self, to: StoreId) -> (u64, oneshot::Receiver<Bytes>) {
         self.insert(to, None)
     }
 
-    /// Hands an answer to its caller, if that still waits for this peer.
+    /// Passes a response to its caller, if that RPC is pending and was sent to `from`.
     pub(crate) fn answer(&self, from: StoreId, number: u64, payload: Bytes) {
         let call = self.open.remove_if(&number, |_, call| call.to == from);
         if let Some((_, call)) = call {
@@ -62,17 +59,17 @@ impl PendingRpcs {
         }
     }
 
-    /// The caller no longer waits.
+    /// Cancels an RPC.
     pub(crate) fn drop_call(&self, number: u64) {
         self.open.remove(&number);
     }
 
-    /// Fails every call to `peer`: its connection broke.
+    /// Fails every RPC to `peer`, whose connection has broken.
     pub(crate) fn fail_all(&self, peer: StoreId) {
         self.open.retain(|_, call| call.to != peer);
     }
 
-    /// Fails calls that are too old.
+    /// Fails the RPCs that have timed out.
     pub(crate) fn expire(&self, now: Duration) {
         self.open.retain(|_, call| {
             call.since.is_none_or(|since| now.saturating_sub(since) < CALL_TIMEOUT)
@@ -81,7 +78,7 @@ impl PendingRpcs {
 }
 
 impl StoreContext {
-    /// Sends `request` under a new number and waits for its answer, at most for `limit`. The error says why none came.
+    /// Sends `request` and waits at most `limit` for the response. The error says why none arrived.
     pub(crate) async fn call(
         &self,
         to: StoreId,
@@ -98,20 +95,19 @@ impl StoreContext {
             Ok(answer) => answer.map_err(|_| "the connection to the peer broke"),
             Err(_) => {
                 self.rpcs.drop_call(call);
-                Err("no answer in time")
+                Err("timed out waiting for a response")
             }
         }
     }
 
-    /// Answers a request of `store`. The kind of an answer is the one after that of its request.
+    /// Responds to a request from `store`. The response's kind is the request's kind plus one.
     pub(crate) fn answer(&self, store: StoreId, request: &Message, payload: Bytes) {
         let Message { range, from, to, kind, call, .. } = *request;
         let answer = Message { range, from: to, to: from, kind: kind + 1, call, payload };
         self.send(store, Class::Control, answer);
     }
 
-    /// Answers a request with nothing: its sender learns at once that it has to try again later,
-    /// instead of waiting for its time-out.
+    /// Sends an empty response, so that the sender can retry without waiting for its timeout.
     pub(crate) fn refuse(&self, from: StoreId, request: &Message) {
         self.answer(from, request, Bytes::new());
     }

@@ -7,14 +7,13 @@ use cribwork_types::quirk::{Quirk, at_work};
 
 use crate::context::StoreContext;
 
-/// After how long without anything to do a replica goes cold, unless another time is set.
+/// The default time that a replica must be idle before it quiesces.
 pub const QUIESCE_AFTER: Duration = Duration::from_secs(30);
 
-/// A replica goes cold no earlier than this many leases after its last message: every promise that it
-/// gave with it has ended.
+/// A replica quiesces at least this many leases after its last message, so that its vote lease has expired.
 const LEASES_MIN: u32 = 2;
 
-/// What the replicas of a node may do when they are idle.
+/// The quiescence delay of a store.
 pub(crate) struct QuiescePolicy {
     /// Milliseconds; 0 for never.
     after_ms: AtomicU64,
@@ -31,7 +30,7 @@ impl QuiescePolicy {
         self.after_ms.store(after.as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// How long a replica has to be idle; none if it stays live.
+    /// How long a replica must be idle, or `None` if it stays active. `is_unwritten` replicas get the minimum.
     pub(crate) fn after(&self, context: &StoreContext, is_unwritten: bool) -> Option<Duration> {
         let least = context.options.lease * LEASES_MIN;
         if at_work(Quirk::EagerCold) {
@@ -44,7 +43,7 @@ impl QuiescePolicy {
     }
 }
 
-/// Where there are too many instances, idle ones close as early as they may, whatever is set.
+/// With too many instances, idle ones close as early as possible, whatever the setting.
 fn idle_for(after: Duration, least: Duration, crowded: bool) -> Option<Duration> {
     match (crowded, after.is_zero()) {
         (true, _) => Some(least),

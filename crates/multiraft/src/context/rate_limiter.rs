@@ -1,17 +1,17 @@
-//! At most so many bytes a second: a snapshot leaves disk and network to those who wait for answers.
+//! A rate limiter for snapshots, which leaves disk and network capacity for client requests.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// Bytes may leave early by this much: timers are no finer than a millisecond.
+/// Bytes may be sent this much early, because timers are no finer than a millisecond.
 const SLACK: Duration = Duration::from_millis(10);
 
-/// Shared by all who send.
+/// A byte rate limit that all senders share.
 pub(crate) struct RateLimiter {
     /// 0 for no limit.
     bytes_per_second: u64,
-    /// When everything that was let through so far has left at that rate; runtime clock.
+    /// When all bytes admitted so far will have been sent at that rate, by the runtime clock.
     left_at: Mutex<Duration>,
 }
 
@@ -20,7 +20,7 @@ impl RateLimiter {
         Self { bytes_per_second, left_at: Mutex::default() }
     }
 
-    /// How long to wait before `bytes` more are sent. They count from now on.
+    /// Admits `bytes`, and returns how long to wait before sending them.
     pub(crate) fn take(&self, now: Duration, bytes: usize) -> Duration {
         if self.bytes_per_second == 0 {
             return Duration::ZERO;

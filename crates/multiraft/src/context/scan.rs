@@ -1,18 +1,17 @@
-//! For whoever looks at all replicas of a store, again and again.
+//! Intervals for periodic scans of all replicas.
 //!
-//! There may be tens of thousands, nearly all of them idle, and a dozen purposes for which somebody looks at each of
-//! them every second. That would be most of what an idle node does. So a replica says quickly that it does not lead,
-//! and looks that nobody waits for become rarer the more replicas there are.
+//! A store may have tens of thousands of replicas, nearly all idle, and a dozen jobs that scan them every second. That
+//! would be most of an idle node's work. So background scans become less frequent as the number of replicas grows.
 
 use std::time::Duration;
 
-/// So many replicas are looked at in no time.
+/// Scanning this many replicas takes negligible time.
 const FEW: usize = 1000;
-/// A look becomes no rarer than this many times.
+/// The largest factor by which an interval grows.
 const RARER_MAX: usize = 10;
 
-/// How long whoever has looked at all `replicas` of a store waits until the next look, if nobody waits for what it
-/// finds: `period` for up to 2,000, and up to ten times as long for more.
+/// The interval for a background scan of all `replicas` of a store: `period` for up to 2,000 replicas, and up to ten
+/// times as long for more.
 pub fn scan_interval(period: Duration, replicas: usize) -> Duration {
     period * (replicas / FEW).clamp(1, RARER_MAX) as u32
 }

@@ -1,12 +1,13 @@
-//! What an entry's payload holds: commands that were evaluated by the leader, each with the term and
-//! epoch it was evaluated under, so that apply can refuse what is stale.
+//! The payload of an entry: commands that the leader has evaluated. Each carries the term and epoch of its evaluation,
+//! so that apply can reject stale ones.
 //!
 //! ```text
-//! entry   = version u8, proposer nonce u64, proposal u64, command*
+//! entry   = version u8, proposer incarnation u64, proposal u64, command*
 //! command = kind u8, term u64, conf_ver u64, version u64, body
-//! body    = write: WriteBatch | split: key, right id, leader store, (store, replica)* | barrier | fingerprint
-//!         | safe point: timestamp | delete stale: rows ([`crate::format::conditional_delete`])
-//!         | freeze, pin: merge id, other range and its version | absorb: merge id, right descriptor | abandon: merge id, epoch
+//! body    = write: WriteBatch | split: key, right id, leader store, (store, replica)* | barrier | checksum
+//!         | safe point: timestamp | conditional delete: rows
+//!         | prepare source, prepare target: merge id, other range and its version
+//!         | commit merge: merge id, right descriptor | roll back merge: merge id, epoch
 //! ```
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -31,21 +32,21 @@ const ROLLBACK_MERGE: u8 = 8;
 const SAFE_POINT: u8 = 9;
 const CONDITIONAL_DELETE: u8 = 10;
 
-/// Names one proposal in one life of one process.
+/// Identifies one proposal in one incarnation of one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ProposalId {
     pub(crate) incarnation: u64,
     pub(crate) number: u64,
 }
 
-/// Under what a command was evaluated.
+/// The term and epoch under which a command was evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Evaluated {
     pub(crate) term: u64,
     pub(crate) epoch: RangeEpoch,
 }
 
-/// What a split makes.
+/// The parameters of a split.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SplitCommand {
     /// First key of the right range: a memcomparable encoding.
@@ -60,35 +61,35 @@ pub(crate) struct SplitCommand {
 pub(crate) enum Body {
     Write(WriteBatch),
     Split(SplitCommand),
-    /// Nothing: once applied, the proposer's state holds every earlier command.
+    /// A no-op. Once it is applied, so is every earlier command.
     Barrier,
-    /// Nothing to the data: every replica takes the checksum of what it holds behind this entry.
+    /// Changes no data. Every replica computes its checksums at this entry.
     Checksum,
-    /// The range is about to be absorbed by its left neighbour: nothing is read or written from here on.
+    /// Freezes the source of a merge: it serves no reads or writes from here on.
     PrepareSource {
         merge: u64,
         with: RangeId,
         with_version: u64,
     },
-    /// The range is about to absorb its right neighbour: its bounds and members stay as they are.
+    /// Pins the bounds and members of the target of a merge.
     PrepareTarget {
         merge: u64,
         with: RangeId,
         with_version: u64,
     },
-    /// The range absorbs its right neighbour, which is frozen on every store.
+    /// Merges the right neighbour, which is frozen on every store, into this range.
     CommitMerge {
         merge: u64,
         right: RangeDescriptor,
     },
-    /// The merge does not take place: neither now, nor if what began it comes late.
+    /// Cancels a merge, even if its prepare arrives later.
     RollbackMerge {
         merge: u64,
         planned: RangeEpoch,
     },
-    /// From here on, versions at or below it that a newer one at or below it hides may go.
+    /// Raises the GC safe point.
     SafePoint(Timestamp),
-    /// These rows go, each if it is still what it was when the leader looked.
+    /// Deletes each row that is unchanged since the leader read it.
     ConditionalDelete(Vec<ConditionalDelete>),
 }
 
@@ -155,7 +156,7 @@ impl Command {
         out.freeze()
     }
 
-    /// What a build has to know to apply this, if the first did not.
+    /// The feature that a build needs to apply this command, unless the first release could.
     pub(crate) fn feature(&self) -> Option<Feature> {
         match self.body {
             Body::Write(_) | Body::Split(_) | Body::Barrier | Body::Checksum => None,
@@ -174,7 +175,7 @@ impl Command {
         let body = match kind {
             WRITE => Body::Write(WriteBatch::decode(reader)?),
             SPLIT => {
-                // A copy: two ranges keep it, and with it they would keep all of the entry.
+                // Copy the key: two descriptors keep it, and would otherwise keep the whole entry in memory.
                 let key = Bytes::copy_from_slice(&reader.bytes()?);
                 let right = RangeId(reader.u64()?);
                 let leader = StoreId(reader.u64()?);
@@ -225,7 +226,7 @@ pub(crate) fn encode_payload(id: ProposalId, commands: &[Bytes]) -> Bytes {
     out.freeze()
 }
 
-/// Takes an entry's payload apart.
+/// Decodes an entry's payload.
 pub(crate) fn decode_payload(bytes: Bytes) -> Result<(ProposalId, Vec<Command>), CodecError> {
     let mut reader = Reader::new("commands", bytes);
     reader.version(VERSION)?;

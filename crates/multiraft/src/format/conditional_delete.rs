@@ -1,9 +1,7 @@
-//! Rows that are deleted only if nobody has written them since: a test and a write in one, done where the
-//! entry is applied.
+//! Conditional deletes: a row is deleted only if it is unchanged when the entry is applied.
 //!
-//! Whoever writes a raw value takes no latch and looks at nothing, so what the leader saw of a row may be over
-//! by the time that its deletion is applied. At that moment every replica holds the same, so each comes to the
-//! same answer by itself.
+//! Raw writes take no latch and read nothing, so a row may change between the leader's read and the apply of its
+//! deletion. At that point all replicas hold the same data, so each reaches the same decision by itself.
 
 use std::collections::BTreeMap;
 
@@ -12,17 +10,17 @@ use cribwork_engine::EngineError;
 use cribwork_types::codec::{Reader, put_bytes};
 use cribwork_types::{Cf, CodecError, Mutation, WriteBatch};
 
-/// Family and two lengths.
+/// The column family and two lengths.
 const ROW_BYTES_MIN: usize = 9;
 
-/// A row that may go while it is what it was.
+/// A row to delete if it is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConditionalDelete {
     /// Column family.
     pub cf: Cf,
     /// Full key as stored.
     pub key: Bytes,
-    /// With what its value begins: as much of it as matters.
+    /// The prefix that its value must still have.
     pub head: Bytes,
 }
 
@@ -52,14 +50,14 @@ pub(crate) fn decode(reader: &mut Reader) -> Result<Vec<ConditionalDelete>, Code
     Ok(rows)
 }
 
-/// The deletion of those of `rows` that still begin as they did, in a store that `below` reads and to which
-/// `written` is about to be added.
+/// Returns the deletions of those `rows` whose values still have their prefix. `below` reads the engine, and `written`
+/// holds the writes that precede the deletions.
 pub(crate) fn unchanged(
     rows: &[ConditionalDelete],
     written: &WriteBatch,
     below: impl Fn(Cf, &[u8]) -> Result<Option<Bytes>, EngineError>,
 ) -> Result<WriteBatch, EngineError> {
-    // What the batch makes of each row: nothing, or a value, or its absence.
+    // The batch's effect on each row: none, a new value, or a deletion.
     let mut made: BTreeMap<(Cf, &[u8]), Option<Option<&Bytes>>> =
         rows.iter().map(|row| ((row.cf, &row.key[..]), None)).collect();
     for mutation in &written.mutations {
@@ -96,7 +94,7 @@ mod tests {
 
     use super::*;
 
-    /// Rows `a` to `f` were looked at; some were written since, in the store or in the batch before.
+    /// Rows `a` to `f` were read. Some were overwritten since, in the engine or earlier in the batch.
     #[test]
     fn only_unchanged_rows_are_deleted() {
         let rows = ["a", "b", "c", "d", "e", "f"].map(|key| ConditionalDelete {

@@ -1,4 +1,4 @@
-//! Hostile bytes for what the log and the state of a replica hold, and for liveness messages.
+//! Fuzz targets for log entries, replica state and liveness heartbeats.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::lease::support::Support;
 use crate::machine::effect::{Effect, RangeState};
 use crate::machine::outcome::ProposalOutcome;
 
-/// Puts the checksum of a sealed record right.
+/// Repairs the checksum of a sealed record.
 pub(crate) fn seal(bytes: &mut [u8]) {
     if bytes.len() >= 5 {
         let sum = crc32c::crc32c(&bytes[5..]);
@@ -173,7 +173,7 @@ fn log() -> Vec<Bytes> {
     ]
 }
 
-/// The same for a range that absorbs its neighbour, or is about to be absorbed, or neither.
+/// A log that commits one merge, and prepares and rolls back another.
 fn merges() -> Vec<Bytes> {
     let (with, with_version) = (RangeId(9), 1);
     let mut right = range_state().descriptor.as_ref().clone();
@@ -208,7 +208,7 @@ fn range_state() -> RangeState {
     RangeState { descriptor: Arc::new(descriptor), applied }
 }
 
-/// What one committed entry does to a range, in a word.
+/// Applies one committed entry, and returns a short description of its effect.
 fn apply(state: &mut RangeState, position: LogId, payload: Payload) -> String {
     let before = state.descriptor.clone();
     match payload {
@@ -257,7 +257,7 @@ fn apply(state: &mut RangeState, position: LogId, payload: Payload) -> String {
     }
 }
 
-/// Puts the checksum of each entry right: entries are joined by their lengths.
+/// Repairs the checksum of each length-prefixed entry.
 fn seal_each(bytes: &mut [u8]) {
     let mut at = 0;
     while let Some(length) = bytes.get(at..at + 2) {
@@ -357,8 +357,8 @@ fn liveness_messages() {
     liveness.receive(&support, StoreId(2), first.clone()).unwrap();
     let seeds = [first, liveness.heartbeat(support.heartbeat(StoreId(2)))];
     target("liveness_messages").seeds(seeds).run(|bytes| {
-        let heard = liveness.receive(&support, StoreId(2), Bytes::copy_from_slice(bytes));
-        assert!(heard.is_err() || liveness.is_live(StoreId(2)));
-        Shape::decoded(&heard, |news| usize::from(*news))
+        let received = liveness.receive(&support, StoreId(2), Bytes::copy_from_slice(bytes));
+        assert!(received.is_err() || liveness.is_live(StoreId(2)));
+        Shape::decoded(&received, |news| usize::from(*news))
     });
 }

@@ -1,9 +1,9 @@
-//! The durable state of a replica before its first start.
+//! The initial state of a replica: what is durable before its first start.
 //!
-//! A new range begins with the same log on every replica: entry 0 is its membership, in the term of
-//! its first leader, and is applied; the vote for that leader is committed. So the group comes up
-//! without an election, and no other leader can exist in that term. All of it is written before any
-//! instance is built (openraft does not survive state that appears under it).
+//! A new range starts with the same log on every replica. Entry 0 holds its membership, in the term of its first
+//! leader, and is applied. The vote for that leader is committed. So the group starts without an election, and no other
+//! leader can exist in that term. All this is written before any instance is built, because openraft cannot handle
+//! state that changes underneath it.
 
 use bytes::Bytes;
 use cribwork_types::{Cf, ReplicaId, Timestamp, WriteBatch};
@@ -12,28 +12,28 @@ use crate::format::log_id::{HardState, LogId};
 use crate::format::records::{AppliedRecord, Members, Payload, ReplicaRecord};
 use crate::format::{keys, records};
 
-/// Everything that makes a replica of a new range.
+/// The initial state of one replica of a new range.
 pub(crate) struct InitialState {
     pub(crate) record: ReplicaRecord,
     /// The first leader and its term.
     pub(crate) leader: ReplicaId,
     pub(crate) term: u64,
-    /// Set if this replica id has voted already: that vote stays.
+    /// True if this replica id has already voted. That vote is kept.
     pub(crate) keep_vote: bool,
-    /// What may be gone of the data that the range begins with.
+    /// The GC safe point of the range's initial data.
     pub(crate) safe_point: Timestamp,
 }
 
-/// How a replica begins.
+/// The role in which a new replica starts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum InitialRole {
     /// As the leader.
     Lead,
-    /// As the leader, without an instance until there is something to do.
+    /// As a quiesced leader.
     LeadQuiesced,
-    /// It follows the leader, which leads in this life of its store, or in the first that is heard of.
+    /// As a follower of the first leader, which leads in this incarnation of its store, or else in the first one seen.
     Follow(Option<u64>),
-    /// Until it hears of a leader.
+    /// Without a live leader, until one sends a message.
     Wait,
 }
 
@@ -43,7 +43,7 @@ impl InitialState {
         HardState { term: self.term, candidate: self.leader, committed: true }
     }
 
-    /// Adds the replica to `batch` and gives its applied state.
+    /// Adds the replica to `batch` and returns its applied record.
     pub(crate) fn write(&self, batch: &mut WriteBatch) -> AppliedRecord {
         let range = self.record.descriptor.id;
         let members = Members::of(&self.record.descriptor);
@@ -66,7 +66,7 @@ impl InitialState {
     }
 }
 
-/// A replica's record as a put.
+/// Adds a replica record to `batch`.
 pub(crate) fn put_record(batch: &mut WriteBatch, record: &ReplicaRecord) {
     let key = Bytes::from(keys::replica(record.descriptor.id));
     batch.put(Cf::State, key, record.encode());

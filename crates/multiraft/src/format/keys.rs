@@ -8,7 +8,7 @@ const VOTE: u8 = 2;
 const PURGED: u8 = 3;
 const STAGED: u8 = 4;
 
-/// No range has this id: what no group has yet lies under it.
+/// An id that no range has. Staged snapshots are stored under it.
 const NO_RANGE: RangeId = RangeId(u64::MAX);
 
 const REPLICA: u8 = b'r';
@@ -62,7 +62,7 @@ pub(crate) fn whole_group(range: RangeId) -> KeyRange {
     KeyRange::new(raft_key(range, 0), raft_key(range, u8::MAX))
 }
 
-/// `raft`: a part of a snapshot that is not in place yet.
+/// `raft`: one piece of a staged snapshot.
 pub(crate) fn staged(snapshot: u64, number: u64) -> Vec<u8> {
     let mut key = raft_key(NO_RANGE, STAGED);
     key.extend_from_slice(&snapshot.to_be_bytes());
@@ -70,12 +70,12 @@ pub(crate) fn staged(snapshot: u64, number: u64) -> Vec<u8> {
     key
 }
 
-/// `raft`: all parts of such a snapshot.
+/// `raft`: all pieces of a staged snapshot.
 pub(crate) fn staged_rows(snapshot: u64) -> KeyRange {
     KeyRange::new(staged(snapshot, 0), staged(snapshot, u64::MAX))
 }
 
-/// `raft`: all parts of all such snapshots.
+/// `raft`: all pieces of all staged snapshots.
 pub(crate) fn all_staged() -> KeyRange {
     whole_group(NO_RANGE)
 }
@@ -97,7 +97,7 @@ pub(crate) fn all_replicas() -> KeyRange {
     KeyRange::new(vec![REPLICA], vec![REPLICA + 1])
 }
 
-/// `state`: the highest replica id of a range that this store was rid of.
+/// `state`: the highest replica id of a range that this store has destroyed.
 pub(crate) fn tombstone(range: RangeId) -> Vec<u8> {
     state_key(TOMBSTONE, range)
 }
@@ -107,12 +107,12 @@ pub(crate) fn all_tombstones() -> KeyRange {
     KeyRange::new(vec![TOMBSTONE], vec![TOMBSTONE + 1])
 }
 
-/// `state`: the snapshot of a range that is being brought into place.
+/// `state`: the snapshot installation in progress for a range.
 pub(crate) fn installation(range: RangeId) -> Vec<u8> {
     state_key(INSTALLATION, range)
 }
 
-/// `state`: all such snapshots.
+/// `state`: all snapshot installations in progress.
 pub(crate) fn all_installations() -> KeyRange {
     KeyRange::new(vec![INSTALLATION], vec![INSTALLATION + 1])
 }
@@ -128,7 +128,7 @@ pub(crate) fn applied(range: RangeId) -> Vec<u8> {
     state_key(APPLIED, range)
 }
 
-/// What belongs to a range: its span in each data family, or the whole `meta` family for the
+/// The spans that belong to a range: its span in each data column family, or the whole `meta` column family for the
 /// placement group.
 pub(crate) fn data_spans(descriptor: &RangeDescriptor) -> Vec<(Cf, KeyRange)> {
     match descriptor.id {

@@ -6,10 +6,10 @@ use cribwork_types::{CodecError, RangeId, ReplicaId};
 
 const VERSION: u8 = 1;
 
-/// Ranges in one message.
+/// The maximum number of ranges in one message.
 pub(crate) const RANGES_MAX: usize = 4096;
 
-/// A replica leads its range in this term, or, if no leader is named, it knows of this term and does not.
+/// States that `leader` leads `range` in `term`. Without a leader: the sender knows of `term` and does not lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaderHint {
     pub(crate) range: RangeId,
@@ -17,7 +17,7 @@ pub(crate) struct LeaderHint {
     pub(crate) term: u64,
 }
 
-/// A replica does not know its leader.
+/// A replica's query for its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaderQuery {
     pub(crate) range: RangeId,
@@ -25,7 +25,7 @@ pub(crate) struct LeaderQuery {
     pub(crate) applied: u64,
 }
 
-/// A question: `version u8, lost: (range u64, replica u64, applied index u64)*`.
+/// Encodes queries: `version u8, (range u64, replica u64, applied index u64)*`.
 pub(crate) fn encode_query(lost: &[LeaderQuery]) -> Bytes {
     encode(lost.iter().map(|it| [it.range.get(), it.replica.get(), it.applied]))
 }
@@ -38,7 +38,7 @@ pub(crate) fn decode_query(payload: Bytes) -> Result<Vec<LeaderQuery>, CodecErro
     })
 }
 
-/// The answer: `version u8, hints: (range u64, leader u64 or 0 for not the sender, term u64)*`.
+/// Encodes hints: `version u8, (range u64, leader u64 or 0 if the sender does not lead, term u64)*`.
 pub(crate) fn encode_hints(hints: &[LeaderHint]) -> Bytes {
     let leader = |hint: &LeaderHint| hint.leader.map_or(0, ReplicaId::get);
     encode(hints.iter().map(|it| [it.range.get(), leader(it), it.term]))
@@ -59,7 +59,7 @@ fn encode(rows: impl ExactSizeIterator<Item = [u64; 3]>) -> Bytes {
     out.freeze()
 }
 
-/// No more rows than a message may have; longer ones are malformed.
+/// Decodes at most [`RANGES_MAX`] rows. A longer message is malformed.
 fn decode<T>(
     what: &'static str,
     payload: Bytes,

@@ -1,5 +1,5 @@
-//! Positions in a log and votes, without openraft's generics. One leader a term (the standard Raft
-//! rule), so a term names its leader.
+//! Log ids and hard state, without openraft's generics. A term has at most one leader (the standard Raft rule), so a
+//! term identifies its leader.
 
 use std::fmt;
 
@@ -50,7 +50,7 @@ impl LogId {
     }
 }
 
-/// Who this replica voted for; `committed` once that candidate is known to lead.
+/// This replica's term and vote. `committed` is set once the candidate is known to lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HardState {
     pub(crate) term: u64,

@@ -17,7 +17,7 @@ pub(crate) fn role(members: &Members, id: ReplicaId) -> ReplicaRole {
     }
 }
 
-/// `old` with `members`: who was there before keeps its place, who is new comes last, by id.
+/// Returns `old` updated to `members`. Existing replicas keep their order, and new ones follow, sorted by id.
 pub(crate) fn with_members(old: &RangeDescriptor, members: &Members) -> RangeDescriptor {
     let stays = |replica: &ReplicaDescriptor| members.stores.contains_key(&replica.id);
     let mut ids: Vec<ReplicaId> =

@@ -23,11 +23,11 @@ pub(crate) fn open(what: &'static str, bytes: Bytes) -> Result<Reader, CodecErro
 /// A request for a vote or a pre-vote: `vote, last, transfer u8`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Candidacy {
-    /// The vote that is asked for.
+    /// The requested vote.
     pub(crate) vote: HardState,
-    /// Where the candidate's log ends.
+    /// The candidate's last log entry.
     pub(crate) last: Option<LogId>,
-    /// The leader wants this election, to hand over.
+    /// True if the leader has requested this election as a leadership transfer.
     pub(crate) transfer: bool,
 }
 
@@ -49,13 +49,13 @@ impl Candidacy {
     }
 }
 
-/// The answer to a [`Candidacy`]: `vote, granted u8, last`.
+/// The response to a [`Candidacy`]: `vote, granted u8, last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ballot {
     /// The vote that the voter has stored now.
     pub(crate) vote: HardState,
     pub(crate) granted: bool,
-    /// Where the voter's log ends.
+    /// The voter's last log entry.
     pub(crate) last: Option<LogId>,
 }
 

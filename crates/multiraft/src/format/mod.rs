@@ -1,4 +1,13 @@
-//! The `format` layer.
+//! The bytes that this crate writes to disk and sends to peers.
+//!
+//! * [`keys`]: keys of the `raft` and `state` column families.
+//! * [`log_id`]: log ids and hard state.
+//! * [`records`]: log entries, replica records and applied records.
+//! * [`membership`]: how a Raft membership maps to a range descriptor.
+//! * [`command`], [`conditional_delete`]: the commands inside a log entry.
+//! * [`initial_state`]: what is written for a new replica.
+//! * [`tombstone`]: what remains of a destroyed replica.
+//! * [`kind`], [`message`], [`leader_hint`]: message kinds, vote messages and leader discovery messages.
 
 pub(crate) mod command;
 pub(crate) mod conditional_delete;

@@ -12,8 +12,7 @@ use crate::format::log_id::{HardState, LogId};
 
 const VERSION: u8 = 1;
 
-/// What follows the fixed part of an applied record, as a byte each: a range's side in a merge, and its
-/// safe point.
+/// Tags of the optional parts of an applied record: the range's side in a merge, and its safe point.
 const TARGET: u8 = 1;
 const SOURCE: u8 = 2;
 const SAFE_POINT: u8 = 3;
@@ -27,7 +26,7 @@ pub(crate) fn seal(body: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// Takes apart what [`seal`] made.
+/// Checks the frame that [`seal`] wrote, and returns a reader for the body.
 pub(crate) fn open(what: &'static str, bytes: Bytes) -> Result<Reader, CodecError> {
     let mut reader = Reader::new(what, bytes);
     reader.version(VERSION)?;
@@ -39,7 +38,7 @@ pub(crate) fn open(what: &'static str, bytes: Bytes) -> Result<Reader, CodecErro
     Ok(Reader::new(what, body))
 }
 
-/// Members of a group, as its log says. Joint while it holds two voter sets.
+/// The membership of a group, as recorded in its log. It is joint while it has two voter sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Members {
     pub(crate) voter_sets: Vec<BTreeSet<ReplicaId>>,
@@ -89,7 +88,7 @@ impl Members {
             }
             members.stores.insert(id, StoreId(reader.u64()?));
         }
-        // Raft would make up a store for such a voter.
+        // openraft would invent a store for such a voter.
         let voters = members.voter_sets.iter();
         let at_home = |set: &BTreeSet<_>| set.iter().all(|id| members.stores.contains_key(id));
         if !voters.clone().all(|set| !set.is_empty() && at_home(set)) {
@@ -110,8 +109,7 @@ pub(crate) enum Payload {
     Members(Members),
 }
 
-/// Encodes an entry as it lies on disk: `version, crc, term u64, kind u8, payload`. The index is in
-/// the key.
+/// Encodes an entry for the disk: `version, crc, term u64, kind u8, payload`. The index is in the key.
 pub(crate) fn encode_entry(term: u64, payload: &Payload) -> Bytes {
     let extra = match payload {
         Payload::Commands(bytes) => bytes.len(),
@@ -182,8 +180,8 @@ pub(crate) fn decode_position(bytes: Bytes) -> Result<LogId, CodecError> {
 pub(crate) struct ReplicaRecord {
     /// This replica's id.
     pub(crate) id: ReplicaId,
-    /// False until the first snapshot of a replica that was made by a message: it has no log, may
-    /// not vote or campaign and takes data by snapshot only.
+    /// False for a replica created by a message, until its first snapshot. Such a replica has no log, does not
+    /// campaign, and accepts data only by snapshot.
     pub(crate) initialised: bool,
     pub(crate) descriptor: RangeDescriptor,
 }
@@ -207,43 +205,44 @@ impl ReplicaRecord {
     }
 }
 
-/// How far a range is applied.
+/// The applied state of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AppliedRecord {
     pub(crate) position: Option<LogId>,
-    /// Where the members below were set.
+    /// The entry that set `members`.
     pub(crate) members_at: Option<LogId>,
-    /// Shared: each round of applying copies this record.
+    /// Shared, because each apply batch copies this record.
     pub(crate) members: Arc<Members>,
     /// The merge that the range takes part in.
     pub(crate) merging: Option<Merging>,
-    /// Versions at or below it that a newer one at or below it hides may be gone. Zero: none are.
+    /// The GC safe point. At or below it, only the newest version of a key is sure to exist. Zero if nothing was
+    /// collected.
     pub(crate) safe_point: Timestamp,
 }
 
-/// What a range that is about to be merged holds still for.
+/// A prepared merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Merging {
-    /// Placement's name of the merge.
+    /// The placement driver's id for the merge.
     pub(crate) id: u64,
     /// The other range.
     pub(crate) with: RangeId,
-    /// Its version when the merge was planned. While it has no later one, the merge may still come.
+    /// Its version when the merge was planned. Until it has a later one, the merge may still commit.
     pub(crate) with_version: u64,
     pub(crate) side: MergeSide,
 }
 
-/// Which of two ranges that are merged this is.
+/// A range's role in a merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MergeSide {
-    /// The left one, which absorbs the other: its bounds and members stay as they are.
+    /// The left range, which absorbs the other. Its bounds and members are pinned.
     Target,
-    /// The right one: it is frozen, nothing in it is read or written.
+    /// The right range. It is frozen, and serves neither reads nor writes.
     Source,
 }
 
 impl AppliedRecord {
-    /// True if nothing of the range is read or written now.
+    /// True if the range is the source of a prepared merge.
     pub(crate) fn is_frozen(&self) -> bool {
         self.merging.is_some_and(|merging| merging.side == MergeSide::Source)
     }
@@ -253,7 +252,7 @@ impl AppliedRecord {
         LogId::encode_option_into(self.position, &mut body);
         LogId::encode_option_into(self.members_at, &mut body);
         self.members.encode_into(&mut body);
-        // Nothing, as ever, if there is no merge.
+        // Without a merge nothing is written, which older builds can read.
         if let Some(Merging { id, with, with_version, side }) = self.merging {
             body.put_u8(if side == MergeSide::Target { TARGET } else { SOURCE });
             body.put_u64(id);

@@ -17,13 +17,13 @@ use cribwork_types::{Cf, CodecError, RangeId, ReplicaId, WriteBatch};
 use crate::error::RaftError;
 use crate::format::{keys, records};
 
-/// The highest replica id of `range` that this store was rid of.
+/// The highest replica id of `range` that this store has destroyed.
 pub(crate) fn read(engine: &dyn Engine, range: RangeId) -> Result<Option<ReplicaId>, RaftError> {
     let stored = engine.get(Cf::State, &keys::tombstone(range))?;
     Ok(stored.map(decode).transpose()?)
 }
 
-/// The highest replica id of each range that a store was rid of, in one view of it.
+/// The highest destroyed replica id of each range, in one engine snapshot of a store.
 ///
 /// # Errors
 /// [`RaftError::Engine`] or [`RaftError::Codec`] if the store cannot be read or a record is damaged.
@@ -56,14 +56,14 @@ fn decode(bytes: Bytes) -> Result<ReplicaId, CodecError> {
     Ok(id)
 }
 
-/// Removes what the log of a range that a store was rid of still holds.
+/// Deletes what is left of the log of a destroyed replica.
 pub(crate) fn delete_log(engine: &dyn Engine, range: RangeId) -> Result<(), RaftError> {
     let mut batch = WriteBatch::new();
     batch.delete_range(Cf::Raft, keys::whole_group(range));
     Ok(engine.write(&batch)?)
 }
 
-/// All that a store keeps of a replica but its data goes; its tombstone comes.
+/// Deletes the log and records of a replica, but not its data, and writes its tombstone.
 pub(crate) fn write_tombstone(batch: &mut WriteBatch, range: RangeId, id: ReplicaId) {
     if !has(Bug::RemovalLeavesLog) {
         batch.delete_range(Cf::Raft, keys::whole_group(range));

@@ -1,15 +1,16 @@
-//! Whom a replica has bound itself to: the leader whose message it acknowledged last.
+//! Leader fortification: a replica binds itself to the leader that it acknowledged last.
 //!
-//! While the leader's store is supported ([`crate::lease::support`]) in the life in which it was acknowledged, the
-//! replica's vote goes to nobody on another store, its own included. The bond holds nobody while there is no
-//! support, and holds again when it returns; it ends if the leader hands over, or is known to lead no more.
+//! While this store supports the leader's store ([`crate::lease::support`]) in the acknowledged incarnation, the
+//! replica votes for no candidate on another store, including itself. The fortification is suspended while support
+//! lapses, and applies again when support returns. It ends when the leader transfers leadership or is known to be
+//! deposed.
 //!
-//! openraft keeps a promise of its own, of one lease from a leader's last message. This one lasts for as
-//! long as the leader's *node* is heard, which costs nothing per range.
+//! openraft's own vote lease lasts for one lease after the leader's last message. A fortification lasts as long as the
+//! leader's *store* sends heartbeats, which costs nothing per range.
 //!
-//! Invariant: giving a vote and acknowledging a leader exclude each other under one lock. Once a vote in
-//! term 7 is about to leave this replica, it acknowledges nobody of an earlier term, and serves nothing as the
-//! leader of one; and it is about to leave only if whoever the replica is bound to is not supported, or asked for it.
+//! Invariant: one lock orders granting a vote and acknowledging a leader. Once a vote in term 7 is about to be sent,
+//! the replica acknowledges no leader of an earlier term, and serves nothing as such a leader. The vote is sent only if
+//! the fortified leader has lost support or has requested the election.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -23,26 +24,26 @@ use crate::lease::support::Support;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct FortifiedLeader {
     store: StoreId,
-    /// The life of that store in which it was supported when it was acknowledged.
+    /// The incarnation in which that store was supported at the acknowledgement.
     incarnation: u64,
 }
 
-/// One replica's bond.
+/// The fortification state of one replica.
 #[derive(Default)]
 pub(crate) struct Fortification {
-    /// The newest term in which the replica gave its vote or acknowledged a leader. Changed under the lock.
+    /// The newest term in which the replica has voted or acknowledged a leader. It changes only under the lock.
     term: AtomicU64,
     to: Mutex<Option<FortifiedLeader>>,
 }
 
 impl Fortification {
-    /// The newest term in which the replica gave its vote or acknowledged a leader: it leads in no
-    /// earlier one.
+    /// The newest term in which the replica has voted or acknowledged a leader. It must not serve in an earlier one.
     pub(crate) fn term(&self) -> u64 {
         self.term.load(Ordering::SeqCst)
     }
 
-    /// The replica is about to acknowledge the leader of `term`, on `store`. False if it must not.
+    /// Fortifies the leader of `term` on `store`, before acknowledging it. Returns false if the replica must not
+    /// acknowledge it.
     pub(crate) fn acknowledge(&self, support: &Support, term: u64, store: StoreId) -> bool {
         let mut to = self.to.lock();
         let known = self.term.load(Ordering::SeqCst);
@@ -50,8 +51,8 @@ impl Fortification {
             return false;
         }
         self.term.store(term, Ordering::SeqCst);
-        // Each time anew: the store may have been supported in an earlier life until now. Without support
-        // there is nothing that the leader could count on.
+        // Set this every time: the previous value may name an earlier incarnation. Without support, the leader can rely
+        // on nothing.
         *to =
             support.given_to(store).map(|(incarnation, _)| FortifiedLeader { store, incarnation });
         if has(Bug::BondForgotten) {
@@ -60,8 +61,8 @@ impl Fortification {
         true
     }
 
-    /// The replica is about to give its vote of `term` to a candidate on `store`. False if it must not.
-    /// A vote that the leader itself asked for, to hand over, ends any bond.
+    /// Records a vote in `term` for a candidate on `store`, before it is sent. Returns false if the replica must not
+    /// vote. If the leader has `asked` for the election, as a transfer, any fortification ends.
     pub(crate) fn grant_vote(
         &self,
         support: &Support,
@@ -80,7 +81,8 @@ impl Fortification {
         true
     }
 
-    /// `store` says that it leads in no term before `term`, or somebody else that it leads in `term`.
+    /// Ends the fortification if `store` has denied leading in any term before `term`, or, without a `store`, if
+    /// another replica leads in `term`.
     pub(crate) fn release(&self, term: u64, store: Option<StoreId>) {
         let mut to = self.to.lock();
         let meant = to.is_some_and(|bound| store.is_none_or(|store| store == bound.store));
@@ -89,8 +91,8 @@ impl Fortification {
         }
     }
 
-    /// For whom a candidate on `store` is refused the vote, and until when at least (runtime clock); none
-    /// if it is not.
+    /// If a candidate on `store` must be refused: the fortified leader's store, and the earliest end of its support by
+    /// the runtime clock.
     pub(crate) fn blocks_vote(
         &self,
         support: &Support,

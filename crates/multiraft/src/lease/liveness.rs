@@ -1,5 +1,5 @@
-//! Which nodes are alive, by one small message per pair of nodes and period: what replaces the
-//! heartbeats of thousands of idle groups.
+//! Store liveness: one small heartbeat per pair of stores and period, which replaces the heartbeats of thousands of
+//! idle groups.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use dashmap::DashMap;
 
 use crate::lease::support::{Support, SupportHeartbeat};
 
-/// Version 1 said nothing of support.
+/// Version 1 has no support fields.
 const VERSION: u8 = 2;
 
 #[derive(Clone, Copy, Debug)]
@@ -21,7 +21,7 @@ struct Peer {
     incarnation: u64,
 }
 
-/// What this node has heard of the others.
+/// This store's view of which peers are live.
 pub(crate) struct Liveness {
     store: StoreId,
     incarnation: u64,
@@ -40,8 +40,7 @@ impl Liveness {
         Self { store, incarnation, timeout, peers: DashMap::new(), clock }
     }
 
-    /// The message that this node sends: `version u8, incarnation u64`, a random number drawn at start, and a
-    /// word about support.
+    /// Encodes this store's heartbeat: `version u8, incarnation u64`, followed by the support fields.
     pub(crate) fn heartbeat(&self, heartbeat: SupportHeartbeat) -> Bytes {
         let mut out = BytesMut::with_capacity(42);
         out.put_u8(VERSION);
@@ -50,7 +49,7 @@ impl Liveness {
         out.freeze()
     }
 
-    /// Takes a peer's message. True if the peer was dead, or lives a new life.
+    /// Handles a peer's heartbeat. Returns true if the peer was not live, or has restarted.
     pub(crate) fn receive(
         &self,
         support: &Support,
@@ -69,8 +68,8 @@ impl Liveness {
         Ok(was != Some(incarnation))
     }
 
-    /// The peer's connection was reset: most likely its process died. It counts as dead unless it is
-    /// heard from again. `led`: when it was last heard as the leader of a range.
+    /// Marks a peer as dead until its next heartbeat, because its connection was reset and its process has probably
+    /// died. `led` is the time of its last message as a range leader.
     pub(crate) fn reset(&self, peer: StoreId, led: Duration) {
         if let Some(mut entry) = self.peers.get_mut(&peer) {
             entry.last_message = entry.last_message.or(Some(entry.received_at.max(led)));
@@ -78,14 +77,14 @@ impl Liveness {
         }
     }
 
-    /// When anything last came from a peer whose connection was reset since; runtime clock. The reset itself comes later:
-    /// the kernel first frees the memory of a process.
+    /// The time of the last message from a peer whose connection has since been reset, by the runtime clock. The reset
+    /// comes later, because the kernel first frees the process's memory.
     pub(crate) fn last_message(&self, peer: StoreId) -> Option<Duration> {
         self.peers.get(&peer)?.last_message
     }
 
-    /// This node itself slept for `gap` between two sweeps (a stopped process, a starved machine): it
-    /// heard nobody in that time, which says nothing about the others.
+    /// Discounts a `gap` between two ticks in which this process was stopped or starved. Missing heartbeats in that
+    /// time say nothing about the peers.
     pub(crate) fn discount_pause(&self, gap: Duration, period: Duration) {
         if gap < period * 2 {
             return;
@@ -96,12 +95,12 @@ impl Liveness {
         }
     }
 
-    /// True if the store was heard from lately. This node is alive to itself.
+    /// True if a heartbeat from `store` arrived recently. This store is always live.
     pub(crate) fn is_live(&self, store: StoreId) -> bool {
         self.incarnation(store).is_some()
     }
 
-    /// The life that a live store is in.
+    /// The incarnation of `store`, if it is live.
     pub(crate) fn incarnation(&self, store: StoreId) -> Option<u64> {
         if store == self.store {
             return Some(self.incarnation);

@@ -1,12 +1,11 @@
-//! Which members acknowledged this leader, and when what they acknowledged was SENT: what a lease and
-//! a read index rest on.
+//! The quorum tracker: which members have acknowledged this leader, and when the acknowledged requests were *sent*.
+//! Leader leases and ReadIndex rest on it.
 //!
-//! openraft keeps such a time too (`last_quorum_acked`), but stamps a request when it makes it, before
-//! it leaves, and lets the late answer to an earlier request count for it. A leader that was paused
-//! would take answers from before its pause for fresh ones.
+//! openraft has a similar time (`last_quorum_acked`), but stamps a request when it creates it, and lets a late response
+//! to an earlier request count for it. A paused leader would mistake responses from before the pause for fresh ones.
 //!
-//! Invariant: a time in this table is the runtime clock before the request was handed to the
-//! transport, and the request carried this leader's vote in this term.
+//! Invariant: each time here was read from the runtime clock before the request was passed to the transport, and the
+//! request carried this leader's vote in this term.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,19 +17,19 @@ use tokio::sync::Notify;
 
 use crate::lease::support::{Support, SupportEpoch};
 
-/// What an acknowledgement is worth, from when it is asked for.
+/// The circumstances under which a request was sent, which determine what its acknowledgement proves.
 #[derive(Clone, Copy)]
 pub(crate) struct Asked {
-    /// Of the vote that the request carries.
+    /// The term of the vote that the request carries.
     term: u64,
     /// Runtime clock before the request is handed to the transport.
     pub(crate) sent: Duration,
-    /// The support that the member's store gives this one, as far as is known before that.
+    /// The known support epoch of the member's store at that time.
     support: Option<(StoreId, SupportEpoch)>,
 }
 
 impl Asked {
-    /// A request under this leader's vote of `term` is about to leave for a member on `store`.
+    /// Captures the circumstances of a request in `term` that is about to be sent to a member on `store`.
     pub(crate) fn now(clock: &dyn Runtime, support: &Support, term: u64, store: StoreId) -> Self {
         let support = support.epoch_of(store).map(|epoch_id| (store, epoch_id));
         Self { term, sent: clock.now(), support }
@@ -47,7 +46,7 @@ struct Table {
 struct Ack {
     member: ReplicaId,
     newest: Asked,
-    /// How long it takes to answer: a moving average.
+    /// The moving average of its response time.
     took: Duration,
 }
 
@@ -59,7 +58,7 @@ pub(crate) struct QuorumTracker {
 }
 
 impl QuorumTracker {
-    /// `member` accepted what it was asked, which took so long.
+    /// Records that `member` acknowledged a request after `took`.
     pub(crate) fn record(&self, member: ReplicaId, asked: Asked, took: Duration) {
         let Asked { term, sent, support } = asked;
         {
@@ -83,18 +82,18 @@ impl QuorumTracker {
         self.news.notify_waiters();
     }
 
-    /// How long `member` takes to answer this leader, as a rule.
+    /// The average response time of `member`.
     pub(crate) fn took(&self, member: ReplicaId) -> Option<Duration> {
         self.table.lock().acks.iter().find(|ack| ack.member == member).map(|ack| ack.took)
     }
 
-    /// Keeps no room for more than it holds.
+    /// Releases unused capacity.
     pub(crate) fn shrink(&self) {
         self.table.lock().acks.shrink_to_fit();
     }
 
-    /// The latest time such that a majority of each of `voter_sets` accepted something sent then or
-    /// later in `term`. `me` is no vote that has to be asked for. `None` if there is no such time.
+    /// The latest time such that a quorum of each of `voter_sets` has acknowledged a request sent then or later in
+    /// `term`. `me` counts as acknowledging `now`. Returns `None` if there is no such time.
     pub(crate) fn quorum_sent(
         &self,
         term: u64,
@@ -125,8 +124,8 @@ impl QuorumTracker {
         oldest
     }
 
-    /// True if a majority of each of `voter_sets` has acknowledged this leader of `term`, and `holds` of the
-    /// support that this rests on. `me` is one of them: a leader without a vote asks.
+    /// True if a quorum of each of `voter_sets` has acknowledged this leader in `term`, under support epochs for which
+    /// `holds` is true. `me` must be in every set: a leader that is not a voter uses ReadIndex.
     pub(crate) fn are_supported(
         &self,
         term: u64,
@@ -185,7 +184,7 @@ mod tests {
         assert_eq!(quorum(4, &three), Some(at(30)), "an older answer takes nothing back");
         let five = [set(&[1, 2, 3, 4, 5])];
         assert_eq!(quorum(4, &five), Some(at(10)));
-        assert_eq!(quorum(4, &[set(&[1])]), Some(at(100)), "alone it needs nobody");
+        assert_eq!(quorum(4, &[set(&[1])]), Some(at(100)), "a sole voter is a quorum");
         assert_eq!(quorum(4, &[set(&[2, 3, 4])]), Some(at(10)), "a leader that does not vote");
         assert_eq!(quorum(4, &[set(&[1, 2, 3]), set(&[1, 4, 5])]), None, "each set must agree");
         assert_eq!(quorum(4, &[set(&[1, 2, 3]), set(&[1, 2, 9])]), Some(at(10)));
@@ -232,7 +231,7 @@ mod tests {
         };
         acks.record(member, ask(5), at(1));
         hear();
-        assert!(!supported(5), "nothing was known of support when it was asked");
+        assert!(!supported(5), "no support was known when the request was sent");
         let early = ask(5);
         its.set(400);
         theirs.set(400);
@@ -252,6 +251,6 @@ mod tests {
         assert!(!acks.are_supported(5, me, &[set(&[1, 3, 4])], holds), "each set has to agree");
         assert!(!acks.are_supported(5, me, &[set(&[2, 3])], holds), "a leader without a vote");
         assert!(!acks.are_supported(5, me, &[], holds));
-        assert!(acks.are_supported(5, me, &[set(&[1])], holds), "alone it needs nobody");
+        assert!(acks.are_supported(5, me, &[set(&[1])], holds), "a sole voter is a quorum");
     }
 }

@@ -1,19 +1,18 @@
-//! Support: what one store promises another for all ranges that they share, so that an idle leader may
-//! read without asking anybody (the leases of CockroachDB's "leader leases", one level above Raft).
+//! Store support: a promise from one store to another that covers all their shared ranges, so that an idle leader can
+//! read without a round trip. CockroachDB's leader leases use the same idea.
 //!
-//! Every liveness message carries the sender's clock. Whoever hears it *supports* the sender's store, in the
-//! life that it is in, for one lease from then on, and says so in its own next message: the *epoch* of
-//! its support, and the clock it heard. The epoch is another one each time support begins anew, because it had
-//! lapsed, or because the store lives a new life. While a replica's bond ([`crate::lease::fortification`]) to a leader
-//! lies on a supported store, its vote goes to nobody else.
+//! Every liveness heartbeat carries the sender's clock. The receiver *supports* the sender's incarnation for one lease
+//! from then on. Its next heartbeat reports the *epoch* of that support and the clock value that it received. The epoch
+//! changes whenever support restarts, after a lapse or for a new incarnation. While a replica's fortified leader
+//! ([`crate::lease::fortification`]) is on a supported store, it votes for no other candidate.
 //!
-//! So a leader of which a member says "epoch 7, heard what you sent at 10:00:00" knows: from the moment that
-//! the member first said 7, until a lease after 10:00:00, it was, or is, bound without a gap to
-//! whatever this store leads. An acknowledgement that was asked for under epoch 7 is therefore
-//! as good as one that is asked for now. Clocks of two stores are never compared, only their speeds.
+//! Suppose a member reports "epoch 7, received your 10:00:00". The leader then knows that the member has been bound
+//! without a gap from its first report of epoch 7, and stays bound until one lease after 10:00:00. So an
+//! acknowledgement requested under epoch 7 is as good as a fresh one. This relies on clock rates only, and never
+//! compares the clocks of two stores.
 //!
-//! Invariants: a time by which a leader counts was read before the message that carries it was handed to
-//! the transport. A promise and a look at it are made under one lock, by a clock read under it.
+//! Invariants: a leader counts from a time that it read before passing the heartbeat to the transport. Support is
+//! granted and checked under one lock, with the clock read under that lock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,10 +25,10 @@ use cribwork_types::{CodecError, Runtime, StoreId};
 use dashmap::DashMap;
 use parking_lot::Mutex;
 
-/// Names an uninterrupted time of support by one store.
+/// Identifies one uninterrupted period of support by one store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SupportEpoch {
-    /// The life of the store that supports: one that starts again has forgotten.
+    /// The incarnation of the supporting store, which forgets its support when it restarts.
     incarnation: u64,
     /// Counted by that store.
     epoch: u64,
@@ -42,38 +41,38 @@ impl SupportEpoch {
     }
 }
 
-/// What is promised to a peer.
+/// The support that this store gives a peer.
 #[derive(Clone, Copy, Debug)]
 struct Given {
     incarnation: u64,
     epoch: u64,
     until: Duration,
-    /// The peer's clock in its newest message of this life.
+    /// The peer's clock in the newest heartbeat of this incarnation.
     peer_sent: Duration,
 }
 
-/// What a peer has promised.
+/// The support that a peer gives this store.
 #[derive(Clone, Copy, Debug)]
 struct Taken {
     epoch_id: SupportEpoch,
     until: Duration,
 }
 
-/// The part of a liveness message that is about support.
+/// The part of a liveness heartbeat that concerns support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SupportHeartbeat {
     /// The sender's clock.
     sent: Duration,
-    /// What the sender promises to whom it writes to, if anything.
+    /// The sender's support for the receiver, if any.
     grant: Option<SupportGrant>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct SupportGrant {
-    /// Of the store that is supported.
+    /// The incarnation of the supported store.
     incarnation: u64,
     epoch: u64,
-    /// The clock of that store, as it was heard.
+    /// The clock value last received from that store.
     peer_sent: Duration,
 }
 
@@ -103,13 +102,13 @@ impl SupportHeartbeat {
     }
 }
 
-/// Support given to and taken from a node's peers.
+/// The support that a store gives to and receives from its peers.
 pub(crate) struct Support {
-    /// This node's own life.
+    /// This store's incarnation.
     incarnation: u64,
-    /// For how long one message is a promise.
+    /// How long one heartbeat earns support.
     lease: Duration,
-    /// For how long the other side counts on it.
+    /// How long the supported store relies on it.
     safe_lease: Duration,
     clock: Arc<dyn Runtime>,
     given: Mutex<BTreeMap<StoreId, Given>>,
@@ -127,7 +126,7 @@ impl Support {
         Self { incarnation, lease, safe_lease, clock, given, taken }
     }
 
-    /// What to tell `peer`.
+    /// The heartbeat for `peer`.
     pub(crate) fn heartbeat(&self, peer: StoreId) -> SupportHeartbeat {
         let given = self.given.lock();
         let now = self.clock.now();
@@ -140,7 +139,7 @@ impl Support {
         SupportHeartbeat { sent: now, grant }
     }
 
-    /// `peer`, which is in its life `incarnation`, has said `heartbeat`.
+    /// Handles a heartbeat from this incarnation of `peer`.
     pub(crate) fn receive(&self, peer: StoreId, incarnation: u64, heartbeat: SupportHeartbeat) {
         self.give(peer, incarnation, heartbeat.sent);
         if let Some(grant) = heartbeat.grant.filter(|it| it.incarnation == self.incarnation) {
@@ -178,7 +177,7 @@ impl Support {
         }
     }
 
-    /// The life in which `store` is supported from here, and until when; none if it is not.
+    /// The incarnation of `store` that this store supports, and until when. `None` if it gives no support.
     pub(crate) fn given_to(&self, store: StoreId) -> Option<(u64, Duration)> {
         let given = self.given.lock();
         let now = self.clock.now();
@@ -186,13 +185,12 @@ impl Support {
         held.map(|it| (it.incarnation, it.until))
     }
 
-    /// What an acknowledgement that `store` is asked for now will rest on.
+    /// The support epoch that a request sent to `store` now would be acknowledged under.
     pub(crate) fn epoch_of(&self, store: StoreId) -> Option<SupportEpoch> {
         self.taken.get(&store).map(|it| it.epoch_id)
     }
 
-    /// True if `store` has supported this one without a gap since `epoch_id` was taken down, and still does
-    /// at `now`.
+    /// True if `store` has supported this store without a gap since `epoch_id` was read, and still does at `now`.
     pub(crate) fn holds(&self, store: StoreId, epoch_id: SupportEpoch, now: Duration) -> bool {
         self.taken.get(&store).is_some_and(|it| it.epoch_id.is_same(epoch_id) && now < it.until)
     }

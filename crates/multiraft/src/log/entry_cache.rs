@@ -1,10 +1,10 @@
-//! What the logs of all ranges keep in memory together, and its bound.
+//! The store-wide limit on the entry caches of all logs.
 //!
-//! Each log keeps its newest entries, up to a bound of its own. Of thousands of ranges that would be gigabytes. So whoever
-//! was appended to longest ago gives up what it keeps, until the others fit. Beside that, logs keep what is on its way to
-//! the disk, which the queue of the log writer bounds, and the little that they read when they are opened.
+//! Each log caches its newest entries up to its own limit. With thousands of ranges that would add up to gigabytes, so
+//! the least recently appended logs drop their caches until the rest fit. Logs also hold entries in flight to the disk,
+//! which the log writer's queue bounds, and the few that they read when opened.
 //!
-//! All logs share one lock here. The log writer calls back for one append after the other, so nobody waits for it.
+//! All logs share one lock here. It is uncontended, because the log writer runs its callbacks one at a time.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -16,9 +16,9 @@ use super::Inner;
 
 /// Shared by all logs of a node.
 pub(crate) struct EntryCaches {
-    /// Bytes of entries that one log may keep.
+    /// The limit for one log, in bytes.
     pub(super) each_max: usize,
-    /// The same of all together.
+    /// The limit for all logs together.
     all_max: usize,
     held: Mutex<Held>,
 }
@@ -31,7 +31,7 @@ struct Held {
     caches: BTreeMap<RangeId, CacheSize>,
 }
 
-/// What a log kept after its last append.
+/// The size of a log's cache after its last append.
 struct CacheSize {
     bytes: usize,
     turn: u64,
@@ -43,8 +43,8 @@ impl EntryCaches {
         Self { each_max, all_max, held: Mutex::default() }
     }
 
-    /// The log of `range` was appended to, and keeps `bytes`. Returns those that are to give up what they keep. Called
-    /// with that log locked; the others are locked only after it.
+    /// Records that the log of `range` caches `bytes` after an append. Returns the logs that must drop their caches.
+    /// The caller holds this log's lock, and must release it before locking those.
     pub(super) fn note(
         &self,
         range: RangeId,
@@ -58,13 +58,13 @@ impl EntryCaches {
         held.bytes += bytes;
         held.caches.insert(range, tail);
         match held.bytes > self.all_max {
-            // Some more than necessary, so that not every append has to look for them.
+            // Evict a little extra, so that not every append has to search.
             true => held.take_oldest(self.all_max / 8 * 7),
             false => Vec::new(),
         }
     }
 
-    /// The log of `range` goes, with all that it keeps.
+    /// Removes the closed log of `range` from the accounting.
     pub(super) fn forget(&self, range: RangeId) {
         self.held.lock().take(range);
     }
@@ -77,7 +77,7 @@ impl Held {
         Some(tail)
     }
 
-    /// Takes out those that were appended to longest ago, until the others keep no more than `bytes`.
+    /// Removes the least recently appended logs until the rest cache at most `bytes`.
     fn take_oldest(&mut self, bytes: usize) -> Vec<Arc<Mutex<Inner>>> {
         let turns = self.caches.iter().map(|(range, tail)| (tail.turn, *range));
         let mut by_turn: Vec<(u64, RangeId)> = turns.collect();
@@ -117,6 +117,6 @@ mod tests {
         let read = |log: &Arc<RangeLog>| log.read(0, u64::MAX).unwrap();
         assert_eq!(read(oldest), read(newest), "nothing is lost");
         logs.iter().for_each(|log| log.close());
-        assert!(caches.held.lock().caches.is_empty(), "who is closed is forgotten");
+        assert!(caches.held.lock().caches.is_empty(), "closed logs are removed");
     }
 }

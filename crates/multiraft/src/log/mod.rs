@@ -1,12 +1,12 @@
-//! One group's log: entries in the `raft` family behind the node's log writer, with the newest of
-//! them in memory as encoded bytes.
+//! The Raft log of one range. Entries go to the `raft` column family through the store's log writer, and the newest
+//! stay in memory as encoded bytes. [`entry_cache`] limits that memory across all logs.
 //!
 //! Invariants:
-//! * entries are contiguous: an append must start right behind the last entry, or it is refused;
-//! * a read returns exactly the contiguous run that was asked for (openraft resends for ever when a
-//!   reader answers with anything else), possibly cut short at a byte limit;
-//! * what is not yet durable is always in the memory cache, so a read never races the log writer;
-//! * after `close`, nothing reaches the writer any more.
+//! * Entries are contiguous: an append must start right after the last entry, or it is refused.
+//! * A read returns exactly the requested contiguous run, possibly shortened to a byte limit. openraft resends forever
+//!   if a reader returns anything else.
+//! * Entries that are not yet durable are always cached, so a read never races the log writer.
+//! * After `close`, nothing more reaches the writer.
 
 mod entry_cache;
 
@@ -27,12 +27,12 @@ use crate::options::LOG_READ_BYTES_MAX;
 
 pub(crate) use entry_cache::EntryCaches;
 
-/// Most entries, and bytes of them, that are read into memory when a log is opened. openraft looks for the ends of each
-/// term when an instance is built, one read after the other; of a short log, these need no cursor each.
+/// The most entries, and bytes, that are cached when a log is opened. Building an instance makes openraft search for
+/// term boundaries with many reads. For a short log, these then need no cursor.
 const OPENED_TAIL_ENTRIES: usize = 16;
 const OPENED_TAIL_BYTES: usize = 4 << 10;
 
-/// Told the outcome of an append once it is durable.
+/// Receives the result of an append once it is durable.
 pub(crate) type Flushed = Box<dyn FnOnce(Result<(), EngineError>) + Send>;
 
 pub(crate) struct RangeLog {
@@ -47,15 +47,15 @@ pub(crate) struct RangeLog {
 struct Inner {
     closed: bool,
     vote: Option<HardState>,
-    /// The last vote that this log was told to keep and has kept.
+    /// The last vote that was made durable since the log was opened.
     saved_vote: Option<HardState>,
     purged: Option<LogId>,
     last: Option<LogId>,
     /// Index up to which entries are durable.
     durable: Option<u64>,
-    /// Up to where the leader was told, since this log was opened, that entries are durable.
+    /// The last entry reported as durable to the leader since the log was opened.
     acked: Option<LogId>,
-    /// How often the end of the log was dropped.
+    /// The number of truncations.
     truncations: u64,
     /// The newest entries, contiguous, ending at `last`.
     tail: VecDeque<(LogId, Bytes)>,
@@ -69,9 +69,9 @@ impl Inner {
         self.last.max(self.purged).map_or(0, |last| last.index + 1)
     }
 
-    /// Takes in the newest entries, from the one under `cursor` backwards, while they are few and small.
+    /// Caches the newest entries, from `cursor` backwards, up to the limits for an opened log.
     fn load_tail(&mut self, cursor: &mut (impl Cursor + ?Sized)) -> io::Result<()> {
-        // What does not continue here is no part of the tail: whoever reads it finds the hole.
+        // Stop at a gap: the cache must be contiguous, and a later read reports the gap.
         let mut expected = self.last.map(|last| last.index);
         let first = self.purged.map_or(0, |purged| purged.index + 1);
         while let Some(index) = expected.filter(|index| *index >= first)
@@ -83,7 +83,7 @@ impl Inner {
             let (term, _) = records::decode_entry(bytes.clone()).map_err(io::Error::other)?;
             self.tail_bytes += bytes.len();
             self.tail.push_front((LogId { term, index }, bytes));
-            // Below lies what was purged, which a cursor would have to step over.
+            // Purged entries lie below, and the cursor would have to skip over them.
             if index == first || !cursor.prev().map_err(io::Error::other)? {
                 break;
             }
@@ -106,7 +106,7 @@ impl Inner {
         }
     }
 
-    /// Keeps nothing in memory that is durable.
+    /// Evicts all durable entries from the cache.
     fn drop_cache(&mut self) {
         self.evict(0);
         self.tail.shrink_to_fit();
@@ -122,7 +122,7 @@ fn broken(what: String) -> io::Error {
 }
 
 impl RangeLog {
-    /// Loads vote, purge mark and last position of `range`.
+    /// Loads the vote, the last purged log id and the last log id of `range`.
     pub(crate) fn open(
         range: RangeId,
         engine: Arc<dyn Engine>,
@@ -154,7 +154,7 @@ impl RangeLog {
             }
         }
         inner.durable = inner.last.map(|last| last.index);
-        // Entries of an earlier process count too, or a log of large values would never be trimmed.
+        // Count the entries of earlier incarnations too, or a log of large values would never be compacted.
         let first = inner.purged.map_or(0, |purged| purged.index + 1);
         if inner.next_index() > first + inner.tail.len() as u64 {
             let stored = keys::entries(range, first, inner.next_index());
@@ -172,7 +172,7 @@ impl RangeLog {
         self.inner.lock().saved_vote
     }
 
-    /// Up to where this replica's leader was told, since this log was opened, that everything is durable.
+    /// The last entry reported as durable to the leader since the log was opened.
     pub(crate) fn acked(&self) -> Option<LogId> {
         self.inner.lock().acked
     }
@@ -183,13 +183,13 @@ impl RangeLog {
         inner.acked = inner.acked.max(position);
     }
 
-    /// Last purged position and last position.
+    /// The last purged log id and the last log id.
     pub(crate) fn bounds(&self) -> (Option<LogId>, Option<LogId>) {
         let inner = self.inner.lock();
         (inner.purged, inner.last.max(inner.purged))
     }
 
-    /// About how many bytes the log holds: a cut takes all entries for equally long.
+    /// The approximate size of the log. A purge assumes that all entries have the same size.
     pub(crate) fn unpurged_bytes(&self) -> u64 {
         self.inner.lock().unpurged_bytes
     }
@@ -219,8 +219,7 @@ impl RangeLog {
         Ok(())
     }
 
-    /// Appends encoded entries and returns once they are queued and readable; `flushed` is told
-    /// when they are durable.
+    /// Appends encoded entries, and returns once they are queued and readable. Calls `flushed` when they are durable.
     pub(crate) async fn append(
         &self,
         entries: Vec<(LogId, Bytes)>,
@@ -257,7 +256,7 @@ impl RangeLog {
         let done = Box::new(move |result: Result<(), EngineError>| {
             if result.is_ok() {
                 let mut inner = log.lock();
-                // Not what may have been dropped while it was on its way: others may have its place by now.
+                // After a truncation, other entries may have replaced these while the write was in flight.
                 if inner.truncations == truncations {
                     inner.durable = inner.durable.max(Some(last.index));
                     inner.acked = inner.acked.max(Some(last));
@@ -275,7 +274,7 @@ impl RangeLog {
         self.submit(batch, true, done).await
     }
 
-    /// Drops every entry behind `keep`.
+    /// Drops every entry after `keep`.
     pub(crate) async fn truncate_after(&self, keep: Option<LogId>) -> io::Result<()> {
         let first = keep.map_or(0, |keep| keep.index + 1);
         let mut batch = WriteBatch::new();
@@ -297,10 +296,9 @@ impl RangeLog {
             inner.truncations += 1;
             inner.durable = inner.durable.min(inner.last.map(|last| last.index));
         }
-        // Unsynced: a later append is synced behind it in the same log, and until then the dropped
-        // entries were never acknowledged by this replica under the new leader. But written before
-        // this returns: what takes the place of the dropped entries may be applied at once, and a
-        // crash must not leave that behind a log which still ends in them.
+        // No sync is needed: a later append syncs the same WAL, and until then this replica has acknowledged nothing
+        // here to the new leader. But the deletion must be written before this returns. The replacing entries may be
+        // applied at once, and a crash must not leave them applied while the log still ends in the dropped ones.
         let (sender, written) = oneshot::channel();
         let done = Box::new(move |result| {
             let _ = sender.send(result);
@@ -309,8 +307,8 @@ impl RangeLog {
         written.await.map_err(|_| closed())?.map_err(io::Error::other)
     }
 
-    /// Drops every entry up to and including `upto`, whose effects survive a crash without it: they
-    /// were written to the same write-ahead log before this.
+    /// Drops every entry up to and including `upto`. Their effects survive a crash, because they precede this write in
+    /// the same WAL.
     pub(crate) async fn purge(&self, upto: LogId) -> io::Result<()> {
         let mut batch = WriteBatch::new();
         {
@@ -325,7 +323,7 @@ impl RangeLog {
             let more = if has(Bug::PurgeTooFar) { 8 } else { 0 };
             batch.delete_range(Cf::Raft, keys::entries(self.range, first, upto.index + 1 + more));
             inner.purged = inner.purged.max(Some(upto));
-            // By index: what a snapshot replaces may be of a later term.
+            // Compare by index: a snapshot may replace entries of a later term.
             if inner.last.is_none_or(|last| last.index <= upto.index) {
                 inner.last = Some(upto);
                 inner.acked = inner.acked.min(inner.last);
@@ -340,7 +338,7 @@ impl RangeLog {
         self.submit(batch, false, Box::new(|_| {})).await
     }
 
-    /// Makes up for the purge behind a snapshot up to `applied`, which a crash may have undone. openraft does so itself,
+    /// Repeats the purge after a snapshot up to `applied`, which a crash may have undone. openraft does this itself
     /// unless the log ends in a later term.
     pub(crate) async fn catch_up_with(&self, applied: Option<LogId>) -> io::Result<()> {
         match (self.bounds().1, applied) {
@@ -387,7 +385,7 @@ impl RangeLog {
         Ok(entries)
     }
 
-    /// True if that very entry can be read here.
+    /// True if the log has an entry with exactly this log id.
     pub(crate) fn holds(&self, position: LogId) -> bool {
         let read = self.read(position.index, position.index.saturating_add(1));
         read.is_ok_and(|entries| entries.first().is_some_and(|(at, _)| *at == position))
@@ -416,21 +414,21 @@ impl RangeLog {
         match whole {
             true => Ok(()),
             false => {
-                Err(broken(format!("range {}: the log has a hole behind {start}", self.range)))
+                Err(broken(format!("range {}: the log has a gap after index {start}", self.range)))
             }
         }
     }
 
-    /// True if nothing reaches the writer any more.
+    /// True once the log is closed.
     pub(crate) fn is_closed(&self) -> bool {
         self.inner.lock().closed
     }
 
-    /// Refuses everything from now on.
+    /// Refuses all further writes.
     pub(crate) fn close(&self) {
         let mut inner = self.inner.lock();
         inner.closed = true;
-        // Under the lock: an append that is still on its way is not noted afterwards.
+        // Do this under the lock, so that an append still in flight does not register the cache again.
         self.caches.forget(self.range);
     }
 

@@ -1,4 +1,4 @@
-//! What is on disk when the process dies between two steps of a log.
+//! What is on disk when the process crashes between two log operations.
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests unwrap and spawn")]
 
@@ -12,7 +12,7 @@ use cribwork_types::{BoxFuture, Runtime};
 use super::*;
 use crate::format::records::Payload;
 
-/// Tasks of the test's own thread: one runs only while the test waits.
+/// A runtime on the test's own thread: tasks run only while the test waits.
 #[derive(Default)]
 pub(crate) struct OneThread {
     /// What the clock shows, until the test sets it.
@@ -42,7 +42,7 @@ impl Runtime for OneThread {
     }
 
     fn sleep(&self, _: Duration) -> BoxFuture<()> {
-        // Time passes in that everybody else gets a turn.
+        // Sleeping only yields to the other tasks.
         Box::pin(tokio::task::yield_now())
     }
 }
@@ -58,7 +58,7 @@ async fn grown(engine: &Arc<MemoryEngine>, count: u64) -> Arc<RangeLog> {
     grown_among(&Arc::new(EntryCaches::new(1 << 20, 1 << 20)), RANGE, engine, count).await
 }
 
-/// The same of `range`, as one of the logs that share `caches`.
+/// Like `grown`, for `range`, as one of the logs that share `caches`.
 pub(crate) async fn grown_among(
     caches: &Arc<EntryCaches>,
     range: RangeId,
@@ -82,8 +82,8 @@ pub(crate) async fn grown_among(
     log
 }
 
-/// What takes the place of dropped entries may be applied at once. A crash must not leave an applied
-/// index behind a log that still ends in what was dropped: openraft never opens such a replica again.
+/// Entries that replace truncated ones may be applied at once. After a crash, the log must not still end in the
+/// truncated entries: openraft cannot open such a replica.
 #[tokio::test]
 async fn a_truncation_is_written_before_it_returns() {
     let engine = MemoryEngine::new();
@@ -102,7 +102,7 @@ fn held(log: &RangeLog, first: u64) -> (Vec<u64>, Vec<u64>) {
     (tail, log.read(first, u64::MAX).unwrap().iter().map(index).collect())
 }
 
-/// Entries that were on their way when they were dropped are written before those that take their place.
+/// Entries that were truncated while in flight are written before those that replace them.
 #[tokio::test]
 async fn what_is_not_on_disk_stays_in_memory_whatever_was_dropped() {
     let engine = MemoryEngine::new();
@@ -121,7 +121,7 @@ async fn what_is_not_on_disk_stays_in_memory_whatever_was_dropped() {
     assert_eq!(held(&log, 0), (vec![3, 4, 5], vec![0, 1, 2, 3, 4, 5]));
 }
 
-/// A short log is read once, when it is opened. A longer one is as whole.
+/// A short log is cached completely when it is opened. A longer one reads the rest from the engine.
 #[tokio::test]
 async fn an_opened_log_holds_its_end_and_reads_the_rest() {
     let all = |indexes: Range<u64>| indexes.collect::<Vec<u64>>();

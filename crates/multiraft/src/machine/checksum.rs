@@ -1,8 +1,7 @@
-//! A checksum over what a replica holds, to be compared with that of another replica of the range at
-//! the same applied index.
+//! Checksums over the data of a replica, for comparison with another replica at the same applied index.
 //!
-//! Replicas apply the same commands in the same order, so at equal indexes they hold equal bytes.
-//! etcd calls the comparison a corruption check.
+//! Replicas apply the same commands in the same order, so at equal indexes they hold equal bytes. etcd calls the
+//! comparison a corruption check.
 
 use bytes::Bytes;
 use cribwork_engine::EngineSnapshot;
@@ -14,7 +13,7 @@ use crate::format::keys::data_spans;
 use crate::format::records::{AppliedRecord, ReplicaRecord};
 use crate::machine::overlay::Overlay;
 
-/// A running sum over rows, which come in order.
+/// A running checksum over rows in key order.
 #[derive(Default)]
 pub(crate) struct RowChecksum {
     sum: u32,
@@ -30,24 +29,24 @@ impl RowChecksum {
         self.count = self.count.wrapping_add(1);
     }
 
-    /// CRC-32C over every key and value, and their number in the upper half.
+    /// A CRC-32C over all keys and values, with the row count in the upper 32 bits.
     pub(crate) fn value(&self) -> u64 {
         u64::from(self.count) << 32 | u64::from(self.sum)
     }
 }
 
-/// What one replica holds.
+/// The checksum of one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checksum {
     /// Its range, as this replica knows it.
     pub descriptor: RangeDescriptor,
     /// The replica.
     pub replica: ReplicaId,
-    /// Index of the last command that is in it; 0 if none is.
+    /// The index of its last applied entry; 0 for none.
     pub applied_index: u64,
-    /// Term of that command.
+    /// The term of that entry.
     pub applied_term: u64,
-    /// CRC-32C over every key and value of the data families, and their number in the upper half.
+    /// A CRC-32C over all keys and values of the data column families, with the row count in the upper 32 bits.
     pub hash: u64,
 }
 
@@ -63,7 +62,7 @@ impl Checksum {
     }
 }
 
-/// Fingerprints of all replicas with data in one view of a store. Reads everything: take your time.
+/// The checksums of all initialised replicas in one engine snapshot. Reads all data, so it may take long.
 ///
 /// # Errors
 /// [`RaftError::Engine`] if the store cannot be read or a record in it is damaged.
@@ -73,7 +72,7 @@ pub fn checksums(snapshot: &dyn EngineSnapshot) -> Result<Vec<Checksum>, RaftErr
     records.map(|record| checksum(&view, record)).collect()
 }
 
-/// Records of all replicas of a store, with data or without.
+/// The records of all replicas of a store, initialised or not.
 pub(crate) fn all_records(snapshot: &dyn EngineSnapshot) -> Result<Vec<ReplicaRecord>, RaftError> {
     let mut all = Vec::new();
     let mut cursor = snapshot.cursor(Cf::State, &keys::all_replicas());
@@ -85,7 +84,7 @@ pub(crate) fn all_records(snapshot: &dyn EngineSnapshot) -> Result<Vec<ReplicaRe
     Ok(all)
 }
 
-/// How far a range is applied.
+/// The applied record of a range.
 pub(crate) fn applied(view: &Overlay<'_>, range: RangeId) -> Result<AppliedRecord, RaftError> {
     let applied = view.get(Cf::State, &keys::applied(range))?;
     Ok(applied.map(AppliedRecord::decode).transpose()?.unwrap_or_default())

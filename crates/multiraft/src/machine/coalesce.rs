@@ -1,14 +1,14 @@
-//! What a step of applied entries writes only to replace it at once.
+//! Write coalescing: drops writes that a later entry of the same apply batch replaces.
 //!
-//! A follower applies many entries in one write. Often one of them locks a key and a later one removes the lock. Each
-//! row costs a search in the store's memory, so the store gets only the last word on each key.
+//! A follower applies many entries in one write. Often one locks a key and a later one removes the lock. Each row costs
+//! a memtable search, so only the last write of each key goes to the engine.
 
 use std::collections::HashSet;
 
 use cribwork_types::Mutation;
 
-/// Drops those of the mutations from `first` on that a later one of the same key replaces. Together, the others do the
-/// same.
+/// Drops the mutations from index `first` on that a later mutation of the same key replaces. The result has the same
+/// effect.
 pub(crate) fn coalesce_writes(mutations: &mut Vec<Mutation>, first: usize) {
     let mut stays = Vec::with_capacity(mutations.len() - first);
     {

@@ -1,7 +1,7 @@
-//! What a committed entry does to its range: the part of applying that is the same on every replica,
-//! whether it is done by a node or by somebody who compares stopped stores.
+//! What a committed entry does to its range. This part of applying is the same on every replica, and in the offline
+//! tools.
 //!
-//! Invariant: no clock, no randomness, no configuration and no engine: same state, same entry, same effect.
+//! Invariant: it uses no clock, randomness, configuration or engine. The same state and entry give the same effect.
 
 use std::sync::Arc;
 
@@ -30,13 +30,13 @@ pub(crate) struct RangeState {
 pub(crate) enum Effect {
     Nothing,
     Write(WriteBatch),
-    /// Those of these rows go that are still what they were.
+    /// Deletes those of these rows that are unchanged.
     ConditionalDelete(Vec<ConditionalDelete>),
     Split(Box<SplitEffect>),
     Checksum,
-    /// Only the range itself is another one.
+    /// Only the descriptor or the merge state has changed.
     Changed,
-    /// The range holds the keys of this one, too, which is no more.
+    /// This source range was merged into the range.
     Absorbed(Box<RangeDescriptor>),
 }
 
@@ -47,14 +47,14 @@ pub(crate) struct SplitEffect {
     pub(crate) right: RangeDescriptor,
     /// Where the right side's first leader is.
     pub(crate) leader: StoreId,
-    /// In which it leads.
+    /// The term of that leader.
     pub(crate) term: u64,
-    /// Of both.
+    /// The GC safe point of both sides.
     pub(crate) safe_point: Timestamp,
 }
 
 impl SplitEffect {
-    /// What makes the right side's replica on `store`, if it has one there.
+    /// The initial state of the right side's replica on `store`, if it has one there.
     pub(crate) fn seed(&self, store: StoreId, keep_vote: bool) -> Option<InitialState> {
         let (mine, first) = (self.right.replica_on(store)?, self.right.replica_on(self.leader)?);
         let record =
@@ -65,22 +65,22 @@ impl SplitEffect {
 }
 
 impl RangeState {
-    /// The group has other members from now on, and the descriptor follows.
+    /// Applies a membership entry, and updates the descriptor.
     pub(crate) fn members(&mut self, position: LogId, members: Members) {
         self.descriptor = Arc::new(with_members(&self.descriptor, &members));
         self.applied.members = members.into();
         self.applied.members_at = Some(position);
     }
 
-    /// Everything of the entry at `position` is done.
+    /// Marks the entry at `position` as applied.
     pub(crate) fn advance(&mut self, position: LogId) {
         self.applied.position = self.applied.position.max(Some(position));
     }
 
-    /// Decides what `command` does. The descriptor follows a split at once.
+    /// Determines the effect of `command`, and updates the descriptor and the applied record.
     ///
     /// # Errors
-    /// Why it has no effect.
+    /// The reason why the command has no effect.
     pub(crate) fn command(
         &mut self,
         position: LogId,
@@ -93,7 +93,7 @@ impl RangeState {
         let now = self.descriptor.epoch;
         let stale = match &body {
             Body::Write(_) if has(Bug::SkipEpochCheck) => false,
-            // What was evaluated before the freeze has its version from before, too.
+            // A write evaluated before a freeze also has the version from before it.
             Body::Write(_) | Body::SafePoint(_) | Body::ConditionalDelete(_) => {
                 evaluated.epoch.version != now.version || self.applied.is_frozen()
             }
@@ -130,7 +130,7 @@ impl RangeState {
         }
     }
 
-    /// Of what the range has taken in or is told, the highest holds for all of it.
+    /// Raises the GC safe point. After a merge, the higher of the two applies to the whole range.
     pub(crate) fn raise_safe_point(&mut self, to: Timestamp) {
         self.applied.safe_point = self.applied.safe_point.max(to);
     }
@@ -155,11 +155,11 @@ impl RangeState {
         }
         let votes = |it: &ReplicaDescriptor| it.role == ReplicaRole::Voter;
         if !self.descriptor.replicas.iter().all(votes) {
-            return Err(ProposalOutcome::Refused("the range is changing its members"));
+            return Err(ProposalOutcome::Refused("the range has a conf change in progress"));
         }
         self.applied.merging = Some(merge);
         if merge.side == MergeSide::Source {
-            // Whatever was evaluated before has no effect behind this.
+            // The new version invalidates all commands evaluated before the freeze.
             self.raise_version();
         }
         Ok(Effect::Changed)
@@ -171,7 +171,7 @@ impl RangeState {
         right: RangeDescriptor,
     ) -> Result<Effect, ProposalOutcome> {
         if !self.takes_part_in(merge) {
-            return Err(ProposalOutcome::Refused("the range takes no part in this merge"));
+            return Err(ProposalOutcome::Refused("the range does not take part in this merge"));
         }
         let merged = cribwork_router::merge(&self.descriptor, &right)
             .map_err(|_| ProposalOutcome::Refused("the ranges cannot be merged"))?;
@@ -180,8 +180,8 @@ impl RangeState {
         Ok(Effect::Absorbed(Box::new(right)))
     }
 
-    /// Lets the range go on. Even if nothing of the merge had come here yet, its epoch is another one
-    /// afterwards, so that what comes late has no effect.
+    /// Returns the range to service. The epoch changes even if the prepare has not arrived, so that a late one has no
+    /// effect.
     fn rollback_merge(&mut self, merge: u64, planned: RangeEpoch) -> Effect {
         if self.takes_part_in(merge) {
             self.applied.merging = None;
@@ -197,11 +197,11 @@ impl RangeState {
             return Err(ProposalOutcome::Refused("the range is about to be merged"));
         }
         if self.applied.members.voter_sets.len() != 1 && !has(Bug::SplitWhileJoint) {
-            return Err(ProposalOutcome::Refused("the range is changing its members"));
+            return Err(ProposalOutcome::Refused("the range has a conf change in progress"));
         }
         let proposer = self.descriptor.replica_on(split.leader);
         if proposer.is_none_or(|proposer| proposer.role != ReplicaRole::Voter) {
-            return Err(ProposalOutcome::Refused("the proposer is no voter of the range"));
+            return Err(ProposalOutcome::Refused("the proposer is not a voter of the range"));
         }
         let made =
             cribwork_router::split(&self.descriptor, &split.key, split.right, &split.replicas);

@@ -2,29 +2,29 @@
 
 use cribwork_types::RangeDescriptor;
 
-/// A proposal took effect.
+/// Confirms that a proposal took effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Applied {
     /// Index of its entry.
     pub index: u64,
 }
 
-/// What apply, or its absence, says about one command.
+/// What became of one command.
 #[derive(Clone, Debug)]
 pub(crate) enum ProposalOutcome {
     Applied(Applied),
-    /// Applied, and it split the range: left and right.
+    /// Applied, and it split the range into these left and right sides.
     Split(Box<(RangeDescriptor, RangeDescriptor)>),
-    /// Without effect: evaluated under another epoch. The range as it is now.
+    /// No effect: it was evaluated under another epoch. Holds the current descriptor.
     StaleEpoch(Box<RangeDescriptor>),
-    /// Without effect: evaluated under another leader.
+    /// No effect: it was evaluated under another leader.
     StaleLeader,
-    /// Without effect: the command does not fit the range.
+    /// No effect: it is invalid for this range.
     Refused(&'static str),
     /// Never entered the log.
     NotProposed,
-    /// The log went on without it.
+    /// An entry of a later term was applied instead.
     Superseded,
-    /// Nobody knows.
+    /// The outcome is unknown.
     Lost(&'static str),
 }

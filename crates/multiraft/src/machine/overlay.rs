@@ -1,4 +1,4 @@
-//! Writes laid over a view of a store, in memory: what it would hold if they were made.
+//! In-memory writes on top of an engine snapshot, showing what the store would hold after them.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, btree_map};
@@ -12,7 +12,7 @@ use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch};
 /// A view with writes over it. Memory grows with the writes, not with the store.
 pub(crate) struct Overlay<'a> {
     below: &'a dyn EngineSnapshot,
-    /// For each family, what was put, and what is gone (`None`).
+    /// For each column family, the puts and the deletions (`None`).
     laid: [BTreeMap<Bytes, Option<Bytes>>; Cf::ALL.len()],
 }
 
@@ -67,7 +67,7 @@ impl<'a> Overlay<'a> {
         Ok(())
     }
 
-    /// What makes a store hold what this shows.
+    /// The batch that makes the store match this view.
     pub(crate) fn changes(&self) -> WriteBatch {
         let mut batch = WriteBatch::new();
         for (cf, laid) in Cf::ALL.into_iter().zip(&self.laid) {
@@ -85,7 +85,7 @@ impl<'a> Overlay<'a> {
 /// A key and its value.
 pub(crate) type Row<'a> = (&'a [u8], &'a [u8]);
 
-/// What the cursor does before it is looked at again.
+/// How the cursor moves before it is read again.
 enum Step {
     First,
     Next,

@@ -1,11 +1,10 @@
-//! Whether stopped stores hold the same: replicas of one range, at one applied index, byte for byte.
+//! Checks that the replicas of each range on stopped stores are identical, byte for byte, at one applied index.
 //!
-//! Stores that stopped at different moments, or lost their power, have applied different prefixes of the
-//! same log. Who is behind is brought up to the others first, in memory and over a view that nobody else
-//! sees, by the very code that a node applies with ([`crate::machine::effect`]) and by entries that are certainly
-//! committed: some store has applied them.
+//! Stores that stopped at different moments, or lost power, have applied different prefixes of the same log. A lagging
+//! replica first catches up in memory, in a private overlay. The replay uses the same code as a running node
+//! ([`crate::machine::effect`]), and only entries that some store has applied, which are therefore committed.
 //!
-//! Flow: [`Held`] of each store -> [`catch_up`] until nobody moves -> [`judge`] each range.
+//! Flow: a [`Held`] for each store, then [`catch_up`] until no replica advances, then [`judge`] for each range.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,11 +44,11 @@ pub struct Comparison {
 pub struct RangeComparison {
     /// The range.
     pub range: RangeId,
-    /// The newest index that a store has applied: that at which replicas are compared.
+    /// The highest index that any store has applied. Replicas are compared at this index.
     pub index: u64,
     /// Its replicas on these stores.
     pub replicas: Vec<ReplicaComparison>,
-    /// What came of it.
+    /// The result.
     pub outcome: Outcome,
 }
 
@@ -58,26 +57,26 @@ pub struct RangeComparison {
 pub struct ReplicaComparison {
     /// Its store.
     pub store: StoreId,
-    /// How far it is applied on disk; none if the split that makes it is not applied there.
+    /// Its applied index on disk; `None` if that store has not applied the split that creates it.
     pub applied_index: Option<u64>,
-    /// Entries that were applied to it in memory, to bring it up to the others.
+    /// The entries replayed in memory to catch up with the others.
     pub replayed: u64,
-    /// What it holds then.
+    /// Its checksum after that replay.
     pub fingerprint: Checksum,
 }
 
-/// What comparing the replicas of a range showed.
+/// The result of comparing the replicas of a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// All hold the same at the same index.
+    /// All replicas hold the same data at the same index.
     Equal,
-    /// Two do not, with the first difference.
+    /// Two replicas differ. Describes the first difference.
     Different(String),
-    /// Not all could be compared, for this reason; those that could be are equal.
+    /// Some replicas could not be compared, for this reason. The others are equal.
     NotCompared(String),
 }
 
-/// Compares what `stores` hold. Reads everything: take your time.
+/// Compares the replicas on `stores`. Reads all data, so it may take long.
 ///
 /// # Errors
 /// [`RaftError::Engine`] or [`RaftError::Codec`] if a store cannot be read or a record in it is damaged.
@@ -91,22 +90,22 @@ pub fn compare(stores: &[StoreView<'_>]) -> Result<Comparison, RaftError> {
     Ok(Comparison { ranges: ranges.collect::<Result<_, RaftError>>()? })
 }
 
-/// What one store holds, with what was applied meanwhile.
+/// The contents of one store, including the entries replayed so far.
 pub(crate) struct Held<'a> {
     pub(crate) store: StoreId,
     pub(crate) view: Overlay<'a>,
     pub(crate) replicas: BTreeMap<RangeId, Replica>,
-    /// A replica that an entry removes stays all the same: it may be the last one.
+    /// Keep a replica even if a replayed entry removes it, because it may be the last one.
     pub(crate) keeps_removed: bool,
 }
 
 pub(crate) struct Replica {
     pub(crate) record: ReplicaRecord,
     pub(crate) state: RangeState,
-    /// On disk.
+    /// The applied index on disk.
     applied_index: Option<u64>,
     replayed: u64,
-    /// Why its data says nothing: it applied something that is not in the log of the others, say.
+    /// Why its data cannot be compared, for example because it applied an entry that other logs do not have.
     pub(crate) diverged: Option<Outcome>,
 }
 
@@ -153,8 +152,8 @@ impl<'a> Held<'a> {
         Ok(entry.map(decode_entry).transpose()?.map(|(term, _)| term))
     }
 
-    /// Entries from `first` to `target`, if this log has all of them and ends in that very entry: two logs
-    /// with the same entry at one index are the same up to it.
+    /// The entries from `first` to `target`, if this log has them all and its entry at that index is `target`. By log
+    /// matching, two logs with the same entry are equal up to it.
     pub(crate) fn entries(
         &self,
         range: RangeId,
@@ -178,15 +177,17 @@ impl<'a> Held<'a> {
         Ok(Some(entries))
     }
 
-    /// What it means that `source` is not here, which another range absorbs.
+    /// The outcome for a merge whose `source` is missing on this store.
     fn without(&self, source: RangeId) -> Result<Outcome, RaftError> {
         let store = self.store;
         Ok(match self.view.get(Cf::State, &keys::installation(source))? {
-            // Its next start has it, before it absorbs anything.
+            // The next start finishes the installation before it applies the merge.
             Some(_) => Outcome::NotCompared(format!(
-                "store {store} stopped while it installed a snapshot of range {source}, which is absorbed"
+                "store {store} stopped while it installed a snapshot of range {source}, the source of a merge"
             )),
-            None => Outcome::Different(format!("it absorbs a range: range {source} is not here")),
+            None => Outcome::Different(format!(
+                "it commits a merge, but the source range {source} is missing"
+            )),
         })
     }
 
@@ -246,7 +247,7 @@ impl<'a> Held<'a> {
         }
         let Some(replica) = self.replicas.get_mut(&range) else { return Ok(()) };
         if state.descriptor.replica(replica.record.id).is_none() && !self.keeps_removed {
-            // One of the entries removed it: started again, its store would forget it.
+            // A replayed entry removed the replica, so its store would destroy it after a restart.
             self.replicas.remove(&range);
             return made.into_iter().try_for_each(|record| self.take(record, false));
         }
@@ -262,7 +263,7 @@ impl<'a> Held<'a> {
     }
 }
 
-/// The furthest position that any store has applied of each range. All up to it is committed.
+/// The highest log id that any store has applied, for each range. Everything up to it is committed.
 fn newest(held: &[Held<'_>]) -> BTreeMap<RangeId, LogId> {
     let mut newest: BTreeMap<RangeId, LogId> = BTreeMap::new();
     for (range, replica) in held.iter().flat_map(|held| &held.replicas) {
@@ -276,8 +277,7 @@ fn newest(held: &[Held<'_>]) -> BTreeMap<RangeId, LogId> {
     newest
 }
 
-/// Brings every replica as far as the logs allow. A split that is applied on the way makes replicas, which
-/// are brought up in the next round.
+/// Replays as far as the logs allow. A replayed split creates replicas, which catch up in the next pass.
 fn catch_up(held: &mut [Held<'_>]) -> Result<(), RaftError> {
     loop {
         let newest = newest(held);
@@ -293,7 +293,7 @@ fn catch_up(held: &mut [Held<'_>]) -> Result<(), RaftError> {
     }
 }
 
-/// Brings one replica up to `target`; false if no log has what it takes.
+/// Replays one replica up to `target`. Returns false if no log has the entries.
 fn bring_up(
     held: &mut [Held<'_>],
     number: usize,
@@ -302,7 +302,7 @@ fn bring_up(
 ) -> Result<bool, RaftError> {
     let Some(replica) = held[number].replicas.get(&range) else { return Ok(false) };
     let (first, at) = (replica.next_index(), replica.state.applied.position);
-    // Its own log first: that is what it would apply once it is started.
+    // Prefer its own log, which it would apply after a restart.
     let mut sources: Vec<usize> = (0..held.len()).collect();
     sources.sort_by_key(|source| *source != number);
     for source in sources {
@@ -331,7 +331,7 @@ fn judge(held: &[Held<'_>], range: RangeId) -> Result<RangeComparison, RaftError
     let mut holders: Vec<(&Held<'_>, &Replica)> =
         held.iter().filter_map(|held| Some((held, held.replicas.get(&range)?))).collect();
     if let Some((_, newest)) = holders.iter().max_by_key(|(_, replica)| replica.next_index()) {
-        // Who was removed while it was away, and has not heard of it, is no member to compare.
+        // Skip replicas that were removed while they were down and do not know it.
         let members = newest.state.descriptor.clone();
         holders.retain(|(_, replica)| members.replica(replica.record.id).is_some());
     }
@@ -356,14 +356,14 @@ fn judge(held: &[Held<'_>], range: RangeId) -> Result<RangeComparison, RaftError
     Ok(RangeComparison { range, index, replicas, outcome })
 }
 
-/// Why not all replicas that there should be were compared.
+/// Why some expected replicas were not compared, if so.
 fn missing(held: &[Held<'_>], replicas: &[ReplicaComparison], index: u64) -> Option<String> {
     let newest = replicas.iter().max_by_key(|it| it.fingerprint.applied_index)?;
     let descriptor = &newest.fingerprint.descriptor;
     if let Some(late) = replicas.iter().find(|it| it.fingerprint.applied_index != index) {
         let (store, at) = (late.store, late.fingerprint.applied_index);
         return Some(format!(
-            "store {store} stands at index {at}, and no log has all that follows up to {index}"
+            "store {store} is at index {at}, and no log has all entries from there to {index}"
         ));
     }
     let holds = |store| replicas.iter().any(|it| it.store == store);
@@ -373,10 +373,11 @@ fn missing(held: &[Held<'_>], replicas: &[ReplicaComparison], index: u64) -> Opt
     if let Some(store) = absent.next() {
         return Some(format!("store {store} is a member and holds nothing of it yet"));
     }
-    (replicas.len() == 1).then(|| format!("only store {} of these holds it", newest.store))
+    (replicas.len() == 1)
+        .then(|| format!("only store {} has a replica among the stores compared", newest.store))
 }
 
-/// The first difference between replicas that stand at `index`.
+/// The first difference between the replicas that are at `index`.
 fn difference(
     holders: &[(&Held<'_>, &Replica)],
     replicas: &[ReplicaComparison],
@@ -404,7 +405,7 @@ fn difference(
     Ok(None)
 }
 
-/// The first row that is not the same in both, in words.
+/// Describes the first row that differs.
 fn differing_row(a: &Overlay<'_>, b: &Overlay<'_>, of: &Checksum) -> Result<String, RaftError> {
     for (cf, span) in data_spans(&of.descriptor) {
         let (mut a, mut b) = (a.rows(cf, &span), b.rows(cf, &span));
@@ -431,7 +432,7 @@ fn differing_row(a: &Overlay<'_>, b: &Overlay<'_>, of: &Checksum) -> Result<Stri
             return Ok(format!("family {family}, key 0x{key}: {left} against {right}"));
         }
     }
-    Ok("their fingerprints".to_owned())
+    Ok("their checksums".to_owned())
 }
 
 #[cfg(test)]
@@ -447,8 +448,8 @@ mod tests {
 
     const RANGE: RangeId = RangeId(4);
 
-    /// A replica of a range on `store`, applied to the last of `terms`, which are those of its log from index
-    /// 1 on; only those from `logged` on are in the log.
+    /// A replica on `store` that has applied entries with these `terms`, from index 1 on. Its log has only those from
+    /// index `logged` on.
     fn stopped(store: u64, terms: &[u64], logged: u64) -> Arc<MemoryEngine> {
         let replicas = [1, 2].map(|store| ReplicaDescriptor {
             id: ReplicaId(store),
@@ -498,7 +499,7 @@ mod tests {
         }
     }
 
-    /// Entry 2 is in no log: nobody knows what it did.
+    /// Entry 2 is in no log, so its effect is unknown.
     #[test]
     fn a_log_with_a_gap_is_not_replayed() {
         let outcome = outcome(&stopped(1, &[1, 1, 1], 3), &stopped(2, &[1], 1));

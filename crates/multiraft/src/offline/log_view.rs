@@ -1,8 +1,8 @@
-//! The logs of a store as they lie on disk, for whoever checks them from outside.
+//! The Raft logs of a store as they are on disk, for external checkers.
 //!
-//! Two properties hold for every log at every moment, after a crash too: its entries follow each other
-//! without a gap from where it was cut, and their terms never fall. And between all logs of a range,
-//! Raft promises that entries of equal term and index are equal (log matching; Ongaro, Ousterhout, 2014).
+//! Every log always satisfies two properties, even after a crash: its entries are contiguous from the compaction point,
+//! and their terms never decrease. Across the logs of a range, Raft guarantees that entries with equal term and index
+//! are equal (log matching; Ongaro, Ousterhout, 2014).
 
 use bytes::Bytes;
 use cribwork_engine::EngineSnapshot;
@@ -21,7 +21,7 @@ use crate::machine::checksum::all_records;
 pub struct StoredEntry {
     /// The term in which a leader made it.
     pub term: u64,
-    /// Its place.
+    /// Its index.
     pub index: u64,
     /// CRC-32C of its bytes.
     pub sum: u32,
@@ -30,26 +30,26 @@ pub struct StoredEntry {
 /// The log of one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredLog {
-    /// Whose.
+    /// The range.
     pub range: RangeId,
-    /// Term and index up to which it was cut.
+    /// The term and index up to which the log is compacted.
     pub cut: Option<(u64, u64)>,
     /// Term and index up to which entries are applied.
     pub applied: Option<(u64, u64)>,
-    /// In what the range's record and its applied membership differ, which are written together.
+    /// How the replica record and the applied membership disagree, if they do. They are written together.
     pub members: Option<String>,
-    /// What there is, in order.
+    /// The stored entries, in order.
     pub entries: Vec<StoredEntry>,
 }
 
 impl StoredLog {
-    /// Term and index of the last entry that is here, or whose effects are.
+    /// The term and index of the last entry that is stored, compacted or applied.
     pub fn end(&self) -> Option<(u64, u64)> {
         let last = self.entries.last().map(|entry| (entry.term, entry.index));
         last.max(self.cut).max(self.applied)
     }
 
-    /// What is wrong with the log by itself.
+    /// Describes a gap or a decreasing term in this log, if there is one.
     pub fn flaw(&self) -> Option<String> {
         let (mut term, mut next) = self.cut.map_or((0, 0), |(term, index)| (term, index + 1));
         for entry in &self.entries {
@@ -58,7 +58,9 @@ impl StoredLog {
             }
             if entry.term < term {
                 let StoredEntry { index, term: fallen, .. } = entry;
-                return Some(format!("entry {index} is of term {fallen}, that before of {term}"));
+                return Some(format!(
+                    "entry {index} has term {fallen}, but the previous entry has term {term}"
+                ));
             }
             (term, next) = (entry.term, next + 1);
         }
@@ -75,7 +77,7 @@ pub fn stored_logs(snapshot: &dyn EngineSnapshot) -> Result<Vec<StoredLog>, Raft
     records.map(|record| stored_log(snapshot, &record)).collect()
 }
 
-/// Whether a split lies in a range's log, and is not applied.
+/// True if the log of `range` holds an unapplied split.
 ///
 /// # Errors
 /// As [`stored_logs`].
@@ -98,7 +100,7 @@ pub fn has_open_split(snapshot: &dyn EngineSnapshot, range: RangeId) -> Result<b
     Ok(false)
 }
 
-/// How `record` and `applied` tell different members.
+/// Describes how the members in `record` and `applied` differ, if they do.
 fn disagreement(record: &ReplicaRecord, applied: &AppliedRecord) -> Option<String> {
     let (replicas, members) = (&record.descriptor.replicas, &applied.members);
     let same = |it: &ReplicaDescriptor| {
@@ -150,10 +152,13 @@ mod tests {
         assert_eq!(log(None, &[(1, 0), (1, 1), (4, 2)]).flaw(), None);
         assert_eq!(log(Some((2, 7)), &[(2, 8), (3, 9)]).flaw(), None);
         assert!(log(None, &[(1, 1)]).flaw().is_some(), "the first is missing");
-        assert!(log(Some((2, 7)), &[(2, 9)]).flaw().is_some(), "a gap behind the cut");
-        assert!(log(Some((2, 7)), &[(2, 7), (2, 8)]).flaw().is_some(), "cut, but still there");
+        assert!(log(Some((2, 7)), &[(2, 9)]).flaw().is_some(), "a gap after the compaction point");
+        assert!(
+            log(Some((2, 7)), &[(2, 7), (2, 8)]).flaw().is_some(),
+            "compacted, but still stored"
+        );
         assert!(log(None, &[(1, 0), (1, 2)]).flaw().is_some(), "a gap");
         assert!(log(None, &[(1, 0), (3, 1), (2, 2)]).flaw().is_some(), "a stale end");
-        assert!(log(Some((2, 7)), &[(1, 8)]).flaw().is_some(), "older than what was cut");
+        assert!(log(Some((2, 7)), &[(1, 8)]).flaw().is_some(), "older than the compacted entry");
     }
 }

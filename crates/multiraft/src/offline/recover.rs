@@ -1,24 +1,23 @@
-//! Going on after most members of ranges were lost for good, from what stopped stores hold.
+//! Loss-of-quorum recovery: restarts ranges from the stopped stores that survive.
 //!
 //! ```text
-//!  stores that are left --> which replica goes on, for each range --> the rest of its log is applied
-//!                                       |                                        |
-//!                 the others are forgotten, keys of which nothing is left        v
-//!                 begin anew, without data                        it is the only member from now on
+//!  surviving stores --> choose one replica per range --> apply the rest of its log
+//!                                |                                  |
+//!           destroy the other replicas, and create                  v
+//!           empty ranges for keys without a replica       make it the only member
 //! ```
 //!
-//! A range of which enough is left to elect a leader is not touched, unless it was about to be merged or split.
+//! A range that can still elect a leader is left unchanged, unless a merge or split is in progress.
 //!
-//! What was acknowledged may be in the log and not be known to be committed, so all of the log counts. Applying it
-//! before anything else is changed ends what had begun: a split has made both sides, with members of which most are
-//! lost, so that the right one goes on like any other range; and a merge has taken place. One that has only been
-//! prepared is forgotten, and both ranges go on.
+//! An acknowledged write may be in the log without being known as committed, so the whole log counts. Applying it first
+//! completes any operation in progress. A split creates both sides, and the right side is then recovered like any other
+//! range. A committed merge takes effect. A merge that was only prepared is dropped, and both ranges continue.
 //!
-//! The replica keeps its id and its data. Its log is cut behind a new entry, in a much later term, which makes it the
-//! only member. Whoever was one before is told that it is gone, should it come back; what keeps lost nodes away
-//! altogether is that the stores get another cluster id, which is the caller's part.
+//! The chosen replica keeps its id and its data. Its log is compacted up to a new entry, in a much later term, that
+//! makes it the only member. A former member that returns is told that it was removed. To keep lost nodes out entirely,
+//! the caller gives the stores a new cluster id.
 //!
-//! Nothing is written here: what comes out is a batch for each store.
+//! This module writes nothing. It produces one batch for each store.
 
 mod choice;
 mod coverage;
@@ -45,14 +44,14 @@ use crate::format::{keys, records, tombstone};
 use crate::machine::checksum::all_records;
 use crate::offline::compare::{Held, Outcome, Replica, StoreView};
 
-/// By how much the term of a range and both parts of its epoch rise. The lost members may have changed it since, and
-/// elected leaders: whoever has heard of that must take what comes now for newer.
+/// How much the term and both parts of the epoch are raised. The lost members may have changed the range and elected
+/// leaders since, and the recovered range must look newer to any node that saw this.
 const SKIPPED: u64 = 1000;
 
-/// What stopped stores hold, and which replicas go on.
+/// The contents of the surviving stores, and the replica chosen for each range.
 pub struct Recovery<'a> {
     held: Vec<Held<'a>>,
-    /// Of the same stores.
+    /// The engine snapshots of the same stores.
     snapshots: Vec<&'a dyn EngineSnapshot>,
     ranges: BTreeMap<RangeId, Decided>,
 }
@@ -68,14 +67,14 @@ impl Decided {
     }
 }
 
-/// The highest ids that are named on some stores; 0 for none.
+/// The highest ids that a set of stores refers to; 0 for none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HighestIds {
-    /// Of stores.
+    /// The highest store id.
     pub store: StoreId,
-    /// Of ranges.
+    /// The highest range id.
     pub range: RangeId,
-    /// Of replicas.
+    /// The highest replica id.
     pub replica: ReplicaId,
 }
 
@@ -91,19 +90,19 @@ impl HighestIds {
     }
 }
 
-/// From where on ids are free for ranges that begin anew.
+/// The first unused ids, for new empty ranges.
 #[derive(Clone, Copy, Debug)]
 pub struct FreeIds {
-    /// Of ranges.
+    /// The first unused range id.
     pub range: RangeId,
-    /// Of replicas.
+    /// The first unused replica id.
     pub replica: ReplicaId,
 }
 
-/// What there is to do.
+/// The changes that recover a cluster.
 #[derive(Debug, Default)]
 pub struct RecoveryPlan {
-    /// All ranges as they are from then on, by id. Range 0 is the placement group.
+    /// All ranges after recovery, sorted by id. Range 0 is the placement group.
     pub ranges: Vec<RecoveredRange>,
     /// What to write to each store, each in one batch.
     pub writes: BTreeMap<StoreId, WriteBatch>,
@@ -112,29 +111,29 @@ pub struct RecoveryPlan {
 /// One range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveredRange {
-    /// As it is from then on.
+    /// Its descriptor after recovery.
     pub descriptor: RangeDescriptor,
-    /// How it goes on.
+    /// How it continues.
     pub goes_on: Continuation,
-    /// What may be lost of it.
+    /// Which acknowledged writes may be lost.
     pub loss: Loss,
     /// The replicas that were found, each with term and index of its last entry.
     pub found: Vec<(StoreId, u64, u64)>,
 }
 
-/// How a range goes on.
+/// How a range continues after recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Continuation {
-    /// With all the replicas that are left.
+    /// With all surviving replicas.
     Unchanged,
-    /// With one of them.
+    /// With one surviving replica.
     Alone,
-    /// With a new one, because none is left.
+    /// With a new, empty replica, because none has survived.
     Empty,
 }
 
 impl Continuation {
-    /// The word shown to people and scripts.
+    /// The name used in output for people and scripts.
     pub const fn name(self) -> &'static str {
         match self {
             Continuation::Unchanged => "unchanged",
@@ -144,23 +143,23 @@ impl Continuation {
     }
 }
 
-/// What may be lost of a range, of what was acknowledged.
+/// Which acknowledged writes of a range may be lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// Nothing: a majority of its replicas is left.
+    /// None: a quorum of its replicas has survived.
     Nothing,
-    /// The replica led, as far as it knows. What a later leader has taken is lost, if there was one.
+    /// The replica believes that it led. If a later leader existed, that leader's writes are lost.
     IfDeposed,
-    /// The replica followed: what the others had agreed on behind its last entry is lost.
+    /// The replica was a follower. Writes committed after its last entry are lost.
     Newest,
-    /// The same, and it was away for a while: the range has changed since, as placement knows.
+    /// Like `Newest`, but the replica was down for some time: the placement driver knows a later epoch.
     Outdated,
-    /// All of it.
+    /// All of them.
     Everything,
 }
 
 impl Loss {
-    /// The word shown to people and scripts.
+    /// The name used in output for people and scripts.
     pub const fn name(self) -> &'static str {
         match self {
             Loss::Nothing => "nothing",
@@ -173,11 +172,11 @@ impl Loss {
 }
 
 impl<'a> Recovery<'a> {
-    /// Looks at all `stores` that are left, and chooses.
+    /// Reads the surviving `stores`, and chooses a replica for each range.
     ///
     /// # Errors
-    /// [`RaftError::Engine`] or [`RaftError::Codec`] if a store cannot be read or a record in it is damaged;
-    /// [`RaftError::Refused`] if a snapshot is half installed, or a log has a hole.
+    /// [`RaftError::Engine`] or [`RaftError::Codec`] if a store cannot be read or a record in it is damaged.
+    /// [`RaftError::Refused`] if a snapshot is half installed, or a log has a gap.
     pub fn new(stores: &[StoreView<'a>]) -> Result<Self, RaftError> {
         let (held, snapshots) = (Vec::new(), Vec::new());
         let mut recovery = Self { held, snapshots, ranges: BTreeMap::new() };
@@ -195,7 +194,7 @@ impl<'a> Recovery<'a> {
             if new.is_empty() {
                 return Ok(recovery);
             }
-            // To apply the rest of a log may make more: the right sides of splits.
+            // Applying the rest of a log may create more ranges: the right sides of splits.
             new.into_iter().try_for_each(|range| recovery.decide(range))?;
         }
     }
@@ -207,7 +206,7 @@ impl<'a> Recovery<'a> {
                 survivors.push(survivor(held, replica)?);
             }
         }
-        // The tables of placement are about to be changed, which has to be in one place.
+        // The placement group continues alone, because the caller is about to edit its tables in one place.
         let Some(choice) = choose(&survivors, range == RangeId::PLACEMENT) else { return Ok(()) };
         let decided = Decided { survivors, choice };
         let best = decided.best();
@@ -220,14 +219,15 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// The replica with which a range goes on, and its store; `None` if another range has absorbed it.
+    /// The chosen replica of a range and its store; `None` if the range was merged away.
     fn best(&self, range: RangeId) -> Option<(&Held<'a>, &Replica)> {
         let store = self.ranges.get(&range)?.best().store;
         let held = self.held.iter().find(|held| held.store == store)?;
         Some((held, held.replicas.get(&range)?))
     }
 
-    /// The rows of placement's tables, by key; none if no replica of its group is left.
+    /// The rows of the placement driver's tables, sorted by key. Empty if no replica of the placement group has
+    /// survived.
     ///
     /// # Errors
     /// [`RaftError::Engine`] if they cannot be read.
@@ -242,7 +242,7 @@ impl<'a> Recovery<'a> {
         Ok(all)
     }
 
-    /// The highest ids that any of these stores names, be it of what it was rid of: they are never given out again.
+    /// The highest ids on any of these stores, including tombstones. They must never be allocated again.
     ///
     /// # Errors
     /// As [`Recovery::new`].
@@ -265,11 +265,12 @@ impl<'a> Recovery<'a> {
         Ok(highest)
     }
 
-    /// Says what to write. `known` are the epochs of ranges that placement knows; ids from `free` on were never used.
+    /// Computes the writes. `known` holds the range epochs that the placement driver knows, and `free` the first unused
+    /// ids.
     ///
     /// # Errors
-    /// [`RaftError::Refused`] if the replicas that are left are of different times, so that two ranges hold the same
-    /// keys; else as [`Recovery::new`].
+    /// [`RaftError::Refused`] if the chosen replicas come from different points in time, so that two ranges hold the
+    /// same keys. Otherwise as [`Recovery::new`].
     pub fn plan(
         &self,
         known: &BTreeMap<RangeId, RangeEpoch>,
@@ -311,7 +312,7 @@ impl<'a> Recovery<'a> {
         RaftError::Refused { range: older, why }
     }
 
-    /// Has stores forget the replicas of a range that do not go on, as if they had been removed.
+    /// Destroys the replicas of a range that do not continue, as if they had been removed.
     fn forget_others(
         &self,
         range: RangeId,
@@ -336,7 +337,7 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// The same of those that wait for a snapshot which nobody will send.
+    /// Destroys uninitialised replicas that would never get their snapshot.
     fn forget_without_data(&self, plan: &mut RecoveryPlan) -> Result<(), RaftError> {
         for (held, snapshot) in self.held.iter().zip(&self.snapshots) {
             for record in all_records(*snapshot)?.into_iter().filter(|it| !it.initialised) {
@@ -352,7 +353,7 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// Makes ranges without data where nothing is left, and placement's group if that is gone.
+    /// Creates empty ranges for keys without a replica, and a new placement group if it is lost.
     fn create_empty_ranges(
         &self,
         gaps: Vec<KeyRange>,
@@ -393,7 +394,7 @@ impl<'a> Recovery<'a> {
     }
 }
 
-/// A snapshot that is half installed would take the place of what is written now, at the next start of its node.
+/// Refuses a half-installed snapshot, which would overwrite the recovery at the node's next start.
 fn check_installations(view: &StoreView<'_>) -> Result<(), RaftError> {
     let mut cursor = view.snapshot.cursor(Cf::State, &keys::all_installations());
     if !cursor.seek_to_first()? {
@@ -402,13 +403,13 @@ fn check_installations(view: &StoreView<'_>) -> Result<(), RaftError> {
     let range = keys::state_range(cursor.key()).unwrap_or_default();
     let store = view.store;
     let why = format!(
-        "store {store} stopped while it installed a snapshot: start its node, which ends that, and stop \
+        "store {store} stopped while it installed a snapshot: start its node, which completes it, and stop \
          it again"
     );
     Err(RaftError::Refused { range, why })
 }
 
-/// True for what changes more than the data of one range.
+/// True for commands that change more than the data of one range.
 fn changes_ranges(body: &Body) -> bool {
     match body {
         Body::Split(_)
@@ -424,7 +425,7 @@ fn changes_ranges(body: &Body) -> bool {
     }
 }
 
-/// What a replica's vote and log tell.
+/// Summarises a replica's vote and log.
 fn survivor(held: &Held<'_>, replica: &Replica) -> Result<Survivor, RaftError> {
     let (range, applied) = (replica.record.descriptor.id, &replica.state.applied);
     let end = applied.position.unwrap_or_default();
@@ -469,7 +470,7 @@ fn apply_rest(held: &mut Held<'_>, range: RangeId, end: LogId) -> Result<(), Raf
     }
     let refused = |why: String| RaftError::Refused { range, why };
     let entries = held.entries(range, next, end)?;
-    let hole = || refused(format!("its log on store {} has a hole", held.store));
+    let hole = || refused(format!("its log on store {} has a gap", held.store));
     let entries = entries.ok_or_else(hole)?;
     held.replay(range, entries)?;
     match held.replicas.get(&range).and_then(|it| it.diverged.as_ref()) {
@@ -478,7 +479,7 @@ fn apply_rest(held: &mut Held<'_>, range: RangeId, end: LogId) -> Result<(), Raf
     }
 }
 
-/// What becomes of a range of which replicas are left.
+/// Plans the recovery of a range that has surviving replicas.
 fn go_on(
     decided: &Decided,
     replica: &Replica,
@@ -504,7 +505,7 @@ fn go_on(
     RecoveredRange { descriptor, goes_on, loss, found }
 }
 
-/// Makes a replica that has applied all of its log the only member of its range; gives the range as it is then.
+/// Makes a replica that has applied its whole log the only member of its range. Returns the new descriptor.
 fn make_only_member(
     replica: &Replica,
     survivor: &Survivor,
@@ -521,7 +522,7 @@ fn make_only_member(
     descriptor.epoch.conf_ver += SKIPPED;
     descriptor.epoch.version += SKIPPED;
     let range = descriptor.id;
-    // As behind a snapshot: the state is all there is, and whoever joins gets it.
+    // As after a snapshot, the log is empty, so new members get a snapshot.
     batch.delete_range(Cf::Raft, keys::all_entries(range));
     batch.put(Cf::Raft, keys::purged(range), records::encode_position(at));
     let vote = HardState { term: at.term, candidate: id, committed: true };

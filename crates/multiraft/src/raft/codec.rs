@@ -1,5 +1,5 @@
-//! Raft messages between replicas as bytes: the payload of a transport message. Peers of one cluster
-//! run builds that agree on the version byte; anything else is dropped and Raft retries.
+//! Raft messages as the payload of transport messages. The nodes of a cluster agree on the version byte. Any other
+//! message is dropped, and Raft retries.
 
 #[cfg(test)]
 mod fuzz;
@@ -19,7 +19,7 @@ use crate::format::log_id::{HardState, LogId};
 use crate::format::message::{Ballot, Candidacy, open, start};
 use crate::format::records;
 
-/// An empty entry: index, length, version, checksum, term and kind.
+/// The size of an empty entry: index, length, version, checksum, term and kind.
 const ENTRY_BYTES_MIN: usize = 26;
 
 fn put_log_id(log_id: Option<&types::RaftLogId>, out: &mut BytesMut) {
@@ -79,7 +79,7 @@ pub(super) fn decode_append<A: AsyncRuntime>(
     Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
 }
 
-/// True if an encoded append brings entries, or is damaged.
+/// True if an encoded append carries entries, or is damaged.
 pub(crate) fn brings_entries(append: Bytes) -> bool {
     let count = || {
         let mut reader = open("append", append)?;
@@ -91,8 +91,8 @@ pub(crate) fn brings_entries(append: Bytes) -> bool {
     count() != Ok(0)
 }
 
-/// What a replica without a log answers to an append, encoded: nothing of it fits. `None` if the append
-/// begins where every log does, so that only a snapshot helps. It promises the sender nothing.
+/// The encoded conflict with which an uninitialised replica answers an append. It grants no vote lease. Returns `None`
+/// if the append starts at the first entry, so that only a snapshot helps.
 pub(crate) fn without_log(append: Bytes) -> Option<Bytes> {
     let mut reader = open("append", append).ok()?;
     get_vote(&mut reader).ok()?;
@@ -103,10 +103,10 @@ pub(crate) fn without_log(append: Bytes) -> Option<Bytes> {
     Some(out.freeze())
 }
 
-/// The answer to an append.
+/// The response to an append.
 pub(super) struct Appended<A: AsyncRuntime> {
     pub(super) result: StreamAppendResult<Types<A>>,
-    /// The member has taken the sender for its leader: it grants nobody else a vote for a lease.
+    /// True if the member accepts the sender as leader, and grants no other vote for one lease.
     pub(super) promised: bool,
 }
 
@@ -148,7 +148,7 @@ pub(super) fn decode_append_result<A: AsyncRuntime>(
         _ => return Err(reader.malformed("unknown result")),
     };
     reader.finish()?;
-    // A conflict is an acceptance too: of the leader, if not of the entries.
+    // A conflict rejects the entries, but still accepts the leader.
     Ok(Appended { result, promised: matches!(kind, 0 | 1) })
 }
 

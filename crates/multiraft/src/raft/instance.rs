@@ -1,4 +1,4 @@
-//! One openraft instance: built, watched, spoken to.
+//! Builds an openraft instance, and implements [`Instance`] on it.
 
 use std::collections::BTreeSet;
 use std::marker::PhantomData;
@@ -57,20 +57,20 @@ fn config(options: &MultiRaftOptions, restore: bool) -> Result<Config, String> {
         election_timeout_max: options.lease.as_millis() as u64,
         heartbeat_interval: options.heartbeat_timeout().as_millis() as u64,
         max_payload_entries: APPEND_ENTRIES_MAX as u64,
-        // Snapshots and purges are the driver's decision: it knows bytes, openraft knows entries.
+        // The ticker decides on snapshots and compaction: it counts bytes, while openraft counts only entries.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         api_channel_size: Some(1024),
         notification_channel_size: Some(1024),
         state_machine_channel_size: Some(64),
-        // Per-node liveness replaces the tick of each group.
+        // Store liveness replaces the tick of each group.
         enable_tick: false,
         enable_heartbeat: false,
         enable_elect: false,
         enable_pre_vote: Some(true),
         backoff: "20ms 40ms 80ms ...500ms".into(),
-        // Times of entries for openraft's own statistics, which are not compiled in: by default it sets aside
-        // 144 KiB for them in each instance, and never looks at it.
+        // This buffer holds entry timings for openraft's statistics, which are not compiled in. By default it takes 144
+        // KiB per instance and is never read.
         log_stage_capacity: Some(1),
         enable_leader_restore: Some(restore),
         ..Config::default()
@@ -139,8 +139,8 @@ where
     A: AsyncRuntime,
     RaftOf<A>: Send + Sync,
 {
-    /// Tells the replica of every vote saved from now on, until the instance stops. The vote found
-    /// on disk counts only for a leader that resumes; for others it says who led in an earlier life.
+    /// Reports every saved vote to the replica until the instance stops. The vote found on disk is reported only for a
+    /// resuming leader. For other replicas it describes an earlier incarnation.
     fn watch_votes(&self, restore: bool) {
         let mut votes = self.raft.watch_vote_progress();
         let replica = Arc::downgrade(&self.replica);
@@ -161,8 +161,8 @@ where
         }));
     }
 
-    /// Runs a request against openraft and answers it with what `run` makes of it; no answer on a
-    /// fatal error or damaged bytes, so that the caller times out and tries again.
+    /// Runs a request against openraft and responds with the result of `run`. A fatal error or a damaged request gets
+    /// no response, so the caller times out and retries.
     fn respond<R, F>(&self, from: StoreId, message: Message, run: R)
     where
         R: FnOnce(RaftOf<A>, Bytes) -> F,
@@ -184,7 +184,7 @@ where
         };
         request.leadership_transfer |= has(Bug::PromiseBroken);
         let may_grant = self.replica.may_grant(from, message.from, request.leadership_transfer);
-        // openraft would keep the promise in the round before the vote.
+        // The mutant grants the pre-vote here, because openraft would enforce its own vote lease.
         if !may_grant || (pre_vote && has(Bug::PromiseBroken)) {
             let response = self.vote_response(may_grant);
             self.replica.context().answer(
@@ -196,7 +196,8 @@ where
         }
         let behind = request.last_log_id < self.log.bounds().1.map(types::log_id);
         if pre_vote && behind {
-            // Somebody is in a hurry whom this one cannot elect, and may succeed where that one does not.
+            // A candidate with a shorter log needs a leader. This replica cannot vote for it but may win itself, so its
+            // own campaign becomes urgent.
             self.replica.note(Event::LeaderWait);
         }
         let replica = self.replica.clone();
@@ -212,8 +213,8 @@ where
         });
     }
 
-    /// Collects a chunk; the last one installs the snapshot. Whatever goes wrong is answered with
-    /// nothing, so that the sender starts over at once.
+    /// Receives a chunk, and installs the snapshot after the last one. Any failure gets an empty response, so that the
+    /// sender starts over at once.
     fn deliver_snapshot(&self, from: StoreId, message: Message) {
         let replica = self.replica.clone();
         let complete = match self.snapshots.take(from, &message, &replica) {
@@ -229,7 +230,7 @@ where
                         Some(written) => written.await.is_ok(),
                         None => true,
                     };
-                    // Told nothing at all, the sender would wait for its time-out.
+                    // Without a response, the sender would wait for its timeout.
                     Some(Bytes::from_static(if is_kept { &[1] } else { &[] }))
                 };
                 return self.respond(from, message, move |_, _| work);
@@ -241,7 +242,7 @@ where
                 return replica.context().refuse(from, &message);
             }
         };
-        // No message comes before the answer, and an instance that goes cold takes no snapshot.
+        // Hold the instance: no message arrives before the response, and the replica must not quiesce meanwhile.
         let (held, log) = (replica.active(), self.log.clone());
         self.respond(from, message, move |raft, _| async move {
             let installed = install(&log, raft, complete).await;
@@ -257,8 +258,8 @@ where
     }
 }
 
-/// Asks openraft for its vote. One that is given leaves this node only if the replica is still bound to
-/// nobody: it may have acknowledged a leader while openraft was busy.
+/// Asks openraft for its vote. A granted vote is sent only if the replica has still not fortified a leader, which it
+/// may have done while openraft was busy.
 async fn give_vote<A: AsyncRuntime>(
     replica: &Replica,
     raft: RaftOf<A>,
@@ -273,10 +274,11 @@ async fn give_vote<A: AsyncRuntime>(
     may_leave.then(|| codec::encode_vote_response::<A>(&response))
 }
 
-/// Brings the replica as far as a snapshot reaches; the answer to its sender.
+/// Brings the replica up to the end of a snapshot, and returns the response for the sender.
 ///
-/// Who holds the snapshot's last entry only needs to hear that it is committed (Ongaro's thesis, figure 5.3), and
-/// openraft then drops the snapshot. If it installed it, it would take the entries behind it for not written yet.
+/// A replica that has the snapshot's last entry only needs to learn that it is committed (Ongaro's thesis, figure 5.3),
+/// and openraft then drops the snapshot. If openraft installed it, it would treat the following entries as not yet
+/// written.
 async fn install<A: AsyncRuntime>(
     log: &RangeLog,
     raft: RaftOf<A>,
@@ -287,11 +289,11 @@ async fn install<A: AsyncRuntime>(
         last_log_id: complete.applied.position.map(types::log_id),
         last_membership: stored_membership(&complete.applied),
     };
-    // Not in the state machine: what waits there may outlive the instance.
+    // Wait here, not in the state machine, whose work may outlive the instance.
     complete.data.kept().await.ok()?;
     let news =
         |at| AppendEntriesRequest { vote, prev_log_id: at, entries: vec![], leader_commit: at };
-    // Appends that wait in openraft's queue are in the log after this. A snapshot would pass them.
+    // This flushes the appends in openraft's queue into the log. A snapshot would overtake them.
     raft.append_entries(news(None)).await.ok()?;
     if complete.applied.position.is_some_and(|last| log.holds(last)) {
         raft.append_entries(news(meta.last_log_id)).await.ok()?;
@@ -317,7 +319,7 @@ async fn append_one<A: AsyncRuntime>(
     acknowledgement::<A>(replica, leader, term, &response.into_stream_result(prev, last))
 }
 
-/// Takes a snapshot position at `applied`, and cuts the log up to `upto`.
+/// Builds a snapshot at `applied`, and purges the log up to `upto`.
 async fn purge<A: AsyncRuntime>(raft: RaftOf<A>, applied: u64, upto: Option<u64>) {
     let _ = raft.trigger().snapshot().await;
     let Some(upto) = upto else { return };
@@ -341,7 +343,7 @@ fn changes(change: ConfChange) -> ChangeMembers<u64, OnStore> {
             ChangeMembers::RemoveVoters(ids(outgoing)),
             ChangeMembers::RemoveNodes(ids(learners)),
         ]),
-        // No change of its own: openraft takes the next step from a joint membership.
+        // An empty change makes openraft leave the joint membership.
         ConfChange::LeaveJoint => ChangeMembers::AddVoterIds(BTreeSet::new()),
     }
 }
@@ -354,10 +356,10 @@ fn change_refused<A: AsyncRuntime>(error: &ClientWriteError<Types<A>>) -> Change
             ChangeError::Refused("an earlier change is not committed yet")
         }
         ClientWriteError::ChangeMembershipError(Change::EmptyMembership(_)) => {
-            ChangeError::Refused("the last voter stays")
+            ChangeError::Refused("the last voter cannot be removed")
         }
         ClientWriteError::ChangeMembershipError(_) => {
-            ChangeError::Refused("it does not follow from the members now")
+            ChangeError::Refused("the change is invalid for the current members")
         }
         // What was appended may still be committed, by another leader.
         _ => ChangeError::Write(WriteError::Discarded),
@@ -390,7 +392,7 @@ where
             if !has(Bug::StaleEvaluation) {
                 write = write.with_leader(CommittedLeaderId::new(term));
             }
-            // openraft fails here only if it has stopped and could not even be asked.
+            // This fails only if openraft has stopped and never received the request.
             write.responder(responder).await.map_err(|_| WriteError::NotLeader)?;
             match answer.await {
                 Ok(Ok(_)) => Ok(()),

@@ -52,7 +52,7 @@ impl<A: AsyncRuntime> RaftLogReader<Types<A>> for LogStore<A> {
             Bound::Unbounded => u64::MAX,
         };
         let mut entries = Vec::new();
-        // This call must return the whole range, whereas the log hands out bounded pieces.
+        // This call must return the whole range, but the log returns bounded pieces.
         let mut next = start;
         while next < end {
             let mut piece = self.read(next, end)?;

@@ -1,12 +1,13 @@
-//! A new leader finds out with one question that a member's log is nearly as long as its own (docs/decisions/0035).
+//! The match-index probe: a new leader learns with one request that a follower's log is nearly as long as its own
+//! (docs/decisions/0035).
 //!
-//! openraft searches for the end of what both share by bisection, from the middle of the log, and each probe carries
-//! entries. Until that is over nothing is committed. So the member is first asked, by an append without entries, whether it
-//! holds a *landmark* shortly before the end. If so it holds all before (log matching), and the probes below
-//! the landmark are answered here.
+//! openraft finds the match index by bisection from the middle of the log, and each probe carries entries. Nothing is
+//! committed until that ends. So the leader first sends an empty append to ask whether the follower has a *checkpoint*
+//! entry near the end. If so, it has all earlier entries (log matching), and this module answers the probes below the
+//! checkpoint locally.
 //!
-//! Invariant: such an answer commits nothing and proves no leadership. The landmark is applied already, and the answer
-//! names the entry *before* the probe, which openraft does not take for a heartbeat.
+//! Invariant: a local answer commits nothing and proves no leadership. The checkpoint is already applied, and the
+//! answer names the entry *before* the probe, which openraft does not count as a heartbeat.
 
 use openraft::AsyncRuntime;
 use openraft::raft::AppendEntriesRequest;
@@ -15,14 +16,14 @@ use super::network::Network;
 use super::types;
 use super::types::Types;
 
-/// Entries between the landmark and the last applied one: a spare member may lack those of one beat.
+/// The distance from the checkpoint to the applied index. A deferred follower may lack the entries of one flush.
 const CHECKPOINT_DISTANCE: u64 = 32;
 
-/// How far one leader is with one member.
+/// The state of the probe for one follower.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum MatchProbe {
     Untried,
-    /// The member holds entry `checkpoint`, and openraft knows that it holds entry `known`.
+    /// The follower has entry `checkpoint`, and openraft knows that it has entry `known`.
     Open {
         checkpoint: u64,
         known: u64,
@@ -32,8 +33,8 @@ pub(super) enum MatchProbe {
 }
 
 impl MatchProbe {
-    /// What follows a probe behind entry `prev`. One that is no further than the last is no step of a search: answered
-    /// here, it would come again for ever.
+    /// The state after a probe that follows entry `prev`. A probe that does not advance is not a search step, and would
+    /// repeat forever if it were answered locally.
     fn after(self, prev: u64) -> Self {
         match self {
             Self::Open { checkpoint, known } if known < prev && prev <= checkpoint => {
@@ -45,7 +46,7 @@ impl MatchProbe {
 }
 
 impl<A: AsyncRuntime> Network<A> {
-    /// True if the member holds the entry before `probe`, the first request of a stream, which need not be sent then.
+    /// True if the follower has the entry before `probe`, the first request of a stream, so that it need not be sent.
     pub(super) async fn skips(&self, probe: &AppendEntriesRequest<Types<A>>) -> bool {
         let (Some(prev), Some(last)) = (probe.prev_log_id, probe.entries.last()) else {
             return false;
@@ -64,7 +65,7 @@ impl<A: AsyncRuntime> Network<A> {
         matches!(now, MatchProbe::Open { .. })
     }
 
-    /// The landmark's index, if it lies `beyond` that entry and the member says that it holds it.
+    /// The checkpoint's index, if it is after `beyond` and the follower confirms that it has the entry.
     async fn matched_checkpoint(&self, vote: types::Vote, beyond: u64) -> Option<u64> {
         let context = self.replica.context();
         let index = self.replica.applied_index().saturating_sub(CHECKPOINT_DISTANCE);
@@ -73,7 +74,7 @@ impl<A: AsyncRuntime> Network<A> {
         }
         let log = self.replica.active()?.log.clone();
         let (checkpoint, _) = log.read(index, index + 1).ok()?.pop()?;
-        // After the read: the log of a deposed leader holds what it must not vouch for.
+        // Check after the read: a deposed leader's log may hold entries from another leader.
         if log.vote().map(types::vote) != Some(vote) {
             return None;
         }
@@ -98,6 +99,6 @@ mod tests {
         assert!(is_open_after(&[750, 875, 968]));
         assert!(!is_open_after(&[750, 969]), "nothing is known beyond it");
         assert!(!is_open_after(&[750, 750]), "no step");
-        assert!(!is_open_after(&[990, 960]), "the member has the last word");
+        assert!(!is_open_after(&[990, 960]), "once closed, the follower answers");
     }
 }

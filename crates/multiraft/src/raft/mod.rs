@@ -1,7 +1,11 @@
-//! openraft behind one object-safe trait.
+//! The openraft adapter. It is generic over openraft's async runtime, and implements the traits of
+//! [`crate::replica::instance`].
 //!
-//! Everything in this module is generic over openraft's async runtime; the rest of the crate sees
-//! [`Instance`] and [`InstanceFactory`] only, so neither generics nor openraft's types leak.
+//! * [`instance`]: builds and drives one openraft instance.
+//! * [`types`], [`codec`]: openraft's type parameters, and its messages as bytes.
+//! * [`log_store`], [`state_machine`], [`network`]: openraft's storage and network traits.
+//! * [`outbound`], [`streams`]: the sending and receiving ends of pipelined append streams.
+//! * [`match_probe`]: speeds up a new leader's search for a follower's match index.
 
 mod codec;
 mod instance;

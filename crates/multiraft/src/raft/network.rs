@@ -1,5 +1,4 @@
-//! The transport as openraft's network: every request is a numbered message, every answer finds its
-//! caller by that number.
+//! The transport as openraft's network. Every request has a number, by which its response finds the caller.
 
 #[cfg(test)]
 mod tests;
@@ -36,7 +35,7 @@ use crate::lease::quorum::Asked;
 use crate::replica::Replica;
 use crate::snapshot::{RangeSnapshot, SnapshotManager, send};
 
-/// By how much [`Quirk::HoldTransfer`] delays a message at most, milliseconds: a few transfers.
+/// The longest delay of [`Quirk::HoldTransfer`], in milliseconds: the duration of a few transfers.
 const LATE_MAX_MS: u64 = 4000;
 
 pub(super) fn unreachable<A: AsyncRuntime>(why: &str) -> RPCError<Types<A>> {
@@ -108,7 +107,7 @@ impl<A: AsyncRuntime> Network<A> {
         self.replica.context().call(self.store, class, request, limit).await.map_err(unreachable)
     }
 
-    /// Sends what nobody waits for, some seconds from now at most.
+    /// Sends a message after a random delay, without waiting for a response.
     fn send_late(&self, message: Message) {
         let (context, store) = (self.replica.context().clone(), self.store);
         let late = Duration::from_millis(context.runtime.random_u64() % LATE_MAX_MS);
@@ -132,13 +131,13 @@ impl<A: AsyncRuntime> Network<A> {
         Ok(answer.result)
     }
 
-    /// Something is about to be sent under this leader's vote of `term`.
+    /// Records the time and support epoch of a request that is about to be sent in `term`.
     pub(super) fn asking(&self, term: u64) -> Asked {
         let context = self.replica.context();
         Asked::now(&*context.runtime, &context.support, term, self.store)
     }
 
-    /// The member answered what it was asked.
+    /// Records the member's response in the quorum tracker.
     pub(super) fn answered(&self, asked: Asked, answer: &Appended<A>) {
         let mut asked = asked;
         let now = self.replica.context().runtime.now();
@@ -211,7 +210,8 @@ impl<A: AsyncRuntime> RaftNetworkV2<Types<A>> for Network<A> {
     ) -> Result<VoteResponse<Types<A>>, RPCError<Types<A>>> {
         let (replica, term) = (&self.replica, request.vote.leader_id.term);
         let (context, asked) = (replica.context(), request.leadership_transfer);
-        // A candidate votes for itself, which must break no bond either. Nobody hears of that vote before.
+        // A candidate's vote for itself must respect the fortification too. This is the first time that it leaves the
+        // replica.
         let free = replica.leadership().fortification().grant_vote(
             &context.support,
             term,

@@ -1,20 +1,16 @@
-//! The sending end of a pipelined append stream: many requests in flight, answers in order.
+//! The sending end of a pipelined append stream: many requests in flight, and responses in order.
 //!
-//! *Lazy commit*: when a leader's commit index moves and nothing else is to be sent, openraft emits
-//! a request without entries. It is held back for a moment and dropped when a newer request
-//! overtakes it, because that one carries the same or a newer commit index, and acknowledgements
-//! are cumulative. On a busy range this halves the messages.
+//! *Deferred commit*: when the commit index advances and there is nothing else to send, openraft emits a request
+//! without entries. The stream holds it briefly, and drops it if a newer request follows. That one carries at least the
+//! same commit index, and acknowledgements are cumulative. On a busy range this halves the messages.
 //!
-//! *Lazy apply*: a member applies what it is told to be committed, and each time costs it the same, for one entry or
-//! many. So while nobody waits for members to apply ([`Replica::flush_followers`]), requests with entries
-//! repeat the commit index that the member has heard already, and it hears a newer one only now and then: with entries,
-//! or by a message of its own if none come for long. In Raft a follower's commit index is a lower bound at all times, so
-//! an old one is as good as a late message.
+//! *Deferred apply*: each apply step costs a follower about the same, for one entry or many. So unless a caller waits
+//! for followers ([`crate::Replica::flush_followers`]), requests repeat the commit index that the follower already has.
+//! A newer one is announced periodically, with entries, or in its own message if no entries come. A follower's commit
+//! index is always only a lower bound, so an old one is as harmless as a late message.
 //!
-//! *Lazy append*: a member that commits do not need ([`crate::replica::deferred_follower`]) gets new entries at the next beat only, with
-//! all that was written until then.
-//!
-//! [`Replica::flush_followers`]: crate::replica::Replica::hurry_followers
+//! *Deferred append*: a follower that commits do not need ([`crate::replica::deferred_follower`]) gets new entries only
+//! at the next flush, with everything written until then.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -49,43 +45,42 @@ struct Pipeline<'s, A: AsyncRuntime, S> {
     failed: bool,
     in_flight: VecDeque<InFlight>,
     held: Option<Held<A>>,
-    /// Entries that wait for the next beat. Nothing is read behind them.
+    /// Deferred entries that wait for the next flush. No further input is read meanwhile.
     parked: Option<Held<A>>,
     announced: AnnouncedCommit,
 }
 
-/// Why a stream ends that cannot be sent on.
+/// The error for a stream whose request cannot be queued.
 const FULL: &str = "the peer's queue is full or the peer is unknown";
-/// The same if it may be for its log.
-const UNSENT: &str = "the peer cannot be sent to, or is too far behind for the log";
+/// The same error where the retention floor may also be the cause.
+const UNSENT: &str = "the peer is unreachable, or too far behind the log";
 
-/// Entries whose member commits do not need leave at once if they are so many bytes: they would not gain by company.
+/// Requests above this many bytes are not deferred: they gain nothing from batching.
 const PARKED_BYTES_MAX: usize = LOG_READ_BYTES_MAX / 4;
-/// The same, in entries: behind a full request more are waiting.
+/// The same limit in entries: more entries are waiting behind a full request.
 const PARKED_ENTRIES_MAX: usize = APPEND_ENTRIES_MAX - 1;
-/// A member that got so many bytes of entries since it heard news hears some with the next ones: a larger step would
-/// cost it no less, and hold up whatever else its node does.
+/// After this many bytes of entries, the next request announces the commit index. A larger apply step would be no
+/// cheaper, and would delay other work on the follower's node.
 const UNANNOUNCED_BYTES_MAX: usize = LOG_READ_BYTES_MAX / 4;
 
-/// A request that leaves when its time has come. One that only tells what is committed does not if a newer one
-/// tells as much.
+/// A request that is sent at `until`. One without entries is dropped if a newer request carries its commit index.
 struct Held<A: AsyncRuntime> {
     request: AppendEntriesRequest<Types<A>>,
     until: Duration,
     pause: BoxFuture<()>,
 }
 
-/// What the member has heard on this stream of what is committed.
+/// The commit index that this stream has announced to the follower.
 #[derive(Default)]
 struct AnnouncedCommit {
-    /// When it last heard news, and what.
+    /// When the index last advanced, and its value.
     last: Option<(Duration, Option<RaftLogId>)>,
-    /// Bytes of the entries that it got since.
+    /// Bytes of entries sent since then.
     bytes: usize,
 }
 
 impl AnnouncedCommit {
-    /// What a request with entries says that leaves now, if `commit` is committed and a member may go without news for
+    /// The commit index for a request with entries sent now. `commit` is the real one, which may be deferred for
     /// `lazy`.
     fn next(&self, commit: Option<RaftLogId>, now: Duration, lazy: Duration) -> Option<RaftLogId> {
         match self.last {
@@ -98,13 +93,12 @@ impl AnnouncedCommit {
         }
     }
 
-    /// When a message of its own tells the member what it has not heard. From `lazy` on until then, entries may take
-    /// that along.
+    /// When a deferred commit index gets its own message. From `lazy` until then, it may travel with entries.
     fn announce_by(&self, lazy: Duration) -> Duration {
         self.last.map_or(Duration::ZERO, |(at, _)| at + lazy * 2)
     }
 
-    /// A request that says this has left, with so many bytes of entries.
+    /// Records a sent request with this commit index and `bytes` of entries.
     fn note(&mut self, commit: Option<RaftLogId>, bytes: usize, now: Duration) {
         self.bytes += bytes;
         if self.last.is_none_or(|(_, announced)| announced < commit) {
@@ -113,7 +107,7 @@ impl AnnouncedCommit {
     }
 }
 
-/// A request that waits for its answer.
+/// A request that waits for its response.
 struct InFlight {
     answer: oneshot::Receiver<Bytes>,
     asked: Asked,
@@ -134,7 +128,7 @@ fn entry_bytes<A: AsyncRuntime>(request: &AppendEntriesRequest<Types<A>>) -> usi
     request.entries.iter().map(|entry| bytes(&entry.payload)).sum()
 }
 
-/// Adds what `more` says to `request`, which it follows, unless that gets too long.
+/// Appends `more` to `request`. Returns `more` if it does not follow `request`, or the result would be too large.
 fn join<A: AsyncRuntime>(
     request: &mut AppendEntriesRequest<Types<A>>,
     more: AppendEntriesRequest<Types<A>>,
@@ -149,7 +143,7 @@ fn join<A: AsyncRuntime>(
     None
 }
 
-/// Sends what `input` yields as one numbered stream and yields the answers.
+/// Sends the requests of `input` as one numbered stream, and yields the responses.
 pub(super) fn pipeline<'s, A, S>(network: &'s Network<A>, input: S) -> BoxStream<'s, Answer<A>>
 where
     A: AsyncRuntime,
@@ -265,13 +259,13 @@ where
         let context = replica.context();
         let flush_at = next_flush(context.runtime.now(), context.options.lazy_append);
         let pause = context.runtime.sleep(flush_at.saturating_sub(context.runtime.now()));
-        // The request tells as much as what was held back.
+        // This request carries at least the commit index of the held one.
         self.held = None;
         self.parked = Some(Held { request, until: flush_at, pause });
         true
     }
 
-    /// Sends the entries that waited for a beat, and what was written and committed meanwhile.
+    /// Sends the deferred entries, with whatever was written and committed meanwhile.
     fn send_parked(&mut self) -> bool {
         let Some(Held { mut request, .. }) = self.parked.take() else { return true };
         let more = match self.input.next().now_or_never() {
@@ -299,7 +293,7 @@ where
         if request.leader_commit == commit {
             self.held = None;
         } else {
-            // openraft takes it for told and would not say it again.
+            // openraft considers this commit index sent, and will not repeat it.
             let last = request.entries.last().map(|entry| entry.log_id);
             let rest = AppendEntriesRequest {
                 vote: request.vote,
@@ -312,7 +306,7 @@ where
         self.send(&request)
     }
 
-    /// Keeps a request without entries in place of an older one.
+    /// Holds a request without entries, replacing any older one.
     fn hold(&mut self, request: AppendEntriesRequest<Types<A>>, until: Duration) {
         let runtime = &self.network.replica.context().runtime;
         let pause = match self.held.take() {
@@ -376,7 +370,7 @@ mod tests {
     fn the_commit_index_is_announced_periodically_and_in_time() {
         let ms = Duration::from_millis;
         let mut announced = AnnouncedCommit::default();
-        assert_eq!(announced.next(at(4), ms(100), LAZY), at(4), "a new stream tells at once");
+        assert_eq!(announced.next(at(4), ms(100), LAZY), at(4), "a new stream announces at once");
         announced.note(at(4), 9, ms(100));
         assert_eq!(announced.next(at(4), ms(101), LAZY), at(4), "nothing new");
         for (now, index) in [(101, 5), (110, 6), (119, 7)] {
@@ -384,7 +378,7 @@ mod tests {
             announced.note(at(4), 9, ms(now));
         }
         assert_eq!(announced.announce_by(LAZY), ms(140));
-        assert_eq!(announced.next(at(8), ms(119), Duration::ZERO), at(8), "somebody waits");
+        assert_eq!(announced.next(at(8), ms(119), Duration::ZERO), at(8), "a caller waits");
         assert_eq!(announced.next(at(8), ms(120), LAZY), at(8));
         announced.note(at(8), 9, ms(120));
         assert_eq!(announced.next(at(9), ms(121), LAZY), at(8));

@@ -1,5 +1,5 @@
-//! The node's apply task as openraft's state machine: collects committed entries and hands them
-//! over, so that ONE engine write serves all groups.
+//! The apply task as openraft's state machine. It forwards committed entries, so that one engine write serves all
+//! groups.
 
 use std::io;
 use std::marker::PhantomData;
@@ -21,13 +21,14 @@ use crate::log::RangeLog;
 use crate::replica::Replica;
 use crate::snapshot::RangeSnapshot;
 
-/// In a box: each instance goes round and round a queue of 4,096 commands, all as large as the one that holds this.
+/// The data is boxed, because each instance cycles through a queue of 4,096 commands, all as large as the variant that
+/// holds a snapshot.
 pub(super) type RaftSnapshot = Snapshot<CommittedLeaderId, u64, OnStore, Box<RangeSnapshot>>;
 
 pub(super) struct StateMachine<A> {
     applier: Arc<Applier>,
     replica: Arc<Replica>,
-    /// Of the same instance.
+    /// The log of the same instance.
     log: Arc<RangeLog>,
     runtime: PhantomData<fn() -> A>,
 }
@@ -37,7 +38,7 @@ impl<A> StateMachine<A> {
         Self { applier, replica, log, runtime: PhantomData }
     }
 
-    /// The newest snapshot is always "now": it costs a metadata read, so it is made when asked for.
+    /// Takes a snapshot of the current state. That costs only a metadata read, so none is cached.
     fn snapshot(&self) -> io::Result<Option<RaftSnapshot>> {
         let Some((applied, data)) = RangeSnapshot::take(&self.replica).map_err(io::Error::other)?
         else {
@@ -106,8 +107,8 @@ impl<A: AsyncRuntime> RaftStateMachine<Types<A>> for StateMachine<A> {
         }
         hold_up(Quirk::HeldApply, &*self.replica.context().runtime).await;
         match self.applier.apply(&self.replica, self.log.clone(), committed).await {
-            // openraft's core has stopped, and only its queue is emptied. The next instance applies them, which
-            // tells whoever has proposed them.
+            // openraft's core has stopped and is only draining its queue. The next instance applies these entries and
+            // reports their outcomes.
             Err(_) if self.log.is_closed() => return Ok(()),
             applied => applied.map_err(io::Error::other)?,
         }
@@ -127,7 +128,7 @@ impl<A: AsyncRuntime> RaftStateMachine<Types<A>> for StateMachine<A> {
         snapshot: Box<RangeSnapshot>,
     ) -> io::Result<()> {
         if self.log.is_closed() {
-            // openraft does not wait for its state machine when it stops, and the next instance may be there.
+            // openraft does not wait for its state machine when it stops, so the next instance may already exist.
             return Err(io::Error::other("this instance of the replica is closed"));
         }
         let installed =
@@ -153,8 +154,8 @@ mod tests {
     use crate::format::records::Payload;
     use crate::store::tests::{RANGE, follower};
 
-    /// openraft's task for the state machine outlives its core, and still has entries in its queue. A later
-    /// instance has applied them, and what follows them.
+    /// openraft's state machine task outlives its core, and may still have queued entries that a later instance has
+    /// applied.
     #[tokio::test]
     async fn a_closed_instance_applies_nothing_more() {
         let multi = follower(true);

@@ -1,12 +1,12 @@
 //! The receiving end of pipelined append streams: one for each leader that sends to this replica.
 //!
-//! Messages of one stream arrive in order; a leader that starts over uses a larger stream number,
-//! which ends the one before. Numbers start at one in each life of the leader's process, so a stream
-//! is named by life and number, and any stream of another life is newer: the transport hands over
-//! nothing of an old life once the new one is connected.
+//! The messages of one stream arrive in order. A leader that starts over uses a larger stream number, which ends the
+//! previous stream. Numbers restart at one in each incarnation, so a stream id consists of both. A stream of another
+//! incarnation is always newer, because the transport delivers nothing from an old incarnation once the new one is
+//! connected.
 //!
-//! Every message is answered. One that comes to a stream which is full or has ended is answered with
-//! nothing, so that its leader starts over at once and does not wait for a time-out.
+//! Every message gets a response. If its stream is full or has ended, the response is empty, so that the leader starts
+//! over without waiting for a timeout.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -29,19 +29,19 @@ use crate::format::kind;
 use crate::options::INBOUND_STREAM_MAX;
 use crate::replica::Replica;
 
-/// Names a stream among all that one replica has ever sent.
+/// Identifies a stream among all that one replica has ever sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct StreamId {
-    /// The life of the sender's process: a random number.
+    /// The incarnation of the sender's process: a random number.
     pub(super) incarnation: u64,
-    /// Rises within a life.
+    /// Increases within an incarnation.
     pub(super) number: u64,
 }
 
 impl StreamId {
     const BYTES: usize = 16;
 
-    /// Puts the name in front of an encoded append.
+    /// Prepends the id to an encoded append.
     pub(super) fn prefix(self, append: &[u8]) -> Bytes {
         let mut payload = BytesMut::with_capacity(Self::BYTES + append.len());
         payload.put_u64(self.incarnation);
@@ -50,7 +50,7 @@ impl StreamId {
         payload.freeze()
     }
 
-    /// The name, and the append behind it.
+    /// Splits a payload into the id and the append.
     fn split(mut payload: Bytes) -> Option<(Self, Bytes)> {
         if payload.len() < Self::BYTES {
             return None;
@@ -59,7 +59,7 @@ impl StreamId {
         Some((id, payload))
     }
 
-    /// True for a stream that its sender had given up when it opened this one.
+    /// True if this stream is newer than `other`.
     fn replaces(self, other: Self) -> bool {
         self.incarnation != other.incarnation || self.number > other.number
     }
@@ -70,11 +70,11 @@ pub(crate) fn stream_append(payload: &Bytes) -> Option<Bytes> {
     StreamId::split(payload.clone()).map(|(_, append)| append)
 }
 
-/// Calls that openraft has not answered yet, in order, each with the term of its sender.
+/// The RPCs that openraft has not answered yet, in order, each with its sender's term.
 #[derive(Default)]
 struct Unanswered {
     rpcs: VecDeque<(u64, u64)>,
-    /// openraft takes no more of this stream.
+    /// True once openraft accepts no more requests from this stream.
     ended: bool,
 }
 
@@ -101,7 +101,7 @@ pub(super) struct InboundStreams<A: AsyncRuntime> {
     streams: Mutex<HashMap<ReplicaId, Inbound<A>>>,
 }
 
-/// Whom the answers of a stream go to.
+/// The destination of a stream's responses.
 #[derive(Clone, Copy)]
 struct Route {
     store: StoreId,
@@ -172,7 +172,7 @@ where
     }
 }
 
-/// Feeds requests to openraft and sends each answer under its request's call number.
+/// Feeds requests to openraft, and sends each response under its request's RPC number.
 fn serve<A: AsyncRuntime>(
     replica: Arc<Replica>,
     raft: RaftOf<A>,
@@ -210,8 +210,8 @@ fn serve<A: AsyncRuntime>(
     }));
 }
 
-/// The answer to an append of the leader of `term`, on `store`. One that acknowledges it binds the
-/// replica first; none if the replica has given its vote away since openraft took the append.
+/// Encodes the response to an append from the leader of `term` on `store`. An acknowledgement first fortifies that
+/// leader. Returns `None` if the replica has voted in a later term since openraft accepted the append.
 pub(super) fn acknowledgement<A: AsyncRuntime>(
     replica: &Replica,
     store: StoreId,

@@ -29,7 +29,7 @@ impl fmt::Display for Commands {
     }
 }
 
-/// Apply answers callers through [`crate::replica::pending`], so openraft carries nothing back.
+/// The empty apply response. Callers get their outcome from [`crate::replica::pending`], not from openraft.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Nothing;
 
@@ -69,7 +69,7 @@ impl<A: AsyncRuntime> RaftTypeConfig for Types<A> {
     type ErrorSource = AnyError;
 }
 
-// openraft asks its type config for these; derived ones would ask them of `A` too.
+// openraft requires these traits of its type config. Deriving them would require them of `A` too.
 impl<A> Clone for Types<A> {
     fn clone(&self) -> Self {
         *self

@@ -1,4 +1,4 @@
-//! x
+//! [`Registry`]: the replicas of a store, by range id and by key. [`overlap`] keeps their key spans disjoint.
 
 pub(crate) mod overlap;
 
@@ -72,14 +72,12 @@ impl Registry {
         self.by_id.clear();
         self.forget_sorted();
     }
-}
 
-impl Registry {
     pub(crate) fn replica(&self, range: RangeId) -> Option<Arc<Replica>> {
         self.by_id.get(&range).map(|replica| replica.clone())
     }
 
-    /// All replicas, by range id: the registry's own order must never decide anything.
+    /// All replicas, sorted by range id. The iteration order of the hash map must never affect behaviour.
     pub(crate) fn replicas(&self) -> Arc<[Arc<Replica>]> {
         let mut sorted = self.sorted.lock();
         let list = sorted.get_or_insert_with(|| {
@@ -91,17 +89,17 @@ impl Registry {
         list.clone()
     }
 
-    /// Those that have an instance, by range id, without a look at the others.
+    /// The replicas that have a Raft instance, sorted by range id. Quiesced replicas are not visited.
     pub(crate) fn active_replicas(&self) -> Vec<Arc<Replica>> {
         self.context.map_active(|range| self.replica(range))
     }
 
-    /// The registry has changed.
+    /// Clears the sorted cache after a change.
     fn forget_sorted(&self) {
         *self.sorted.lock() = None;
     }
 
-    /// Makes a replica known, once `prepare` has told it what it is to know first.
+    /// Creates and registers a replica. `prepare` runs before any other task can find it.
     pub(crate) fn register(
         &self,
         host: &Arc<dyn Host>,
@@ -125,7 +123,7 @@ impl Registry {
         replica
     }
 
-    /// Takes a replica out of the registry, and its keys out of the map.
+    /// Removes a replica and its keys.
     pub(crate) fn forget(&self, replica: &Arc<Replica>) {
         let range = replica.range_id();
         self.by_id.remove(&range);
@@ -135,7 +133,7 @@ impl Registry {
         }
     }
 
-    /// Registers a replica whose seeds are written, and lets it begin.
+    /// Registers a replica whose initial state is written, and starts it in the given role.
     pub(crate) fn add_replica(
         &self,
         host: &Arc<dyn Host>,
@@ -143,7 +141,7 @@ impl Registry {
         applied: AppliedRecord,
         begin: InitialRole,
     ) {
-        // Before anybody can wake it.
+        // This runs before another task can wake the replica.
         let prepare = |replica: &Arc<Replica>| {
             if !seed.keep_vote {
                 replica.leadership().recall_leader(seed.vote());

@@ -11,13 +11,13 @@ use crate::registry::Registry;
 use crate::replica::Replica;
 
 impl Registry {
-    /// A snapshot must not overlap another local range: that range would lose data. One that it covers was
-    /// absorbed by it ([`NodeShared::merged_into`]).
+    /// Checks that `descriptor` overlaps no other local range, whose data a snapshot would destroy. Ranges that were
+    /// merged into it ([`Registry::merged_into`]) do not count.
     pub(crate) fn check_overlap(&self, descriptor: &RangeDescriptor) -> Result<(), &'static str> {
-        // First: an installation that ends is in the map before it goes from here.
+        // Check installations first: a finished one enters the map before it leaves this set.
 
         if descriptor.id != RangeId::PLACEMENT && self.context.installations.overlap(descriptor) {
-            return Err("a range that it overlaps is being installed");
+            return Err("an overlapping range is installing a snapshot");
         }
         let covered: Vec<RangeId> =
             self.merged_into(descriptor).iter().map(|it| it.range_id()).collect();
@@ -26,18 +26,16 @@ impl Registry {
             entry.descriptor.id != descriptor.id && !covered.contains(&entry.descriptor.id)
         });
         match other && descriptor.id != RangeId::PLACEMENT && !has(Bug::OverlapIgnored) {
-            true => Err("it overlaps another range of this store"),
+            true => Err("it overlaps another range on this store"),
             false => Ok(()),
         }
     }
-}
 
-impl Registry {
-    /// Replicas of this store whose ranges were merged away, as `newer` shows, which this store is about to
-    /// take in: it holds their first key at a later version, and a range never loses that but by a merge.
+    /// The local replicas that `newer`, which this store is about to install, shows to be merged away. `newer` holds
+    /// their first key at a later version, and only a merge takes a range's first key.
     ///
-    /// One whose target's replica here has the merge before it is kept for that, unless it is the
-    /// target itself that comes, from behind the merge. Any other must cover all of what it takes the place of.
+    /// A source whose local target has yet to apply the merge is kept, unless `newer` is that target, from after the
+    /// merge. Any other replica must be covered completely by `newer`.
     pub(crate) fn merged_into(&self, newer: &RangeDescriptor) -> Vec<Arc<Replica>> {
         if newer.id == RangeId::PLACEMENT || has(Bug::OverlapIgnored) {
             return Vec::new();
@@ -58,7 +56,7 @@ impl Registry {
         ids.into_iter().filter_map(|id| self.replica(id)).filter(is_merged).collect()
     }
 
-    /// The range whose replica on this store may have a merge before it that needs `source`.
+    /// The local target range that may still need `source` to apply a merge.
     fn awaited_by(&self, source: &Replica) -> Option<RangeId> {
         let merging = source.applied_record().merging;
         let merging = merging.filter(|it| it.side == MergeSide::Source)?;
@@ -68,7 +66,7 @@ impl Registry {
         waits.then_some(merging.with)
     }
 
-    /// True if a merge that the target's replica on this store has before it may still need `source`.
+    /// True if a local target range may still need `source` to apply a merge.
     pub(crate) fn is_awaited(&self, source: &Replica) -> bool {
         self.awaited_by(source).is_some()
     }

@@ -1,8 +1,8 @@
 //! When a replica without a leader campaigns, and how urgently.
 //!
 //! The candidates of one range campaign in order of rank, with jitter and always with a pre-vote. The replica with the
-//! longest log goes first; with equal logs, the order varies by range to spread the leaders. The first candidate starts as
-//! soon as the vote leases held for the dead leader expire.
+//! longest log goes first; with equal logs, the order varies by range to spread the leaders. The first candidate starts
+//! as soon as the vote leases held for the dead leader expire.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,55 +15,55 @@ use crate::replica::quiesced_election::NotElected;
 use crate::replica::state::activity::Event;
 use crate::replica::{Replica, deferred_follower};
 
-/// Pause between candidates of neighbouring rank.
+/// The delay between candidates of neighbouring rank.
 pub(crate) const RANK_STEP_MS: u64 = 100;
 
 /// Random part of a delay.
 pub(crate) const JITTER_MS: u64 = 40;
 
-/// Pause before a candidate tries again.
+/// The delay before a candidate retries.
 const RETRY_MS: u64 = 150;
 
-/// The same where most of the voters are not alive, as far as is known.
+/// The same delay if no quorum of voters appears to be live.
 const NO_QUORUM_RETRY_MS: u64 = 1000;
 
-/// By how much later than a message came openraft sees it, and begins a promise of its own, as a rule.
+/// How much later openraft usually sees a message than this crate does, and starts its own vote lease.
 pub(crate) const VOTE_LEASE_SLACK_MS: u64 = 10;
 
-/// Nothing can be found without placement.
+/// The placement group, without which no range can be found.
 const FIRST: u8 = 0;
 
-/// Somebody waits for a leader.
+/// A request waits for a leader.
 pub(crate) const URGENT: u8 = 1;
 
-/// Somebody read or wrote lately.
+/// The range was read or written recently.
 const USED: u8 = 2;
 
-/// Nobody wants anything.
+/// The range is idle.
 pub(crate) const UNUSED: u8 = 3;
 
-/// What a replica without a leader wants.
+/// When a replica without a leader should campaign.
 pub(crate) enum CampaignTime {
-    /// To campaign: the lower, the more urgent, and since when; runtime clock, milliseconds.
+    /// Now. Holds the urgency (lower is more urgent) and the due time, in milliseconds of the runtime clock.
     Now(u8, u64),
-    /// To be looked at again at this time, runtime clock, milliseconds.
+    /// Check again at this time, in milliseconds of the runtime clock.
     Later(u64),
 }
 
-/// Whether this replica wants to lead, and when.
+/// Whether this replica should campaign, and when.
 pub(crate) fn campaign_time(replica: &Arc<Replica>) -> Option<CampaignTime> {
     let context = replica.context();
-    let mut campaigning = replica.leadership.campaign_timer();
+    let mut timer = replica.leadership.campaign_timer();
     if strikes(Quirk::Campaign) && votes(replica) {
         return Some(CampaignTime::Now(UNUSED, replica.now_ms()));
     }
     if !is_leaderless(replica) || context.within_first_lease() {
-        campaigning.cancel();
+        timer.cancel();
         return None;
     }
     let now = replica.now_ms();
     let first = || now.max(earliest_campaign_ms(replica)) + first_delay_ms(replica);
-    let due = campaigning.due_ms(first, now + RETRY_MS);
+    let due = timer.due_ms(first, now + RETRY_MS);
     if now < due {
         return Some(CampaignTime::Later(due));
     }
@@ -78,19 +78,21 @@ pub(crate) fn campaign_time(replica: &Arc<Replica>) -> Option<CampaignTime> {
     Some(CampaignTime::Now(urgency, due))
 }
 
-/// When this replica may stand for election, as far as promises to the last leader go; runtime clock, milliseconds. For
-/// all busy ranges of a process that has ended this is one moment: the clients of one that went ahead would be back with
-/// their load while the others elect.
+/// The earliest campaign time that vote leases allow, in milliseconds of the runtime clock. All busy ranges of a dead
+/// process get the same time. Otherwise the clients of the first range would return with their load while the others
+/// still elect.
 pub(crate) fn earliest_campaign_ms(replica: &Replica) -> u64 {
-    let (context, seen) = (replica.context(), replica.leadership.known());
-    let (lease, heard) = (context.options.lease, Duration::from_millis(seen.last_message_ms));
-    let end = seen.store.and_then(|store| context.liveness.last_message(store));
-    let together = end.filter(|end| *end < heard + lease).map_or(Duration::ZERO, |end| end + lease);
+    let (context, known) = (replica.context(), replica.leadership.known());
+    let (lease, last_message) =
+        (context.options.lease, Duration::from_millis(known.last_message_ms));
+    let end = known.store.and_then(|store| context.liveness.last_message(store));
+    let together =
+        end.filter(|end| *end < last_message + lease).map_or(Duration::ZERO, |end| end + lease);
     replica.vote_lease_end_ms().max(together.as_millis() as u64) + VOTE_LEASE_SLACK_MS
 }
 
-/// What is left of this voter's promise to a dead leader, if that is no more than a candidate may be ahead: a spare
-/// member hears of the same entry up to a beat later, and a busy one later still.
+/// The rest of this voter's vote lease for a dead leader, if it is no longer than a candidate's head start. A deferred
+/// follower receives an entry up to one flush later than the others, and a busy one later still.
 pub(crate) fn vote_lease_left(replica: &Replica) -> Option<Duration> {
     let rest_ms =
         (replica.vote_lease_end_ms() + VOTE_LEASE_SLACK_MS).saturating_sub(replica.now_ms());
@@ -100,36 +102,36 @@ pub(crate) fn vote_lease_left(replica: &Replica) -> Option<Duration> {
     is_soon.then(|| Duration::from_millis(rest_ms))
 }
 
-/// Somebody waits for a leader, as everybody does for placement's, and there are enough voters to elect one. Those that
-/// wait in vain would leave no room to the others.
+/// True if a request waits for a leader, as is assumed for the placement group, and a quorum is live. Ranges without a
+/// quorum use no urgent election slots.
 pub(crate) fn is_urgent(replica: &Arc<Replica>) -> bool {
     let is_awaited = replica.within(Event::LeaderWait, Duration::from_secs(2))
         || replica.range_id() == RangeId::PLACEMENT;
     is_awaited && has_live_quorum(replica)
 }
 
-/// True if this voter sees no leader that lives in the life in which it was last heard from.
+/// True if this replica is a voter and knows no live leader.
 fn is_leaderless(replica: &Arc<Replica>) -> bool {
     !replica.has_live_leader() && votes(replica)
 }
 
-/// By the newest membership in its log, which may not be applied yet. A cold member campaigns to find
-/// out: an entry that it has not applied may have promoted it.
+/// True if the replica is a voter in the newest membership of its log, applied or not. A quiesced member campaigns to
+/// find out, because an unapplied entry may have promoted it.
 fn votes(replica: &Arc<Replica>) -> bool {
     let is_member = || replica.descriptor().replica(replica.replica_id()).is_some();
     let cold = || is_member() && !has(Bug::ColdSleepsOn);
-    // What has no instance any more, and gets none, is not to ask for one for ever.
+    // A retired replica gets no instance, and must not keep asking for one.
     let goes = replica.lifecycle.is_retired();
     !goes
         && replica.is_initialised()
         && replica.active().map_or_else(cold, |active| active.raft.votes())
 }
 
-/// This replica's place among the live voters that may succeed the leader.
+/// This replica's rank among the live voters that may succeed the leader.
 enum Rank {
-    /// The range was written to until its leader died: those whom that one needed have the longest logs.
+    /// The range was written to until its leader died, so the followers that were not deferred have the longest logs.
     ByLog(u64),
-    /// Any would do.
+    /// Any voter will do.
     ByTurn(u64),
 }
 
@@ -152,14 +154,14 @@ fn rank(replica: &Arc<Replica>) -> Rank {
     }
 }
 
-/// By how much the candidates of a range are kept apart.
+/// The delay that keeps the candidates of a range apart.
 fn delay_ms(replica: &Arc<Replica>) -> u64 {
     let (Rank::ByLog(place) | Rank::ByTurn(place)) = rank(replica);
     place * RANK_STEP_MS + replica.context().runtime.random_u64() % JITTER_MS
 }
 
-/// The same at the first attempt. The heir of a dead store stands for all its busy ranges at once: the elections share
-/// frames and fsyncs, and are over before the clients of the first ones are back with their load.
+/// The delay of the first attempt. The first successor of a dead store campaigns for all its busy ranges at once. Those
+/// elections share frames and fsyncs, and end before the clients return with their load.
 fn first_delay_ms(replica: &Arc<Replica>) -> u64 {
     match rank(replica) {
         Rank::ByLog(0) => 0,
@@ -167,7 +169,7 @@ fn first_delay_ms(replica: &Arc<Replica>) -> u64 {
     }
 }
 
-/// As far as this replica's descriptor tells, which may be out of date.
+/// True if a quorum is live, according to this replica's descriptor, which may be stale.
 fn has_live_quorum(replica: &Arc<Replica>) -> bool {
     let (descriptor, context) = (replica.descriptor(), replica.context());
     let live_voters = descriptor.voters().filter(|it| context.liveness.is_live(it.store)).count();
@@ -176,7 +178,7 @@ fn has_live_quorum(replica: &Arc<Replica>) -> bool {
 
 pub(crate) fn campaign(replica: &Arc<Replica>) {
     let context = replica.context().clone();
-    // Where a majority seems to be gone, there is less of a hurry.
+    // Retry less often if the quorum seems to be lost.
     let retry = if has_live_quorum(replica) { RETRY_MS } else { NO_QUORUM_RETRY_MS };
     let again = replica.now_ms() + retry + delay_ms(replica);
     let again = if has(Bug::CampaignOnce) { u64::MAX } else { again };
@@ -195,7 +197,7 @@ pub(crate) fn campaign(replica: &Arc<Replica>) {
     }));
 }
 
-/// Has openraft campaign, and waits until something comes of it or the next attempt is due.
+/// Campaigns through openraft, and waits until leadership changes or the next attempt is due.
 async fn campaign_active(replica: &Arc<Replica>) {
     let runtime = &replica.context().runtime;
     match replica.instance().await {
@@ -209,8 +211,8 @@ async fn campaign_active(replica: &Arc<Replica>) {
     }
 }
 
-/// An election has got somewhere: this replica has voted for itself or for another one, which now collects the votes.
-/// On a slow machine that takes longer than the pause before the next campaign, which would undo it.
+/// Postpones the next campaign after this replica has voted, for itself or another candidate. On a slow machine,
+/// collecting the votes outlasts the retry interval, and a new campaign would undo the election.
 pub(crate) fn postpone_campaign(replica: &Arc<Replica>) {
     let again = replica.now_ms() + RETRY_MS + delay_ms(replica);
     replica.leadership.campaign_timer().postpone(again);

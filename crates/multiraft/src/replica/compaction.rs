@@ -1,9 +1,13 @@
-//! Entries that every member has are dropped long before a log reaches its bound.
+//! Log compaction, and the progress of the snapshots that hold it back.
 //!
-//! That bound is for a member that is away, and as large as a range. Where writes spread over many ranges no log gets
-//! there: a store would hold all its data twice, and compact it twice. TiKV does the same (`raft-log-gc-tick-interval`).
+//! Two rules compact a log:
 //!
-//! Nothing rests on this for safety: whoever misses what was dropped gets a snapshot.
+//! 1. A log over its limits in entries or bytes is compacted even if a member still needs the entries.
+//! 2. Entries that all members have are compacted long before that. The limits allow for an absent member and are as
+//!    large as a range. When writes spread over many ranges no log reaches them, and a store would hold and compact all
+//!    its data twice. TiKV does the same (`raft-log-gc-tick-interval`).
+//!
+//! Safety does not depend on either rule: a member that needs compacted entries gets a snapshot.
 
 use std::sync::Arc;
 
@@ -13,12 +17,12 @@ use crate::replica::Replica;
 use crate::replica::instance::ActiveInstance;
 use crate::replica::state::retention::SnapshotProgress;
 
-/// A log is trimmed when it holds so much. Each cut leaves a range deletion in the store.
+/// The minimum log size for compacting replicated entries. Each compaction leaves a range deletion in the engine.
 const COMPACTED_BYTES_MIN: u64 = 512 << 10;
 
 impl Replica {
-    /// How far a snapshot of this range has got that is on its way to a member that `is_awaited`. None if none is, or
-    /// if the member's store is silent: a snapshot that waits for its turn notices that late.
+    /// The progress of a snapshot to a member for which `is_awaited` holds. Returns `None` if there is none, or if the
+    /// member's store is not live, which a queued snapshot notices only later.
     pub fn snapshot_progress(
         &self,
         is_awaited: impl Fn(&ReplicaDescriptor) -> bool,
@@ -30,7 +34,7 @@ impl Replica {
     }
 }
 
-/// Whether a member is sent a snapshot, or had one and is still behind by more than a log keeps.
+/// True if a snapshot is being sent, or a member that got one still lags by more than a compacted log keeps.
 fn is_followed(replica: &Replica, active: &ActiveInstance) -> bool {
     let (context, applied) = (replica.context(), replica.applied_index());
     let is_behind = |member: &ReplicaDescriptor| {

@@ -1,16 +1,14 @@
-//! Changing who holds a range: learners, promotion, removal.
+//! Conf changes: adding learners, promoting them, and removing members.
 //!
-//! Raft's own membership entries are the record of truth: applying one changes the descriptor in the
-//! same batch, and raises `conf_ver` by one. More than one voter changes in two steps, through a
-//! *joint* membership in which both sets of voters have to agree (Ongaro's thesis, 4.3). A leader that
-//! finds a joint membership, its own or another's, finishes it.
+//! Raft's membership entries are the source of truth. Applying one updates the descriptor in the same batch and raises
+//! `conf_ver` by one. A change of several voters takes two steps, through a *joint* membership in which both voter sets
+//! must agree (Ongaro's thesis, 4.3). A leader that finds a joint membership leaves it, whichever leader entered it.
 //!
 //! Invariants:
-//! * a learner is promoted only once its log has caught up, so that a change does not cost the range
-//!   its majority;
-//! * nobody is removed unless a majority of those that stay has caught up as well;
-//! * a leader is never removed while it leads: leadership moves first;
-//! * one change at a time, and none that is based on another leader's view.
+//! * A learner is promoted only after it has caught up, so that the change does not cost the range its quorum.
+//! * A voter is removed only if a quorum of the remaining voters has caught up.
+//! * A leader is never removed: leadership is transferred first.
+//! * One change runs at a time, and none is based on another leader's view.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,55 +27,53 @@ use crate::format::kind;
 use crate::replica::Replica;
 use crate::replica::instance::{ActiveInstance, ChangeError, ConfChange, WriteError};
 
-/// How long a change waits for a learner's log before it says that the learner is behind.
+/// How long a conf change waits for a learner to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause between two looks at a learner's log.
+/// The pause between two checks of a learner's progress.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
-/// Entries by which a member may be behind and count as caught up: those under way.
+/// How many entries a member may lag and still count as caught up. This allows for entries in flight.
 const QUORUM_LAG_MAX: u64 = 64;
-/// How long [`Quirk::LeaveJoint`] stays for a change at most, milliseconds: a round or two.
+/// How long [`Quirk::LeaveJoint`] waits for a conf change at most, in milliseconds: a round trip or two.
 const STAY_MAX_MS: u64 = 30;
-/// How long a change of members may take once it is proposed.
+/// How long a conf change may take once it is proposed.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One change of a range's members.
+/// A conf change: one change of a range's members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaChange {
-    /// A new member that receives data but does not vote. Nothing changes if it is one already.
+    /// Adds a member that receives data but does not vote. Does nothing if it is already a member.
     AddLearner {
-        /// Its id: never used before.
+        /// Its id, which must never have been used.
         id: ReplicaId,
-        /// Where it shall live: a store without a replica of the range.
+        /// Its store, which must have no replica of the range.
         store: StoreId,
     },
-    /// Learners that become voters, and members that go, all at once. Those that are what they shall
-    /// be already are left alone.
+    /// Promotes learners and removes members atomically. Members already in the requested state are ignored.
     Members {
-        /// Learners that shall vote.
+        /// Learners to promote to voters.
         promote: Vec<ReplicaId>,
-        /// Members that shall go, learners or voters; never the leader itself.
+        /// Learners or voters to remove; never the leader.
         remove: Vec<ReplicaId>,
     },
 }
 
 impl Replica {
-    /// Changes the members of this leader's range; gives the range as it is then. What is so already
-    /// is no error, so a change may be asked for again.
+    /// Makes a conf change and returns the resulting descriptor. The call is idempotent.
     ///
     /// # Errors
-    /// [`RaftError::NotLeader`]; [`RaftError::Refused`] for what never fits; and
-    /// [`RaftError::ChangeFailed`], after which the change may be asked for again: nothing of it
-    /// happened, or a first part, which the range's leader takes further by itself.
+    /// [`RaftError::NotLeader`]. [`RaftError::Refused`] for an invalid change. [`RaftError::ChangeFailed`] if the
+    /// change may be retried: either nothing happened, or only its first step, which the range's leader completes by
+    /// itself.
     pub async fn change_replicas(
         self: &Arc<Self>,
         change: ReplicaChange,
     ) -> Result<Arc<RangeDescriptor>, RaftError> {
         let range = self.range_id();
-        let busy = RaftError::ChangeFailed { range, why: "another change is under way" };
+        let busy = RaftError::ChangeFailed { range, why: "another conf change is in progress" };
         let _one_at_a_time = self.proposals.try_lock_conf_change().ok_or(busy)?;
         let term = self.token().await?.term();
-        // Not before: by now it has applied everything of earlier leaders, and what it proposes itself
-        // has to wait for this change.
+        // Check only now: this leader has applied everything from earlier terms, and its own merge steps wait for this
+        // change.
         if self.is_merging() && !has(Bug::SplitWhilePinned) {
             return Err(RaftError::ChangeFailed { range, why: "it is about to be merged" });
         }
@@ -106,13 +102,13 @@ impl Replica {
             (Some(known), _) if known.store == store => return Ok(()),
             (None, None) => {}
             _ => {
-                let why = format!("store {store} or replica {id} is a member already");
+                let why = format!("store {store} or replica {id} is already a member");
                 return Err(RaftError::Refused { range, why });
             }
         }
         if descriptor.replicas.iter().any(|member| member.id > id) {
-            // A store remembers the highest id that it was rid of, and takes none below.
-            let why = format!("replica {id} is no new id");
+            // A store's tombstone holds the highest id that it has destroyed, and it accepts no lower one.
+            let why = format!("replica id {id} is not new");
             return Err(RaftError::Refused { range, why });
         }
         self.context.note_peer(store);
@@ -129,7 +125,7 @@ impl Replica {
         let descriptor = self.descriptor();
         let refused = |why: String| RaftError::Refused { range, why };
         if remove.contains(&self.replica_id()) {
-            return Err(refused("a leader is not removed: transfer leadership first".into()));
+            return Err(refused("cannot remove the leader: transfer leadership first".into()));
         }
         let (mut incoming, mut outgoing, mut learners) =
             (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
@@ -137,7 +133,7 @@ impl Replica {
             match descriptor.replica(id).map(|member| member.role) {
                 Some(ReplicaRole::Learner) if !remove.contains(&id) => drop(incoming.insert(id)),
                 Some(role) if role.votes() => {}
-                _ => return Err(refused(format!("replica {id} is no learner of the range"))),
+                _ => return Err(refused(format!("replica {id} is not a learner of the range"))),
             }
         }
         for id in remove {
@@ -161,9 +157,9 @@ impl Replica {
         self.propose_conf_change(term, ConfChange::Voters { incoming, outgoing, learners }).await
     }
 
-    /// Of those that shall vote, a majority holds what this leader has applied. Else the change could
-    /// not be committed, and nobody could be elected in its place: a member that slept through the
-    /// split that made it has nothing to vote with.
+    /// Checks that a quorum of the future `voters` has what this leader has applied. Otherwise the change could not be
+    /// committed and no other leader could be elected: a member that missed the split that created it has no state to
+    /// vote with.
     async fn check_quorum_caught_up(
         self: &Arc<Self>,
         voters: Vec<ReplicaId>,
@@ -180,15 +176,18 @@ impl Replica {
             return Ok(());
         }
         self.flush_followers();
-        // A leader that was cold a moment ago has not asked its members yet.
+        // A leader that has just woken has not contacted its followers yet.
         let _ = self.read_index(&active, self.context.options.transfer_timeout).await;
         if enough() {
             return Ok(());
         }
-        Err(RaftError::ChangeFailed { range, why: "too few of those that stay have caught up" })
+        Err(RaftError::ChangeFailed {
+            range,
+            why: "too few of the remaining voters have caught up",
+        })
     }
 
-    /// Until the learner's log is as long as this leader's was a moment ago.
+    /// Waits until the learner has the entries that this leader has applied so far.
     async fn wait_for_learner(
         self: &Arc<Self>,
         term: u64,
@@ -211,13 +210,13 @@ impl Replica {
         Ok(())
     }
 
-    /// Leaves a joint membership for its later set of voters.
+    /// Leaves a joint membership for its incoming voter set.
     async fn leave_joint(self: &Arc<Self>, term: u64) -> Result<(), RaftError> {
         let range = self.range_id();
         let descriptor = self.descriptor();
         let me = descriptor.replica(self.replica_id());
         if me.is_none_or(|me| me.role == ReplicaRole::Outgoing) {
-            // Who goes with the old set hands over to one who stays, which then finishes.
+            // An outgoing leader transfers leadership to a remaining voter, which completes the change.
             self.transfer_to_remaining_voter(&descriptor).await?;
             return Err(RaftError::ChangeFailed { range, why: "its leader has just moved" });
         }
@@ -251,7 +250,7 @@ impl Replica {
         loop {
             let active = self.instance().await?;
             let left = deadline.saturating_sub(runtime.now());
-            let late = RaftError::ChangeFailed { range, why: "no majority agreed in time" };
+            let late = RaftError::ChangeFailed { range, why: "timed out waiting for a quorum" };
             let stay = match strikes(Quirk::LeaveJoint) {
                 true => Duration::from_millis(runtime.random_u64() % STAY_MAX_MS),
                 false => left,
@@ -288,8 +287,7 @@ impl Replica {
         }
     }
 
-    /// Finishes a joint membership that this leader finds, in the background. Called by the driver
-    /// for as long as there is one.
+    /// Leaves a joint membership in the background. The ticker calls this until the membership is no longer joint.
     pub(crate) fn finish_joint(self: &Arc<Self>) {
         let term = self.leadership.serving_term();
         if term == 0 || !self.descriptor().is_joint() || has(Bug::JointLeft) {
@@ -301,15 +299,12 @@ impl Replica {
             if replica.descriptor().is_joint()
                 && let Err(error) = replica.leave_joint(term).await
             {
-                tracing::info!(range = %replica.range_id(), %error, "still between two memberships");
+                tracing::info!(range = %replica.range_id(), %error, "cannot leave the joint membership yet");
             }
         }));
     }
-}
 
-impl Replica {
-    /// A message came from somebody who is no member as far as this one knows. If that is because it
-    /// was removed, it should hear of it.
+    /// Sends the descriptor to a sender that it does not list, so that a removed replica finds out.
     pub(crate) fn answer_non_member(&self, store: StoreId, non_member: ReplicaId) {
         let descriptor = self.descriptor();
         if self.is_initialised() && descriptor.replica(non_member).is_none() {

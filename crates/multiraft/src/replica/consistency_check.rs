@@ -8,8 +8,8 @@ use crate::machine::outcome::ProposalOutcome;
 use crate::replica::Replica;
 
 impl Replica {
-    /// Has every replica of this range take its fingerprint behind one entry, which this leader proposes;
-    /// the entry's index. [`MultiRaft::checksum_at`] gives what came of it on each store.
+    /// Proposes an entry at which every replica of this range computes its checksums, and returns its index.
+    /// [`crate::MultiRaft::checksum_at`] returns the result on each store.
     ///
     /// # Errors
     /// As [`Replica::propose`].
@@ -22,8 +22,8 @@ impl Replica {
         }
     }
 
-    /// True if this replica is known to hold something else than the others of its range: nobody should read from
-    /// it while another one leads.
+    /// True if this replica is known to be inconsistent with the others. It should serve no reads while another replica
+    /// leads.
     pub fn is_inconsistent(&self) -> bool {
         self.context.inconsistent.contains(self.range, self.id)
     }

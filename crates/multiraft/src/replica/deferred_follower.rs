@@ -1,20 +1,18 @@
-//! Members that a commit does not need.
+//! Deferred followers: those that a commit does not need get their entries later, in larger messages.
 //!
-//! An entry is committed when a majority has synced it. Each member that gets it costs a message, a write to its log and an
-//! answer, so a leader that sends to all at once pays for more than it waits for. Here it sends at once to as many as it
-//! needs; the others are *spare* and get what gathers within [`lazy_append`] in one message, those of all ranges
-//! together. (Leaving out who is not needed is called thrifty: Moraru, Andersen, Kaminsky, "There Is More Consensus in
-//! Egalitarian Parliaments", SOSP 2013. There, who was left out never hears of it from the leader.)
+//! An entry is committed once a quorum has synced it. Each further follower costs a message, a log write and a
+//! response. So the leader sends immediately only to as many followers as it needs. The others get what accumulates
+//! within [`lazy_append`](crate::MultiRaftOptions::lazy_append), for all ranges together. This resembles the "thrifty"
+//! mode of Moraru, Andersen and Kaminsky ("There Is More Consensus in Egalitarian Parliaments", SOSP 2013), where the
+//! leader never sends to the skipped replicas.
 //!
-//! Nothing rests on this for safety: what is committed is counted as ever. If a member that is needed stops answering, a
-//! commit waits for the next message to the spare one, and from then on that one is ahead, and spare no longer. Nor is
-//! it while those before it are slower, or the leader's own disk is behind.
+//! Safety does not depend on this, because commits are counted as usual. If a needed follower stops responding, one
+//! commit waits for the next flush to the deferred follower, which is then ahead and no longer deferred. A follower is
+//! also not deferred while those ranked before it are slower, or the leader's own disk is behind.
 //!
-//! Those are needed whose stores come next after the leader's. So the ranges of a wave ([`crate::context::group_commit`]) wait for the same
-//! store where they can, and share one frame and one fsync there. They also stand for election first if the leader dies,
-//! because they have the longest logs.
-//!
-//! [`lazy_append`]: crate::MultiRaftOptions::lazy_append
+//! The needed followers are those whose store ids follow the leader's. So the ranges of a group
+//! ([`crate::context::group_commit`]) wait for the same store where possible, and share one frame and one fsync there.
+//! These followers have the longest logs, so they also campaign first if the leader dies.
 
 use std::time::Duration;
 
@@ -22,10 +20,10 @@ use cribwork_types::{RangeId, ReplicaId, StoreId};
 
 use crate::replica::Replica;
 
-/// By how much a member may be slower than another and serve for it all the same.
+/// How much slower than another follower a follower may be and still replace it.
 const SLOWER_MAX: Duration = Duration::from_millis(5);
 
-/// The place of `store` among `others`, itself among them, counted in a ring of store ids from the `leader`'s on.
+/// The rank of `store` among `others`, which include it, in the ring of store ids that starts at `leader`.
 pub(crate) fn rank_after(
     leader: StoreId,
     store: StoreId,
@@ -35,8 +33,8 @@ pub(crate) fn rank_after(
     others.filter(|other| distance(*other) < distance(store)).count() as u64
 }
 
-/// The place of `store` in the order in which `candidates`, itself among them, may succeed the leader of `range` if their
-/// logs are equal. It is rotated by range, so that the ranges of one leader spread over the others.
+/// The rank of `store` among `candidates`, which include it, as successor to the leader of `range` when logs are equal.
+/// The order rotates by range, to spread one store's leaderships over the others.
 pub(crate) fn place(
     range: RangeId,
     store: StoreId,
@@ -57,14 +55,14 @@ struct Follower {
     id: ReplicaId,
     /// See [`rank_after`].
     place: u64,
-    /// The last entry that it is known to share with the leader, if that is known.
+    /// Its match index, if known.
     matched: Option<u64>,
-    /// How long it takes to answer, as a rule.
+    /// Its average response time.
     took: Duration,
 }
 
 impl Follower {
-    /// True if a commit gains nothing from `other` once this one has the entry.
+    /// True if a commit gains nothing from `other` once this follower has the entry.
     fn replaces(&self, other: &Self) -> bool {
         self.place < other.place
             && self.matched.is_some()
@@ -73,7 +71,7 @@ impl Follower {
     }
 }
 
-/// True if `member` is none of those whom a leader with these `followers`, of `voters` in all, waits for.
+/// True if a leader with these `followers`, and `voters` voters in total, can commit without `member`.
 fn is_deferred(member: ReplicaId, followers: &[Follower], voters: usize) -> bool {
     let Some(it) = followers.iter().find(|follower| follower.id == member) else { return false };
     followers.iter().filter(|other| other.replaces(it)).count() >= voters / 2
@@ -94,13 +92,13 @@ impl Replica {
         let home = self.context.options.store;
         let place_of = |store| rank_after(home, store, others().map(|it| it.store));
         let voters = descriptor.voters().count();
-        // Too few come before the first ones to serve for them, whatever anybody holds.
+        // Too few followers rank before the first ones to replace them, whatever their progress.
         let is_first = |store| place_of(store) < voters as u64 / 2;
         if others().find(|it| it.id == member).is_none_or(|it| is_first(it.store)) {
             return false;
         }
         let Some(active) = self.active() else { return false };
-        // A leader whose own disk is behind is no part of the majority.
+        // A leader whose own disk is behind does not count towards the quorum.
         if active.raft.matched(self.replica_id()) < active.raft.matched(member) {
             return false;
         }
@@ -116,7 +114,8 @@ impl Replica {
     }
 }
 
-/// When the next beat is after `now`: multiples of `period`, so that what waits for one leaves together.
+/// The next flush time after `now`. Flush times are multiples of `period`, so deferred entries of all ranges leave
+/// together.
 pub(crate) fn next_flush(now: Duration, period: Duration) -> Duration {
     let period_ns = period.as_nanos().max(1);
     let next = (now.as_nanos() / period_ns + 1) * period_ns;
@@ -151,12 +150,16 @@ mod tests {
     fn a_follower_that_a_commit_does_not_need_is_deferred() {
         assert_eq!(deferred(&[Some(9), Some(9)]), [1]);
         assert_eq!(deferred(&[Some(9), Some(7)]), [1]);
-        assert_eq!(deferred(&[Some(9); 4]), [2, 3], "two of four others make a majority of five");
-        assert_eq!(deferred(&[Some(9)]), NONE, "one of two others");
-        assert_eq!(deferred(&[Some(9); 3]), [2], "a majority of four needs two others");
+        assert_eq!(
+            deferred(&[Some(9); 4]),
+            [2, 3],
+            "the leader and two followers are a quorum of five"
+        );
+        assert_eq!(deferred(&[Some(9)]), NONE, "the only follower is needed");
+        assert_eq!(deferred(&[Some(9); 3]), [2], "a quorum of four needs two followers");
         assert!(
             !is_deferred(ReplicaId(5), &followers(&[Some(9); 2]), 3),
-            "a learner is being waited for"
+            "a learner is never deferred"
         );
     }
 
@@ -185,7 +188,7 @@ mod tests {
         assert_eq!(
             deferred(&[Some(9), Some(3), Some(9), Some(9)]),
             [3],
-            "the third serves for the second"
+            "the third replaces the second"
         );
     }
 

@@ -15,7 +15,7 @@ impl Replica {
         if here && (from_reserve || self.quorum(|store| !disks.is_full(store))) {
             return Ok(());
         }
-        // What lacks a majority anyway is for others to say.
+        // A range without a live quorum fails later, with a more accurate error.
         if here && !self.quorum(|_| true) {
             return Ok(());
         }
@@ -25,7 +25,7 @@ impl Replica {
         Err(RaftError::DiskFull { range: self.range_id(), stores })
     }
 
-    /// True if this store has to keep what room it has, and the range goes on without it.
+    /// True if this store must save its remaining space, and the range has a quorum without it.
     pub(crate) fn refuses_data(&self) -> bool {
         let (disks, own) = (&self.context.disks, self.context.options.store);
         let has_space = |store: StoreId| store != own && !disks.is_full(store);
@@ -34,8 +34,7 @@ impl Replica {
             && self.quorum(has_space)
     }
 
-    /// True if a majority of the voters, of both sets if there are two, are on stores that answer and of
-    /// which `holds`.
+    /// True if each voter set has a quorum on live stores for which `holds` is true.
     fn quorum(&self, holds: impl Fn(StoreId) -> bool) -> bool {
         let applied = self.applied.record();
         let (members, liveness) = (&applied.members, &self.context.liveness);

@@ -1,4 +1,4 @@
-//! Commands that change what a range is, proposed so that no read slips past them.
+//! Read fences: commands that change a range are proposed so that no read can overtake them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use crate::machine::outcome::ProposalOutcome;
 use crate::replica::Replica;
 use crate::replica::read::WriteToken;
 
-/// Pause before asking again what became of a command.
+/// The pause between two attempts to settle a command with an unknown outcome.
 const SETTLE_PAUSE: Duration = Duration::from_millis(50);
 
-/// Keeps reads away from this leader while the fate of a command that takes keys away is open: somebody
-/// might already serve them elsewhere.
+/// Blocks reads at this leader while a command that takes keys away is pending. Another range might already serve those
+/// keys.
 struct Fence(Arc<Replica>);
 
 impl Fence {
@@ -31,20 +31,20 @@ impl Drop for Fence {
     }
 }
 
-/// What stands still while the fate of a command is open.
+/// What is blocked while a command is pending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Blocked {
-    /// Nothing is read here: the command takes keys away.
+    /// Reads, because the command takes keys away.
     Reads,
-    /// Nothing else changes the members.
+    /// Conf changes.
     Members,
-    /// Neither happens.
+    /// Reads and conf changes.
     Both,
 }
 
 impl Replica {
-    /// Proposes a command that changes what the range is. A caller that goes away stops nothing: what stands
-    /// still for it does so until its fate is known.
+    /// Proposes a command that changes the range. The block lasts until the outcome is known, even if the caller is
+    /// cancelled.
     pub(crate) async fn propose_fenced(
         self: &Arc<Self>,
         token: &WriteToken,
@@ -52,7 +52,7 @@ impl Replica {
         blocked: Blocked,
     ) -> Result<ProposalOutcome, RaftError> {
         let command = Command { evaluated: token.evaluated(), body };
-        // A freeze may have to wait for a change of members first, which takes no keys away.
+        // A merge source may first wait for a conf change, which takes no keys away, so it raises its fence later.
         let at_once = (blocked == Blocked::Reads).then(|| Fence::raise(self));
         let (tell, told) = oneshot::channel();
         let (replica, term) = (self.clone(), token.term());
@@ -72,7 +72,7 @@ impl Replica {
                 outcome,
                 Ok(ProposalOutcome::Lost(_)) | Err(RaftError::Undetermined { .. })
             );
-            // An error means that the caller has left.
+            // An error means that the caller was cancelled.
             let _ = tell.send(outcome);
             if open {
                 replica.settle(term).await;
@@ -84,9 +84,8 @@ impl Replica {
         told.await.unwrap_or(Err(undetermined))
     }
 
-    /// Waits until everything that this leader proposed in `term` before has a fate: once a later
-    /// proposal of the term is applied, or the term is over. A later leadership of this replica
-    /// reads only once an entry behind all of it is applied.
+    /// Waits until all earlier proposals of `term` are decided: a later proposal of that term is applied, or the term
+    /// ends. If this replica leads again, it serves reads only after applying an entry that follows them all.
     async fn settle(self: &Arc<Self>, term: u64) {
         while self.still_leads(term, Duration::MAX) && !self.context.is_stopping() {
             let evaluated = Evaluated { term, epoch: self.descriptor().epoch };

@@ -1,12 +1,11 @@
-//! Reading at a replica that does not lead.
+//! Follower reads.
 //!
-//! The leader, asked after the read began, names an entry of the log: all that was committed by then lies
-//! at or before it. Once that entry is applied here, a view of this replica shows all that the leader's would
-//! have shown (read index, Ongaro's thesis, 6.4).
+//! After the read begins, the leader names a log index that covers everything committed by then. Once that entry is
+//! applied here, a local view shows everything that the leader's would have shown (ReadIndex, Ongaro's thesis, 6.4).
 //!
-//! Nothing that this node knows of the range by itself says what such a view is worth, because entries are applied
-//! meanwhile. So bounds, epoch, safe point and how far it goes are read from the engine snapshot that the data
-//! is read from. No Raft instance is needed for any of that: a cold replica stays cold.
+//! Entries are applied concurrently, so the replica's in-memory state may not match the view. The bounds, epoch, safe
+//! point and applied index are therefore read from the same engine snapshot as the data. This needs no Raft instance: a
+//! quiesced replica stays quiesced.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,19 +18,20 @@ use crate::replica::Replica;
 use crate::replica::read::{ReadHandle, WriteToken};
 use crate::replica::state::activity::Event;
 
-/// How long a follower waits for entries before it asks for what it may have missed.
+/// How long a follower waits for entries before it asks the leader to repeat the commit index.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
-/// Who waited for followers to apply will do so again, for this long.
+/// How long [`Replica::flush_followers`] stays in effect. A caller that has waited for followers will probably do so
+/// again.
 const AWAITED_FOR: Duration = Duration::from_secs(1);
 
 impl Replica {
-    /// A view of this replica, whoever leads, that holds everything up to entry `index`. It is linearizable if the
-    /// range's leader named that entry after the read had begun. Takes no longer than `limit`.
+    /// Returns a view of this replica, leader or not, that includes entry `index`. The view is linearizable if the
+    /// leader named that index after the read began. Takes at most `limit`.
     ///
     /// # Errors
-    /// [`RaftError::Behind`] if the entry is not applied here in time; [`RaftError::Merging`] while the range is
-    /// about to be absorbed; [`RaftError::EpochChanged`] or [`RaftError::RangeNotFound`] if it was, or if this
-    /// replica is a member no more.
+    /// [`RaftError::Behind`] if the entry is not applied here in time. [`RaftError::Merging`] while the range is frozen
+    /// for a merge. [`RaftError::EpochChanged`] or [`RaftError::RangeNotFound`] if it was merged away or this replica
+    /// was removed.
     pub async fn follower_read(
         &self,
         index: u64,
@@ -41,7 +41,7 @@ impl Replica {
         self.reach(index, limit).await?;
         let range = self.range_id();
         let Some((applied, descriptor, snapshot)) = self.applied_view()? else {
-            // It holds no data while a snapshot is brought into place, which may have ended since.
+            // The replica has no data while it installs a snapshot. The installation may have finished by now.
             return Err(match self.lifecycle.is_retired() {
                 true => self.gone(),
                 false => RaftError::Behind { range, index },
@@ -53,7 +53,7 @@ impl Replica {
         }
         let reached = applied.position.map_or(0, |at| at.index);
         if reached < index && !has(Bug::FollowerInAHurry) {
-            // Another replica of the range has taken this one's place.
+            // Another replica of the range has replaced this one.
             return Err(RaftError::Behind { range, index });
         }
         Ok(ReadHandle {
@@ -64,8 +64,8 @@ impl Replica {
         })
     }
 
-    /// Somebody is about to wait for what the followers of this leader hold or apply: for a while, all of them get new
-    /// entries at once, and are told at once what is committed. Entries that wait for their beat already go with that.
+    /// Announces that the caller will wait for this leader's followers. For a while, all of them get new entries and
+    /// commit indexes without delay. Entries that are already deferred leave at their scheduled time.
     pub fn flush_followers(&self) {
         self.note(Event::FollowerWait);
     }
@@ -91,8 +91,8 @@ impl Replica {
                 return Err(RaftError::Behind { range: self.range_id(), index });
             }
             if runtime.timeout(left.min(RETRY_AFTER), more).await.is_err() {
-                // That the entry is committed may have been lost on the way: an idle leader says it once. It
-                // says it again to whoever is behind and asks.
+                // An idle leader sends its commit index only once, and the message may have been lost. It repeats the
+                // index to a follower that is behind and asks.
                 self.ask_leader();
             }
         }

@@ -16,25 +16,25 @@ use crate::format::log_id::HardState;
 use crate::log::RangeLog;
 use crate::replica::Replica;
 
-/// Why openraft did not take or finish a proposal.
+/// Why openraft did not accept or complete a proposal.
 #[derive(Clone, Debug)]
 pub(crate) enum WriteError {
     /// Refused before it was appended.
     NotLeader,
-    /// Refused before it was appended: prove leadership, then try again.
+    /// Refused before it was appended: confirm leadership, then retry.
     LeaseExpired,
-    /// Appended, then discarded here under another leader; it may still be committed there.
+    /// Appended, then discarded here under another leader, which may still commit it.
     Discarded,
     /// The instance stopped.
     Fatal(String),
 }
 
-/// Why the members did not change.
+/// Why a conf change failed.
 #[derive(Clone, Debug)]
 pub(crate) enum ChangeError {
     /// As with any proposal.
     Write(WriteError),
-    /// Refused for what it asks, or while another change is open.
+    /// The change is invalid, or another one is in flight.
     Refused(&'static str),
 }
 
@@ -42,60 +42,59 @@ pub(crate) enum ChangeError {
 #[derive(Clone, Debug)]
 pub(crate) enum ConfChange {
     AddLearner(ReplicaId, StoreId),
-    /// Learners that become voters, voters that go and learners that go.
+    /// Learners to promote, voters to remove and learners to remove.
     Voters {
         incoming: BTreeSet<ReplicaId>,
         outgoing: BTreeSet<ReplicaId>,
         learners: BTreeSet<ReplicaId>,
     },
-    /// Leaves a joint membership for its later set.
+    /// Leaves a joint membership for its incoming voter set.
     LeaveJoint,
 }
 
-/// One live Raft group member.
+/// The Raft instance of an active replica.
 pub(crate) trait Instance: Send + Sync + 'static {
-    /// The newest durable vote: who leads, if it is committed.
+    /// The newest vote. If it is committed, it names the leader.
     fn vote(&self) -> HardState;
 
     /// Appends `payload` if this replica leads in `term`; completes once it is applied here.
     fn write(&self, term: u64, payload: Bytes) -> BoxFuture<Result<(), WriteError>>;
 
-    /// Asks a majority whether this replica leads, and waits until what was committed then is
-    /// applied. Gives the term. What openraft takes for proof is not enough: see [`crate::lease::quorum`].
+    /// ReadIndex: asks a quorum whether this replica leads, and waits until the commit index is applied. Returns the
+    /// term. openraft's proof is not sufficient by itself: see [`crate::lease::quorum`].
     fn read_index(&self, limit: Duration) -> BoxFuture<Result<u64, WriteError>>;
 
-    /// Hands over a message of another member.
+    /// Delivers a message from another member.
     fn deliver(&self, from: StoreId, message: Message);
 
-    /// Asks for votes by a pre-vote round, unless this replica leads.
+    /// Starts an election with a pre-vote, unless this replica leads.
     fn campaign(&self) -> BoxFuture<()>;
 
-    /// Renews the lease of this leader.
+    /// Sends heartbeats, which renew the leader lease.
     fn heartbeat(&self) -> BoxFuture<()>;
 
-    /// Hands leadership to `to`.
+    /// Transfers leadership to `to`.
     fn transfer(&self, to: ReplicaId) -> BoxFuture<()>;
 
-    /// Changes the members if this replica leads in `term`; completes once the last step is applied
-    /// here.
+    /// Makes a conf change if this replica leads in `term`. Completes once its last step is applied here.
     fn change_members(&self, term: u64, change: ConfChange) -> BoxFuture<Result<(), ChangeError>>;
 
-    /// True if this member votes by the newest membership in its log, applied or not.
+    /// True if this replica is a voter in the newest membership of its log, applied or not.
     fn votes(&self) -> bool;
 
-    /// The last entry of `member`'s log that is known to agree with this leader's.
+    /// The match index of `member`, if known.
     fn matched(&self, member: ReplicaId) -> Option<u64>;
 
-    /// True if `target` holds every entry of this leader's log, as far as this leader knows.
+    /// True if `target` is known to have every entry that this leader has committed.
     fn caught_up(&self, target: ReplicaId) -> bool;
 
-    /// Takes a snapshot position at what is applied, and cuts the log up to index `upto`, which is applied.
+    /// Builds a snapshot at the applied index, and purges the log up to `upto`, which must be applied.
     fn compact_log(&self, upto: u64) -> BoxFuture<()>;
 
-    /// As [`Self::compact_log`], but only the very first entry, so that who has none gets a snapshot.
+    /// Like [`Self::compact_log`] for the first entry only, so that a member without a log gets a snapshot.
     fn compact_first_entry(&self) -> BoxFuture<()>;
 
-    /// Tries unreachable members again at once.
+    /// Retries an unreachable member at once.
     fn reset_backoff(&self, member: ReplicaId) -> BoxFuture<()>;
 
     /// Why the instance stopped, if it did.
@@ -107,8 +106,8 @@ pub(crate) trait Instance: Send + Sync + 'static {
 
 /// Builds instances.
 pub(crate) trait InstanceFactory: Send + Sync + 'static {
-    /// Builds an instance over a log that is open and seeded. `restore` lets a leader resume in its
-    /// old term; only a first start in this process may ask for that.
+    /// Builds an instance over an open log. `restore` lets a leader resume its term. It is safe only for a new range's
+    /// first start, or for a leader that quiesced in this process.
     fn build(
         &self,
         replica: Arc<Replica>,

@@ -1,14 +1,13 @@
-//! Who leads what, asked in bulk.
+//! Leader discovery: learning the leaders of many ranges without elections.
 //!
-//! A node that starts does not know who leads the ranges that it holds, and idle leaders send nothing.
-//! Campaigning would find out, one range after the other, and wake every replica of all of them. So it asks
-//! each peer that comes to life, in a few messages, for all ranges without a known leader.
+//! A starting node does not know the leaders of its ranges, and idle leaders send nothing. Campaigning would find them
+//! one range at a time, and wake all their replicas. Instead the node queries each peer that becomes live, in a few
+//! messages, for all ranges without a known leader.
 //!
-//! What a peer answers is a hint, not a vote: it spares a campaign. A leader that dies is noticed by the life
-//! of its store. One that is deposed is succeeded by somebody who knows, but may be believed for as long as its
-//! store lives, by whoever missed that. So a member that refuses its vote because of a leader asks that
-//! one whether it still leads, and is told if it does not. Asked like that, a leader that no majority hears
-//! gives up.
+//! The response is a hint, not a vote: it only saves a campaign. Store liveness reveals a dead leader. But a replica
+//! that missed an election may keep following the deposed leader for as long as that store is live. So a replica that
+//! refuses a vote because of its leader asks that leader whether it still leads. A deposed leader denies it, and one
+//! that cannot reach a quorum steps down (CheckQuorum).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +20,7 @@ use crate::replica::Replica;
 use crate::replica::instance::ActiveInstance;
 use crate::replica::state::activity::Event;
 
-/// How long a follower that is behind hears nothing before it asks.
+/// How long a follower with unapplied entries waits for a message before it asks its leader.
 const BEHIND_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Replica {
@@ -50,9 +49,8 @@ impl Replica {
         self.context.send_discovery(store, kind::LEADER_CHECK, question);
     }
 
-    /// The last thing that a leader sends before it has nothing to do is how far its log is committed, and
-    /// that may be lost. A follower that has more in its log than it has applied, and hears nothing,
-    /// asks: a leader that is ahead of whoever asks repeats it.
+    /// Asks the leader to repeat its commit index, if this follower has unapplied entries and no recent message. The
+    /// commit index is the last thing that a leader sends before it is idle, and that message may be lost.
     pub(crate) fn ask_if_behind(&self, active: &ActiveInstance) {
         if self.has_unapplied(active) && !self.within(Event::Message, BEHIND_TIMEOUT) {
             self.ask_leader();
@@ -63,20 +61,20 @@ impl Replica {
         active.log.bounds().1.is_some_and(|last| last.index > self.applied_index())
     }
 
-    /// What to tell a member on `store` that does not know its leader. Whoever is no member any more
-    /// hears that instead.
+    /// The hint for a member on `store`. A replica that is no longer a member gets the descriptor instead.
     pub(crate) fn hint_for(&self, store: StoreId, lost: LeaderQuery) -> Option<LeaderHint> {
         if self.descriptor().replica(lost.replica).is_none() {
             self.answer_non_member(store, lost.replica);
             return None;
         }
         let (leader, term) = self.leadership.hint();
-        // An uninitialised replica has never led, so the leader that the peer remembers on this store was another replica.
+        // An uninitialised replica has never led, so the leader that the peer remembers on this store was another
+        // replica.
         let term = if self.is_initialised() { term } else { u64::MAX };
         Some(LeaderHint { range: lost.range, leader, term })
     }
 
-    /// A store says that its replica leads. No promise goes with it.
+    /// Handles a hint from `store`. A hint starts no vote lease.
     pub(crate) fn receive_hint(self: &Arc<Self>, store: StoreId, hint: LeaderHint) {
         let Some(incarnation) = self.context.liveness.incarnation(store) else { return };
         let Some(leader) = hint.leader else {
@@ -92,15 +90,15 @@ impl Replica {
         }
         let leader = self.leader().leader;
         self.context.observer.leader_changed(self.range_id(), leader, hint.term, false);
-        // A cold leader does not say by itself how far its log is committed. What waits for that may be a split, whose
-        // new range lacks this store's vote until then.
+        // A quiesced leader does not send its commit index unasked. An unapplied entry may be a split, whose new range
+        // lacks this store's vote until it is applied.
         if self.active().is_some_and(|active| self.has_unapplied(&active)) {
             self.ask_leader();
         }
     }
 
-    /// A store says that its replica does not lead in `term`, which is the newest that it knows of. Whoever
-    /// was led by it in an earlier one is led by nobody that is known, and has promised nobody anything.
+    /// Handles a denial: the replica on `store` knows of `term` and does not lead. If it led this replica in an earlier
+    /// term, the leader is now unknown and the fortification ends.
     fn receive_denial(&self, store: StoreId, term: u64) {
         self.leadership.fortification().release(term, Some(store));
         let led_from = self.leader().leader.filter(|it| it.id != self.replica_id());

@@ -11,7 +11,7 @@ use cribwork_types::RuntimeExt;
 use crate::replica::Replica;
 use crate::replica::state::activity::Event;
 
-/// How long a leader whose lease is over tries to reach a majority before it believes that it is alone.
+/// How long a leader without a lease tries to reach a quorum before it steps down.
 const CHECK_QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) fn renew_lease(replica: &Arc<Replica>) {
@@ -21,7 +21,7 @@ pub(crate) fn renew_lease(replica: &Arc<Replica>) {
         return;
     }
     let Some(active) = replica.active() else { return };
-    // Appends renew the lease by themselves, and members that are bound for longer need nothing.
+    // A fortified lease needs no renewal, and appends renew an ordinary one.
     let term = replica.leadership.serving_term();
     if replica.is_supported(term) {
         return;
@@ -34,23 +34,21 @@ pub(crate) fn renew_lease(replica: &Arc<Replica>) {
 }
 
 impl Replica {
-    /// True if nobody else can have been elected until now, by a clock read in here: what a majority
-    /// acknowledged last was sent a moment ago, or binds it for as long as it supports this store.
+    /// True if no other leader can have been elected up to now, by a clock reading taken in this call. Either a quorum
+    /// acknowledged a recent request, or a quorum has fortified this leader and still supports its store.
     pub(crate) fn holds_lease(&self, term: u64) -> bool {
         let age = self.quorum_age(term);
         age.is_some_and(|age| age <= self.context.options.safe_lease()) || self.is_supported(term)
     }
-}
 
-impl Replica {
-    /// How long ago a majority was sent what it has acknowledged since, to this leader of `term`.
-    /// `None` if none has.
+    /// The age of the newest request that a quorum has acknowledged to this leader in `term`, or `None` if there is
+    /// none.
     pub(crate) fn quorum_age(&self, term: u64) -> Option<Duration> {
         let now = self.context.runtime.now();
         Some(now.saturating_sub(self.quorum_sent(term, now)?))
     }
 
-    /// True if a majority that acknowledged this leader of `term` is bound to it still.
+    /// True if a quorum has fortified this leader in `term` and still supports its store.
     pub(crate) fn is_supported(&self, term: u64) -> bool {
         let (support, now) = (&self.context.support, self.context.runtime.now());
         let applied = self.applied.record();
@@ -69,8 +67,8 @@ impl Replica {
         )
     }
 
-    /// Waits until a majority has acknowledged to this leader of `term` something that was sent at
-    /// `since` or later. False if that takes until `deadline`.
+    /// Waits until a quorum has acknowledged a request that this leader sent in `term`, at `since` or later. Returns
+    /// false at `deadline`.
     pub(crate) async fn acknowledged(
         &self,
         term: u64,
@@ -89,11 +87,10 @@ impl Replica {
             }
         }
     }
-}
 
-impl Replica {
-    /// A member refuses its vote because of this leader of `term`. If no majority hears it, those that do
-    /// would keep all others from electing anybody, for as long as its store lives: so it gives up.
+    /// CheckQuorum, run when a member refuses a vote because of this leader of `term`. The leader steps down if it
+    /// cannot reach a quorum. Otherwise the members that it does reach would block elections for as long as its store
+    /// is live.
     pub(crate) fn check_quorum(self: &Arc<Self>, term: u64) {
         if self.holds_lease(term) || !self.leadership.begin_quorum_check() {
             return;
@@ -104,7 +101,7 @@ impl Replica {
                 && replica.read_index(&active, CHECK_QUORUM_TIMEOUT).await.is_err()
                 && replica.still_leads(term, Duration::MAX)
             {
-                tracing::info!(range = %replica.range_id(), term, "no majority hears this leader: it resigns");
+                tracing::info!(range = %replica.range_id(), term, "the leader cannot reach a quorum: stepping down");
                 replica.restart(&active).await;
             }
             replica.leadership.end_quorum_check();

@@ -1,4 +1,4 @@
-//! What a replica knows of who leads its range, and to whom it may give its vote.
+//! Which replica leads a range, and when a replica may grant a vote (the vote lease).
 
 use std::sync::Arc;
 
@@ -9,26 +9,27 @@ use crate::format::log_id::HardState;
 use crate::replica::Replica;
 use crate::replica::campaign::postpone_campaign;
 
-/// Who leads, as far as this replica knows.
+/// The leader of a range, as far as this replica knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaderView {
     /// The leader, if one is known.
     pub leader: Option<ReplicaDescriptor>,
-    /// True if this replica leads and has applied all that earlier leaders committed: it may evaluate, and ask to read.
+    /// True if this replica leads and has applied everything that earlier leaders committed, so that it may evaluate
+    /// commands and attempt reads.
     pub is_self: bool,
     /// The term of that leadership.
     pub term: u64,
 }
 
 impl Replica {
-    /// Who leads, from shared state: no hop, no lock but a short one.
+    /// The known leader. Takes one short lock and does not call the Raft instance.
     pub fn leader(&self) -> LeaderView {
-        let (seen, is_self) = self.leadership.view();
-        let leader = seen.leader.and_then(|id| self.member(id, seen.store));
-        LeaderView { leader, is_self, term: seen.term }
+        let (known, is_self) = self.leadership.view();
+        let leader = known.leader.and_then(|id| self.member(id, known.store));
+        LeaderView { leader, is_self, term: known.term }
     }
 
-    /// A member, by the descriptor, or by where it was heard from.
+    /// Finds a member in the descriptor, or else places it on the store that its messages come from.
     fn member(&self, id: ReplicaId, sent_from: Option<StoreId>) -> Option<ReplicaDescriptor> {
         let unlisted =
             sent_from.map(|store| ReplicaDescriptor { id, store, role: ReplicaRole::Voter });
@@ -40,7 +41,7 @@ impl Replica {
         RaftError::NotLeader { range: self.range_id(), leader }
     }
 
-    /// Called for every vote that this member saved.
+    /// Handles a vote that this replica has saved.
     pub(crate) fn vote_changed(self: &Arc<Self>, vote: HardState) {
         let leader = vote.committed.then_some(vote.candidate);
         if !self.leadership.observe_vote(vote, &self.context) {
@@ -60,21 +61,23 @@ impl Replica {
         }
     }
 
-    /// This member is about to serve in `term`: its own barrier is applied.
+    /// Starts serving in `term`, after this leader's no-op is applied.
     pub(crate) fn serve(self: &Arc<Self>, term: u64) {
         if !self.leadership.start_serving(term) {
             return;
         }
         let leader = self.leader().leader;
         self.context.observer.leader_changed(self.range_id(), leader, term, true);
-        // What an earlier leader began.
+        // An earlier leader may have left a joint membership.
         self.finish_joint();
     }
 
-    /// May this member grant a vote to `candidate` now? Beside what openraft checks: not within one
-    /// lease of the process's start (a promise made before is forgotten), and not while the leader's
-    /// process is seen alive in the life in which it last led. One without data votes as well: it is a
-    /// member from the start, has acknowledged nothing, and a tombstone keeps its id from a second life.
+    /// True if this replica may grant a vote to `candidate` now.
+    ///
+    /// In addition to openraft's checks, it refuses for one lease after the process starts, because earlier vote leases
+    /// are forgotten. It also refuses while the leader's store is live in the incarnation in which it led. An
+    /// uninitialised replica may vote: it has been a member from the start, has acknowledged nothing, and a tombstone
+    /// prevents reuse of its id.
     pub(crate) fn may_grant(&self, store: StoreId, candidate: ReplicaId, transfer: bool) -> bool {
         if transfer {
             return true;
@@ -85,12 +88,12 @@ impl Replica {
         if let Some((leader, _)) =
             self.leadership.fortification().blocks_vote(&self.context.support, store)
         {
-            // It may have been deposed without this member: then nobody else could be elected.
+            // That leader may have been deposed without this replica's knowledge, which would block all elections.
             self.ask_whether_leads(leader);
             return false;
         }
         let leader = self.leadership.known().leader;
-        // openraft keeps this promise too, but forgets it when the instance is built anew.
+        // openraft has a vote lease too, but loses it when the instance is rebuilt.
         if leader.is_some_and(|leader| leader != candidate && leader != self.replica_id())
             && self.now_ms() < self.vote_lease_end_ms()
         {
@@ -102,21 +105,20 @@ impl Replica {
         }
         let free = leader == Some(candidate) || !self.has_live_leader();
         if !free {
-            // It may have been deposed without this member: then nobody else could be elected.
+            // That leader may have been deposed without this replica's knowledge, which would block all elections.
             self.ask_leader();
         }
         free
     }
 
-    /// True if the leader is this replica, or its store is alive in the life in which this replica
-    /// last heard from it.
+    /// True if the leader is this replica, or its store is live in the incarnation from which its last message came.
     pub fn has_live_leader(&self) -> bool {
         let store_of = |id, store| self.member(id, store).map(|it| it.store);
         self.leadership.has_live_leader(&self.context.liveness, store_of)
     }
 
-    /// When the promise ends that this replica gave the leader it last heard: it grants nobody a vote
-    /// before, and neither do the others that heard the same message. Runtime clock, milliseconds.
+    /// When the vote lease for the last leader ends, in milliseconds of the runtime clock. Until then this replica
+    /// grants no vote, and neither do the others that received the same message.
     pub(crate) fn vote_lease_end_ms(&self) -> u64 {
         let lease = self.context.options.lease.as_millis() as u64;
         let heard = self.leadership.known().last_message_ms;
@@ -128,21 +130,21 @@ impl Replica {
         bound.max(if heard == 0 { 0 } else { heard + lease })
     }
 
-    /// Somebody campaigns against this live leader: it has not heard of it since it started.
+    /// Sends a heartbeat, because a member that campaigns against this live leader has had no message from it since
+    /// starting.
     fn remind_followers(&self) {
         let Some(active) = self.active() else { return };
         self.context.runtime.spawn(Box::pin(async move { active.raft.heartbeat().await }));
     }
 
-    /// In which life of its store the leader of `term` leads, if that is who this replica follows.
+    /// The incarnation of the leader's store, if this replica follows the leader of `term`.
     pub(crate) fn leader_incarnation(&self, term: u64) -> Option<u64> {
-        let seen = self.leadership.known();
-        if seen.term != term { None } else { seen.incarnation }
+        let known = self.leadership.known();
+        if known.term != term { None } else { known.incarnation }
     }
-}
 
-impl Replica {
-    /// [`LeaderView::is_self`](crate::LeaderView::is_self) alone. Most replicas follow, and say so without a lock.
+    /// Same as [`LeaderView::is_self`](crate::LeaderView::is_self). Most replicas are followers, and answer without
+    /// taking a lock.
     pub fn leads(&self) -> bool {
         self.leadership.is_serving()
     }

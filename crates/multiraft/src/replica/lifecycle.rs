@@ -14,7 +14,7 @@ use crate::replica::instance::ActiveInstance;
 use crate::replica::state::lifecycle::Routed;
 
 impl Replica {
-    /// The instance, built from disk if the replica is cold.
+    /// Returns the Raft instance, and builds it from disk if the replica is quiesced.
     pub(crate) async fn instance(self: &Arc<Self>) -> Result<Arc<ActiveInstance>, RaftError> {
         if let Some(active) = self.active() {
             return Ok(active);
@@ -22,9 +22,9 @@ impl Replica {
         Box::pin(self.build(has(Bug::SameTermRestore))).await
     }
 
-    /// Builds the instance unless there is one. `restore` lets a leader resume its term: only for
-    /// the first start of a replica whose seeds this process has just written. A leader that went cold
-    /// in this process resumes in any case.
+    /// Builds the Raft instance unless one exists. `restore` lets a leader resume its term, which is safe only for the
+    /// first start of a replica whose initial state this process has just written. A leader that quiesced in this
+    /// process always resumes.
     pub(crate) async fn build(
         self: &Arc<Self>,
         restore: bool,
@@ -50,10 +50,11 @@ impl Replica {
         Ok(active)
     }
 
-    /// For who holds `building` and has found no instance: there is one open log at a time.
+    /// Opens the log. The caller holds the build lock and has found no instance, so at most one log is open.
     pub(crate) fn open_log(&self) -> Result<Arc<RangeLog>, RaftError> {
         let StoreContext { engine, writer, caches, .. } = &*self.context;
-        // A log takes what it finds for durable. A vote whose sync has failed would be given without another.
+        // An opened log treats what it finds as durable. A vote whose sync has failed would be granted without another
+        // sync.
         writer.check_open()?;
         RangeLog::open(self.range, engine.clone(), writer.clone(), caches.clone())
             .map_err(|error| RaftError::Engine(error.to_string()))
@@ -75,12 +76,12 @@ impl Replica {
         }
     }
 
-    /// Builds the instance in the background, and hands it the messages that wait.
+    /// Builds the instance in the background, and delivers the queued messages to it.
     pub(crate) fn build_and_deliver(self: &Arc<Self>) {
         let replica = self.clone();
         self.context.runtime.spawn(Box::pin(async move {
             let built = replica.instance().await;
-            // That a snapshot of it is not in place yet was said once.
+            // An unfinished snapshot installation has been logged already.
             if let Err(error) = &built
                 && !replica.context.installations.contains(replica.range)
             {
@@ -95,13 +96,13 @@ impl Replica {
         }));
     }
 
-    /// Closes the instance: refuse work, let the log writer and the apply task finish what they
-    /// have, forget. The replica is cold then.
+    /// Closes the Raft instance: refuses new work, drains the log writer and the apply task, and drops the instance.
+    /// The replica is then quiesced.
     pub(crate) async fn close(self: &Arc<Self>) -> Result<(), RaftError> {
         self.close_if(|_| true).await
     }
 
-    /// As [`Replica::close`], if the instance is still the one that `which` means.
+    /// Like [`Replica::close`], but only if `which` accepts the current instance.
     pub(crate) async fn close_if(
         self: &Arc<Self>,
         which: impl FnOnce(&Arc<ActiveInstance>) -> bool,
@@ -123,28 +124,26 @@ impl Replica {
         Ok(())
     }
 
-    /// Stops an instance, and lets the log writer and the apply task finish what they have of it.
+    /// Stops an instance, and waits until the log writer and the apply task have finished its work.
     pub(crate) async fn finish_instance(&self, active: &ActiveInstance) -> Result<(), RaftError> {
         active.raft.shutdown().await;
         if !self.proposals.pending().is_empty() {
-            // What the apply task has been handed is committed, and refused once the log is closed. This waits for
-            // nothing that the barrier below would not wait for, which meets the same errors.
+            // Entries queued for the apply task are committed, but would be refused once the log is closed. A write
+            // error reaches their submitter.
             let _ = self.host.apply_barrier().await;
         }
         active.log.close();
         self.context.writer.barrier().await?;
         self.host.apply_barrier().await?;
         if self.installed().await {
-            // Whoever is built next tells its leader that it has all of that.
+            // The next instance acknowledges the snapshot to its leader, so the snapshot must be durable.
             self.context.writer.barrier().await?;
         }
         self.context.note_inactive(self.range);
         Ok(())
     }
-}
 
-impl Replica {
-    /// Builds the instance anew, unless somebody has done so since `dead` was found to be of no use.
+    /// Rebuilds the instance, unless another task has already replaced `dead`.
     pub(crate) async fn restart(self: &Arc<Self>, dead: &Arc<ActiveInstance>) {
         let restarted = match self.close_if(|active| Arc::ptr_eq(active, dead)).await {
             Ok(()) => self.build(false).await.map(drop),
@@ -154,10 +153,8 @@ impl Replica {
             tracing::error!(range = %self.range_id(), %error, "cannot restart the replica");
         }
     }
-}
 
-impl Replica {
-    /// Nobody but this replica may take the keys of `descriptor` until its installation has ended.
+    /// Reserves the keys of `descriptor` for this replica until its installation ends.
     pub(crate) fn installation_began(&self, descriptor: &RangeDescriptor) {
         self.context.installations.begin(self.range, descriptor);
     }
@@ -166,14 +163,14 @@ impl Replica {
         if is_whole {
             self.context.installations.finish(self.range);
         } else {
-            // It is neither what it was nor what it shall be, and its keys are still taken.
+            // The replica has neither its old data nor its new data, and its keys stay reserved.
             self.context.installations.stall(self.range);
             self.lifecycle.retire();
         }
         self.leadership.notify();
     }
 
-    /// Waits until no snapshot is being brought into place, be it that one stays half. True if one was.
+    /// Waits until the replica's snapshot installation has finished or stalled. Returns true if it had to wait.
     pub(crate) async fn installed(&self) -> bool {
         let mut waited = false;
         loop {

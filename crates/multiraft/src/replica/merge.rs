@@ -1,25 +1,24 @@
 //! Merging a range, the *source*, into its left neighbour, the *target*.
 //!
 //! ```text
-//!  placement             target's leader    every store             source's leader
-//!  plan is stored   -->  pin           -->  applied and synced? -->  freeze
-//!                                           applied and synced? <--
-//!  decided: merge   -->  absorb
-//!  or: not          -->  abandon        ------------------------->  abandon
+//!  placement driver      target's leader      every store              source's leader
+//!  stores the plan  -->  prepare (pin)   -->  applied and synced? -->  prepare (freeze)
+//!                                             applied and synced? <--
+//!  decides: commit  -->  commit
+//!  or: roll back    -->  roll back       --------------------------->  roll back
 //! ```
 //!
-//! It is a transaction of two groups, with placement as the one who decides. Both promise first. A frozen
-//! source reads and writes nothing, and a pinned target keeps its bounds and members, each until it is told
-//! how it ends. So once all stores have said that their replicas of both have applied that, and that it
-//! survives a crash, nothing can stand in the way of the merge, and placement may decide for it; it
-//! decides against it when a promise is not given in time. Placement's group is replicated, so a
-//! decision is made once and outlives whoever made it.
+//! A merge is a two-phase commit between two groups, with the placement driver as coordinator. A frozen source serves
+//! no reads or writes, and a pinned target keeps its bounds and members, each until it learns the decision. Once all
+//! stores report that both prepare entries are applied and durable, nothing can prevent the merge, and the placement
+//! driver may commit it. It rolls the merge back if a prepare times out. The placement group is replicated, so the
+//! decision is made once and survives a change of placement leader.
 //!
-//! No data moves: the target's replica on each store finds the keys where the source has left them. Applying
-//! the merge is one batch, which extends the target and buries the source.
+//! No data moves: on each store, the target takes over the source's keys where they are. Applying the commit is one
+//! batch, which extends the target and writes the source's tombstone.
 //!
-//! Orders may come late. What begins a merge names the epoch that it was planned for, and abandoning it
-//! changes that, whether anything had begun or not.
+//! Requests may arrive late. A prepare names the epoch that it was planned for, and a rollback changes that epoch
+//! whether or not the prepare has arrived.
 
 use std::sync::Arc;
 
@@ -35,10 +34,10 @@ use crate::replica::Replica;
 use crate::replica::fence::Blocked;
 use crate::replica::read::WriteToken;
 
-/// The part of a range in a merge, as it was planned.
+/// One range's side of a planned merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MergePart {
-    /// The merge's name: never used for another one.
+    /// The id of the merge, which is never reused.
     pub merge: u64,
     /// The range's epoch when it was planned.
     pub planned: RangeEpoch,
@@ -49,12 +48,11 @@ pub struct MergePart {
 }
 
 impl Replica {
-    /// Freezes this leader's range, which is about to be absorbed; gives the range as it is then. May be
-    /// repeated.
+    /// Prepares this range as the source of a merge, which freezes it. Returns the resulting descriptor. Idempotent.
     ///
     /// # Errors
-    /// [`RaftError::EpochChanged`] if the range is another one than was planned;
-    /// [`RaftError::Refused`] if it cannot take part; else as [`Replica::propose`].
+    /// [`RaftError::EpochChanged`] if the range has changed since the merge was planned. [`RaftError::Refused`] if it
+    /// cannot take part. Otherwise as [`Replica::propose`].
     pub async fn prepare_merge_source(
         self: &Arc<Self>,
         part: MergePart,
@@ -62,8 +60,7 @@ impl Replica {
         self.prepare_merge(part, MergeSide::Source).await
     }
 
-    /// Keeps the bounds and members of this leader's range as they are: it is about to absorb its right
-    /// neighbour. May be repeated.
+    /// Prepares this range as the target of a merge, which pins its bounds and members. Idempotent.
     ///
     /// # Errors
     /// As [`Replica::prepare_merge_source`].
@@ -96,14 +93,14 @@ impl Replica {
         self.propose_merge(&token.at(planned), body).await
     }
 
-    /// Absorbs the right neighbour of this leader's range, which placement has decided; gives the range as
-    /// it is then. `right` is the neighbour as it was frozen. May be repeated.
+    /// Commits a merge that the placement driver has decided, and returns the resulting descriptor. `right` is the
+    /// frozen source. Idempotent.
     ///
-    /// A decided merge ends in no other way than this. So a range that had promised, as its later epoch says,
-    /// and takes no part any more has absorbed its neighbour, whatever was done to it since.
+    /// A decided merge can only end by this commit. So a range whose later epoch shows that it had prepared, and that
+    /// no longer takes part, has committed the merge, whatever has happened to it since.
     ///
     /// # Errors
-    /// [`RaftError::Refused`] if this range never took part in the merge; else as [`Replica::propose`].
+    /// [`RaftError::Refused`] if this range never took part in the merge. Otherwise as [`Replica::propose`].
     pub async fn commit_merge(
         self: &Arc<Self>,
         merge: u64,
@@ -118,8 +115,8 @@ impl Replica {
         self.propose_merge(&token, Body::CommitMerge { merge, right }).await
     }
 
-    /// The merge does not take place, which placement has decided: this leader's range goes on, and
-    /// nothing that begins that merge has an effect any more. May be repeated.
+    /// Rolls back a merge, as decided by the placement driver. The range returns to service, and a late prepare for
+    /// that merge has no effect. Idempotent.
     ///
     /// # Errors
     /// As [`Replica::propose`].
@@ -130,29 +127,29 @@ impl Replica {
     ) -> Result<(), RaftError> {
         let token = self.leading()?;
         let side = self.applied_record().merging.filter(|it| it.id == merge);
-        // A leader that was deposed may not have got as far as what was planned.
+        // A deposed leader may not have reached the planned epoch yet, so only a later epoch ends the matter.
         if side.is_none() && planned.is_behind(&self.descriptor().epoch) {
             return Ok(());
         }
         self.propose_merge(&token, Body::RollbackMerge { merge, planned }).await.map(drop)
     }
 
-    /// Whether what this replica's range has promised to `merge`, on either side, is applied here and will be
-    /// after a crash. Of the target, too: a store that has not made its replica of that yet would let go of
-    /// the source before the merge comes to it.
+    /// Checks that this replica has applied the prepare entry of `merge`, on either side, and makes that durable. The
+    /// target is checked too: a store without its target replica would destroy the source before the commit arrives.
     ///
     /// # Errors
-    /// [`RaftError::Refused`] if it is not, or not yet; [`RaftError::Engine`] if it cannot be made sure.
+    /// [`RaftError::Refused`] if the entry is not applied here. [`RaftError::Engine`] if the sync fails.
     pub async fn check_merge_prepared(&self, merge: u64) -> Result<(), RaftError> {
         if !has(Bug::MergeUnready) {
             let prepared = self.applied.record().merging.is_some_and(|it| it.id == merge);
             let is_whole =
                 self.is_initialised() && !self.context.installations.contains(self.range_id());
             if !prepared || !is_whole {
-                let (range, why) = (self.range_id(), "its promise is not applied here yet".into());
+                let (range, why) =
+                    (self.range_id(), "the merge is not prepared on this replica yet".into());
                 return Err(RaftError::Refused { range, why });
             }
-            // What was applied is written, but not synced.
+            // Applied state is written but not synced.
             self.context.writer.barrier().await?;
         }
         Ok(())
@@ -177,7 +174,7 @@ impl Replica {
         token: &WriteToken,
         body: Body,
     ) -> Result<Arc<RangeDescriptor>, RaftError> {
-        // Only a freeze takes keys away; to absorb gives some.
+        // Only freezing the source takes keys away. A commit adds keys.
         let blocked = match body {
             Body::PrepareSource { .. } => Blocked::Both,
             _ => Blocked::Members,
@@ -188,7 +185,7 @@ impl Replica {
         }
     }
 
-    /// True if nothing of the range is read or written here now.
+    /// True while the range is frozen for a merge, and serves neither reads nor writes.
     pub(crate) fn is_frozen(&self) -> bool {
         self.applied.is_frozen() && !has(Bug::FrozenServes)
     }
@@ -198,13 +195,13 @@ impl Replica {
         self.applied.record().merging.is_some()
     }
 
-    /// What whoever asks for this replica is told once it is none any more.
+    /// The error for a request to a replica that was removed or merged away.
     pub(crate) fn gone(&self) -> RaftError {
         let (range, store) = (self.range_id(), self.context.options.store);
         self.absorbed_error().unwrap_or(RaftError::RangeNotFound { range, store })
     }
 
-    /// What whoever asks for this replica is told once its range was absorbed.
+    /// The error for a request to this replica, if its range was merged away.
     pub(crate) fn absorbed_error(&self) -> Option<RaftError> {
         let into = self.applied.absorbed_by();
         let (range, store) = (self.range_id(), self.context.options.store);
@@ -216,10 +213,8 @@ impl Replica {
             None => RaftError::RangeNotFound { range, store },
         })
     }
-}
 
-impl Replica {
-    /// Answers whoever waits for a range that was absorbed, by `outcome`, and ends its instance.
+    /// Reports `outcome` for all pending proposals of a merged source, and closes its instance.
     pub(crate) fn end_absorbed(self: &Arc<Self>, outcome: ProposalOutcome) {
         self.proposals.pending().decide_rest(&outcome);
         self.leadership.notify();
@@ -227,15 +222,15 @@ impl Replica {
         self.context.runtime.spawn(Box::pin(async move {
             let range = source.range_id();
             let closed = source.close().await;
-            // What was proposed meanwhile is in no log that matters.
+            // Proposals made meanwhile are only in a log that is being deleted.
             source.proposals.pending().decide_rest(&outcome);
             let ended = match closed {
-                // Its instance may have written something since.
+                // The instance may have written to the log since the tombstone.
                 Ok(()) => tombstone::delete_log(source.context().engine.as_ref(), range),
                 Err(error) => Err(error),
             };
             if let Err(error) = ended {
-                tracing::warn!(%range, %error, "a merged range leaves a log behind");
+                tracing::warn!(%range, %error, "cannot delete the log of a merged range");
             }
         }));
     }

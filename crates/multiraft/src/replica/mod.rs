@@ -1,5 +1,12 @@
-//! One replica: its descriptor, its applied state, its leadership, and the Raft instance behind it
-//! while it is live.
+//! [`Replica`]: one member of a range. Its fields live in [`state`], and the other files implement its operations.
+//!
+//! * Raft instance: [`instance`] (the traits), [`lifecycle`], [`quiesce`].
+//! * Writes: [`propose`], [`pending`], [`deferred_follower`], [`disk_usage`].
+//! * Reads: [`read`] (lease reads and ReadIndex), [`leader_lease`], [`follower_read`], [`fence`].
+//! * Leadership: [`leadership`], [`campaign`], [`quiesced_election`], [`leader_discovery`], [`transfer`].
+//! * Range changes: [`split`], [`merge`], [`conf_change`].
+//! * Upkeep: [`compaction`], [`consistency_check`], [`load`].
+//! * Simulator only: [`mutants`].
 
 pub(crate) mod campaign;
 pub(crate) mod compaction;
@@ -46,16 +53,16 @@ use crate::replica::state::retention::LogRetention;
 /// Whether a replica holds a Raft instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaState {
-    /// A descriptor only; the first need builds an instance.
+    /// Quiesced: only a descriptor. The first use builds a Raft instance.
     Cold,
-    /// Runs.
+    /// Active: the replica has a Raft instance.
     Live,
-    /// Made by a message of a range that this store holds no data of yet: waits for a snapshot.
+    /// Created by a message for a range whose data this store does not have. It waits for a snapshot.
     Uninitialised,
 }
 
 impl ReplicaState {
-    /// The word shown to people and scripts.
+    /// The name used in output for people and scripts.
     pub const fn name(self) -> &'static str {
         match self {
             ReplicaState::Cold => "cold",
@@ -65,15 +72,15 @@ impl ReplicaState {
     }
 }
 
-/// A vote that is durable.
+/// A durable vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SavedVote {
-    /// In which term.
+    /// The term of the vote.
     pub term: u64,
-    /// For whom.
+    /// The replica voted for.
     pub candidate: ReplicaId,
-    /// The candidate was elected, be it without this vote: a replica that voted for another one
-    /// follows it.
+    /// True if the candidate was elected, possibly without this vote: a replica that voted for another candidate also
+    /// follows the winner.
     pub leads: bool,
 }
 
@@ -154,7 +161,7 @@ impl Replica {
         self.id
     }
 
-    /// Bounds, epoch and members as applied here.
+    /// The bounds, epoch and members as applied on this store.
     pub fn descriptor(&self) -> Arc<RangeDescriptor> {
         self.applied.descriptor()
     }
@@ -164,7 +171,7 @@ impl Replica {
         self.applied.index()
     }
 
-    /// Whether the replica runs.
+    /// Whether the replica is active, quiesced or uninitialised.
     pub fn state(&self) -> ReplicaState {
         match (self.applied.is_initialised(), self.active()) {
             (false, _) => ReplicaState::Uninitialised,
@@ -173,18 +180,18 @@ impl Replica {
         }
     }
 
-    /// Bytes of commands that were applied here since the process started: how much there is to look at
-    /// again for whoever estimates sizes.
+    /// Bytes of commands applied here since the process started. Size estimators use it to decide when to measure
+    /// again.
     pub fn written_bytes(&self) -> u64 {
         self.activity.written_bytes()
     }
 
-    /// Where whoever serves requests of this range counts them.
+    /// The meter on which request handlers count the load of this range.
     pub fn load(&self) -> &LoadMeter {
         self.activity.load()
     }
 
-    /// The last vote that this replica has made durable since its instance was built or closed. For observers.
+    /// The last vote that this replica made durable since its instance was built or closed. For observers.
     pub fn saved_vote(&self) -> Option<SavedVote> {
         let saved =
             self.active().map_or(self.lifecycle.quiesced_vote(), |active| active.log.saved_vote());
@@ -192,13 +199,13 @@ impl Replica {
         Some(SavedVote { term, candidate, leads: committed })
     }
 
-    /// Term and index up to which this replica's leader was told, since the instance was built, that
-    /// everything is durable here. For observers.
+    /// The term and index up to which this replica has acknowledged its log as durable, since its instance was built.
+    /// For observers.
     pub fn acknowledged_log(&self) -> Option<(u64, u64)> {
         self.active()?.log.acked().map(|at| (at.term, at.index))
     }
 
-    /// False as long as the replica waits for its first data: [`ReplicaState::Uninitialised`].
+    /// False while the replica waits for its first snapshot: [`ReplicaState::Uninitialised`].
     pub fn is_initialised(&self) -> bool {
         self.applied.is_initialised()
     }
@@ -207,14 +214,13 @@ impl Replica {
         self.applied.record().clone()
     }
 
-    /// Below this, versions of the range may be gone: a snapshot of the store that was taken before this
-    /// call began holds all that a read at this timestamp or later needs.
+    /// The GC safe point; versions below it may be gone. An engine snapshot taken before this call holds everything
+    /// that a read at this timestamp or later needs.
     pub fn safe_point(&self) -> Timestamp {
         self.applied.safe_point()
     }
 
-    /// Rows deleted here since the process started, whether they were there or not; a deletion of an interval counts
-    /// for many.
+    /// Rows deleted here since the process started, whether or not they existed. A range deletion counts as many rows.
     pub fn deleted_rows(&self) -> u64 {
         self.activity.deleted_rows()
     }

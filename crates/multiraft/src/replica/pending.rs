@@ -1,9 +1,8 @@
-//! What becomes of a proposal.
+//! Pending proposals: entries whose outcome is not known yet.
 //!
-//! openraft may lose the answer to a proposal that entered the log: the leader was deposed, its
-//! instance was rebuilt. Such a proposal is not lost for the caller: every entry names its proposal,
-//! and this replica goes on applying the log, so the fate shows up here. An entry of a later term
-//! that is applied first proves that an earlier proposal will never be applied.
+//! openraft may lose the response to a proposal that has entered the log, when the leader is deposed or its instance is
+//! rebuilt. The caller still learns the outcome, because every entry names its proposal and this replica keeps applying
+//! the log. If an entry of a later term is applied first, the proposal will never be applied.
 
 use std::collections::HashMap;
 
@@ -31,17 +30,17 @@ impl PendingProposals {
         self.waiting.lock().insert(number, Waiting { term, callers });
     }
 
-    /// True if the fate of every proposal is known.
+    /// True if no proposal is pending.
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.lock().is_empty()
     }
 
-    /// Keeps no room for more than it holds.
+    /// Releases unused capacity.
     pub(crate) fn shrink(&self) {
         self.waiting.lock().shrink_to_fit();
     }
 
-    /// The entry of proposal `number` was applied with these fates, in the order of its commands.
+    /// Reports the outcomes of proposal `number`, in the order of its commands.
     pub(crate) fn decide(&self, number: u64, outcomes: Vec<ProposalOutcome>) {
         let Some(waiting) = self.waiting.lock().remove(&number) else {
             return;
@@ -51,7 +50,7 @@ impl PendingProposals {
         }
     }
 
-    /// All commands of proposal `number` share one fate.
+    /// Reports one outcome for all commands of proposal `number`.
     pub(crate) fn decide_all(&self, number: u64, outcome: ProposalOutcome) {
         let Some(waiting) = self.waiting.lock().remove(&number) else {
             return;
@@ -61,7 +60,7 @@ impl PendingProposals {
         }
     }
 
-    /// Everything that has no fate yet has this one.
+    /// Reports one outcome for all pending proposals.
     pub(crate) fn decide_rest(&self, outcome: &ProposalOutcome) {
         let rest = std::mem::take(&mut *self.waiting.lock());
         for caller in rest.into_values().flat_map(|waiting| waiting.callers) {
@@ -69,14 +68,13 @@ impl PendingProposals {
         }
     }
 
-    /// An entry of `term` was applied: what was proposed in earlier terms and is still here is not
-    /// in the log before it, and can never come after it.
+    /// Handles an applied entry of `term`. Pending proposals of earlier terms are not in the log before it, and cannot
+    /// follow it.
     pub(crate) fn supersede(&self, term: u64) {
         self.drop_before(term, ProposalOutcome::Superseded);
     }
 
-    /// A snapshot whose last entry is of `term` replaced the log: what was proposed up to then may or may not
-    /// be in it.
+    /// Handles a snapshot that ends in `term`. It may or may not contain the proposals made up to that term.
     pub(crate) fn lose(&self, term: u64, why: &'static str) {
         self.drop_before(term.saturating_add(1), ProposalOutcome::Lost(why));
     }
@@ -128,7 +126,7 @@ mod tests {
         let table = PendingProposals::default();
         let callers = [3, 5].map(|term| caller(&table, term, term));
         table.lose(5, "snapshot");
-        // Else the next entry would pass for the proof that they had no effect.
+        // Otherwise the next entry would be taken as proof that they had no effect.
         table.supersede(6);
         for mut caller in callers {
             assert!(matches!(caller.try_recv(), Ok(ProposalOutcome::Lost("snapshot"))));

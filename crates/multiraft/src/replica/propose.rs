@@ -1,8 +1,8 @@
-//! The proposal batcher: what queued while the last round of a range ran goes into one entry.
+//! Proposing commands. Those that queue while a range's previous batch is in flight share one log entry.
 //!
-//! A round costs the same for one command or a hundred, so commands per round decide throughput.
-//! Batches form from what is waiting when the node's next wave begins ([`crate::context::group_commit`]). What nobody waits for is
-//! held back for longer, for others to go with ([`Replica::propose_deferred`]).
+//! An entry costs about the same for one command as for a hundred, so the batch size determines throughput. A batch
+//! takes what is queued when the store's next group starts ([`crate::context::group_commit`]). A write that no client
+//! waits for is deferred, to share an entry with later ones ([`Replica::propose_deferred`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,8 +25,8 @@ use crate::replica::read::WriteToken;
 use crate::replica::state::activity::Event;
 use crate::replica::state::proposals::{Queued, Start};
 
-/// An election is under way until its winner serves, but no longer than this: one without a majority must
-/// not keep others from beginning.
+/// How long a new leader's no-op holds an election slot at most. A leader without a quorum must not block other
+/// elections.
 const NOOP_SLOT_MAX: Duration = Duration::from_millis(500);
 
 /// Most entries that [`Quirk::EmptyEntries`] appends at once.
@@ -36,7 +36,7 @@ impl Replica {
     /// Proposes an evaluated write and waits until it is applied here.
     ///
     /// # Errors
-    /// Any [`RaftError`]; all but `Undetermined` mean that it has not been and will not be applied.
+    /// Any [`RaftError`]. All but `Undetermined` mean that the write has not been and will not be applied.
     pub async fn propose(
         self: &Arc<Self>,
         token: &WriteToken,
@@ -45,11 +45,11 @@ impl Replica {
         self.propose_body(token, Body::Write(batch)).await
     }
 
-    /// As [`Replica::propose`], for a write that nobody waits for: it causes no round, but goes with the next
-    /// command that does, or after a while ([`crate::MultiRaftOptions::lazy_write`]).
+    /// Like [`Replica::propose`], for a write that no client waits for. It joins the next batch, or is flushed after
+    /// [`crate::MultiRaftOptions::lazy_write`].
     ///
-    /// Whoever comes to wait for it calls [`Replica::flush_proposals`]. One who came before it was queued would have
-    /// called in vain, so `is_wanted` is asked afterwards.
+    /// A task that starts waiting for the write calls [`Replica::flush_proposals`]. Such a call has no effect before
+    /// the write is queued, so `is_wanted` is checked after queueing.
     ///
     /// # Errors
     /// As [`Replica::propose`].
@@ -67,15 +67,15 @@ impl Replica {
         self.applied_or_failed(self.learn(outcome).await?)
     }
 
-    /// Somebody waits for a write that was proposed lazily: all of them leave now.
+    /// Proposes all deferred writes now.
     pub fn flush_proposals(self: &Arc<Self>) {
         if self.proposals.batcher().flush() {
             self.start_batches();
         }
     }
 
-    /// Raises the range's safe point and waits until that is applied here: what is read below it is refused
-    /// from then on, and what it hides may be deleted.
+    /// Raises the range's GC safe point and waits until that is applied here. From then on, reads below it are refused,
+    /// and the versions that it hides may be deleted.
     ///
     /// # Errors
     /// As [`Replica::propose`].
@@ -87,7 +87,7 @@ impl Replica {
         self.propose_body(token, Body::SafePoint(to)).await
     }
 
-    /// Deletes those of `rows` that nobody has written since they were looked at.
+    /// Deletes those of `rows` that have not been overwritten since they were read.
     ///
     /// # Errors
     /// As [`Replica::propose`].
@@ -128,11 +128,11 @@ impl Replica {
         outcome: oneshot::Receiver<ProposalOutcome>,
     ) -> Result<ProposalOutcome, RaftError> {
         let (range, why) = (self.range_id(), "the node stopped");
-        // The caller's end is dropped only with the replica, which may have proposed it by then.
+        // The sender is dropped only with the replica, which may have proposed the command by then.
         outcome.await.map_err(|_| RaftError::Undetermined { range, why })
     }
 
-    /// Puts a command into the queue, and sees to it that it leaves: now, or soon if it may wait for company.
+    /// Queues a command, and starts the batch task or, for a deferred command, the flush timer.
     fn enqueue(
         self: &Arc<Self>,
         command: Command,
@@ -143,7 +143,7 @@ impl Replica {
             return Err(RaftError::NotAgreed { range, feature });
         }
         if let Body::Write(batch) = &command.body {
-            // What no store takes must not be committed: applying it would stop every replica.
+            // A write that the engine rejects must not be committed: applying it would stop every replica.
             cribwork_engine::check_keys(batch)
                 .map_err(|error| RaftError::Refused { range, why: error.to_string() })?;
         }
@@ -154,7 +154,7 @@ impl Replica {
         }
         if !matches!(command.body, Body::Write(_) | Body::SafePoint(_) | Body::ConditionalDelete(_))
         {
-            // It changes the range, or asks something of it, on every store.
+            // Every store must apply this command promptly.
             self.flush_followers();
         }
         let (caller, outcome) = oneshot::channel();
@@ -177,8 +177,8 @@ impl Replica {
         self.context.runtime.spawn(Box::pin(async move { replica.propose_batches().await }));
     }
 
-    /// Lets commands that wait for company go when their time is up, until there are none. A timer that sleeps holds
-    /// no replica, and so keeps no store open.
+    /// Flushes deferred commands as they time out, until none is left. The sleeping timer holds only a weak reference,
+    /// so it does not keep the store open.
     fn start_timer(self: &Arc<Self>) {
         let (replica, runtime) = (Arc::downgrade(self), self.context.runtime.clone());
         self.context.runtime.spawn(Box::pin(async move {
@@ -188,7 +188,8 @@ impl Replica {
         }));
     }
 
-    /// When to look again; none if no command waits for company any more.
+    /// Flushes if a deferred command has timed out. Returns the time until the next check, or `None` if none is
+    /// deferred.
     fn flush_overdue(self: &Arc<Self>) -> Option<Duration> {
         let context = self.context();
         loop {
@@ -205,8 +206,8 @@ impl Replica {
 
     async fn propose_batches(self: &Arc<Self>) {
         while self.proposals.batcher().has_due() {
-            // First: what comes until the wave begins goes with it.
-            let _part = self.context.group_commit.join().await;
+            // Join first, so that commands that arrive before the group starts are included.
+            let _ticket = self.context.group_commit.join().await;
             let Some((term, batch)) = self.proposals.batcher().next_batch() else { continue };
             let (commands, callers): (Vec<Bytes>, Vec<OutcomeSender>) =
                 batch.into_iter().map(|queued| (queued.bytes, queued.caller)).unzip();
@@ -216,8 +217,7 @@ impl Replica {
         }
     }
 
-    /// One entry, from proposal to fate. Returns once it is applied, refused, or its fate is left to
-    /// the fate table.
+    /// Proposes one entry. Returns once it is applied or refused, or its outcome is left to the pending proposals.
     async fn propose_batch(
         self: &Arc<Self>,
         term: u64,
@@ -264,24 +264,24 @@ impl Replica {
                     }
                 }
                 Ok(Err(WriteError::Discarded)) => {
-                    return self.decide_later(id.number, "the entry was discarded here");
+                    return self.decide_later(id.number, "the entry was discarded on this replica");
                 }
                 Ok(Err(WriteError::Fatal(why))) => {
-                    // Routine when the node stops. The driver logs an instance that has failed.
-                    tracing::debug!(range = %self.range_id(), why, "a proposal met a dead instance");
+                    // This is routine during shutdown. The ticker logs failed instances.
+                    tracing::debug!(range = %self.range_id(), why, "a proposal reached a stopped Raft instance");
                     return self.decide_later(id.number, "the replica restarted");
                 }
                 Err(_) => {
-                    return self
-                        .proposals
-                        .pending()
-                        .decide_all(id.number, ProposalOutcome::Lost("no majority in time"));
+                    return self.proposals.pending().decide_all(
+                        id.number,
+                        ProposalOutcome::Lost("timed out waiting for a quorum"),
+                    );
                 }
             }
         }
     }
 
-    /// Appends entries without commands; nobody waits for them.
+    /// Appends entries without commands, and does not wait for them.
     fn append_empty(&self, active: &ActiveInstance, term: u64) {
         let context = self.context();
         for _ in 0..=context.runtime.random_u64() % EMPTY_ENTRIES_MAX {
@@ -295,8 +295,8 @@ impl Replica {
         !left.is_zero() && self.leadership.is_elected_in(term)
     }
 
-    /// The entry may still be committed by another leader: this replica learns of it by applying
-    /// it, or of its end by applying an entry of a later term. Bounded.
+    /// Reports the proposal as lost after a timeout. Until then another leader may commit the entry, and this replica
+    /// learns the outcome by applying either it or an entry of a later term.
     fn decide_later(self: &Arc<Self>, number: u64, why: &'static str) {
         let (replica, context) = (self.clone(), self.context.clone());
         let limit = context.options.fate_timeout;
@@ -306,8 +306,7 @@ impl Replica {
         }));
     }
 
-    /// Proposes this leader's barrier, again until it is applied or leadership is gone, and serves
-    /// from then on.
+    /// Proposes the new leader's no-op until it is applied or leadership is lost, and then starts serving.
     pub(crate) async fn commit_noop(self: &Arc<Self>, term: u64) {
         let context = self.context.clone();
         let begun = context.runtime.now();
@@ -327,7 +326,7 @@ impl Replica {
         loop {
             let evaluated = Evaluated { term, epoch: self.descriptor().epoch };
             let command = Command { evaluated, body: Body::Barrier };
-            // Whatever goes wrong, a leader that does not serve must go on trying.
+            // A leader that does not serve yet must retry after any error.
             if let Ok(ProposalOutcome::Applied(_)) = self.propose_command(command).await {
                 return self.serve(term);
             }
@@ -351,7 +350,7 @@ impl Replica {
             | ProposalOutcome::NotProposed
             | ProposalOutcome::Superseded => self.not_leader(),
             ProposalOutcome::Applied(_) | ProposalOutcome::Split(_) => {
-                RaftError::Refused { range, why: "the command had another effect".into() }
+                RaftError::Refused { range, why: "the command had an unexpected outcome".into() }
             }
         }
     }

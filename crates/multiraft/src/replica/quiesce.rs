@@ -1,15 +1,13 @@
-//! Cold replicas: one that has nothing to do holds no Raft instance, and costs a descriptor.
+//! Quiescence (hibernation): an idle replica closes its Raft instance and costs only a descriptor.
 //!
-//! A cold *follower* remembers whom it follows, in which life of that store, and until when it has
-//! promised not to vote. A cold *leader* still leads: it has applied its whole log, its members have all
-//! of it, and while it sleeps nobody can have been elected without the vote of a majority that then
-//! refuses what this leader sends next. So it keeps its term and what it knows of it, and is built in the
-//! same term when it is needed. That is safe only within one life of the process, with the log that it
-//! was closed with: whoever starts from a disk of which it does not know how the life before ended begins
-//! as a follower (docs/decisions/0011).
+//! A quiesced *follower* remembers its leader, the incarnation of that leader's store, and its vote lease. A quiesced
+//! *leader* still leads. It has applied its whole log and all members have that log. Another leader can only be elected
+//! by a quorum, which then rejects this leader's next message. So it keeps its term, and its next instance resumes that
+//! term. This is safe only within one incarnation of the process, with the log unchanged. After a restart a replica
+//! always starts as a follower (docs/decisions/0011).
 //!
-//! Going cold must lose nothing. Messages wait from the moment of the decision; an instance that
-//! anybody still holds stays.
+//! Quiescing must lose nothing. Messages are queued from the moment of the decision, and an instance that another task
+//! still holds is not closed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +22,7 @@ use crate::replica::instance::ActiveInstance;
 use crate::replica::state::activity::Event;
 use crate::replica::state::lifecycle::BuildLock;
 
-/// What an instance must find unchanged to resume.
+/// What must be unchanged after closing for the next instance to resume the term.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct QuiescedState {
     vote: HardState,
@@ -33,10 +31,10 @@ struct QuiescedState {
 }
 
 impl Replica {
-    /// Closes the instance if there is nothing for it to do, in a task of its own.
+    /// Closes the instance in the background if the replica is idle and settled.
     pub(crate) fn quiesce_if_idle(self: &Arc<Self>, active: &ActiveInstance) {
-        // An instance that has applied no command quiesces early. It was probably built to get a lease, which outlasts it.
-        // Garbage collection asks every range for a lease, and would otherwise fill the node with instances.
+        // An instance that has applied no command quiesces early. It was probably built to get a lease, which outlasts
+        // it. Garbage collection asks every range for a lease, and would otherwise fill the node with instances.
         let Some(after) = self.context.quiesce.after(&self.context, self.activity.is_unwritten())
         else {
             return;
@@ -47,13 +45,13 @@ impl Replica {
         let replica = self.clone();
         self.context.runtime.spawn(Box::pin(async move {
             if let Err(error) = replica.quiesce(after).await {
-                error.log(replica.range_id(), "cannot put the replica to rest");
+                error.log(replica.range_id(), "cannot quiesce the replica");
             }
         }));
     }
 
-    /// True if nothing was asked of the replica for so long, by a client or by another member. Reads under the support
-    /// of its members do not count: they need no instance, and garbage collection makes one every minute.
+    /// True if no client or member has used the replica for `after`. Reads under a fortified lease do not count: they
+    /// need no instance, and garbage collection makes one every minute.
     fn is_idle(&self, after: Duration) -> bool {
         let term = self.leadership.serving_term();
         let is_read = self.within(Event::Read, after) && !self.is_supported(term);
@@ -64,35 +62,35 @@ impl Replica {
             || has(Bug::ColdMidWork)
     }
 
-    /// What the replica stands for, if it is settled: nothing under way, nothing left to apply, and its
-    /// leader, itself or another one, known and alive.
+    /// The replica's vote and log end, if it is settled: nothing is in flight, everything is applied, and the leader is
+    /// known and live.
     fn settled_state(&self, active: &ActiveInstance) -> Option<QuiescedState> {
         let (vote, (_, last)) = (active.log.vote()?, active.log.bounds());
-        let (seen, last) = (self.leadership.known(), last?);
-        let leads = seen.leader == Some(self.replica_id());
-        let settled_state = QuiescedState { vote, last, leads };
+        let (known, last) = (self.leadership.known(), last?);
+        let leads = known.leader == Some(self.replica_id());
+        let settled = QuiescedState { vote, last, leads };
         if has(Bug::ColdMidWork) && leads {
-            return Some(settled_state);
+            return Some(settled);
         }
         let is_led = match leads {
             true => {
-                let (term, candidate) = (seen.term, self.replica_id());
+                let (term, candidate) = (known.term, self.replica_id());
                 let has_all = |id| id == candidate || active.raft.matched(id) == Some(last.index);
                 vote == HardState { term, candidate, committed: true }
                     && self.leadership.serving_term() == term
                     && self.descriptor().replicas.iter().all(|it| has_all(it.id))
             }
-            // A leader that was elected cold has sent nothing by which its vote would be stored here.
-            false => vote.term <= seen.term && seen.contacted && self.has_live_leader(),
+            // The winner of a quiesced election has sent no append that would store its vote here.
+            false => vote.term <= known.term && known.contacted && self.has_live_leader(),
         };
         let at_rest = is_led
             && self.is_quiet()
             && last.index == self.applied_index()
             && active.raft.fatal().is_none();
-        at_rest.then_some(settled_state)
+        at_rest.then_some(settled)
     }
 
-    /// True if nothing is under way that needs an instance.
+    /// True if nothing that needs a Raft instance is in flight.
     pub(crate) fn is_quiet(&self) -> bool {
         self.is_initialised()
             && self.range_id() != RangeId::PLACEMENT
@@ -106,7 +104,7 @@ impl Replica {
             && self.descriptor().replicas.iter().all(|it| it.role == ReplicaRole::Voter)
     }
 
-    /// Closes the instance unless something comes up meanwhile.
+    /// Closes the instance, unless new work arrives first.
     async fn quiesce(self: &Arc<Self>, after: Duration) -> Result<(), RaftError> {
         let Some(lock) = self.lifecycle.try_lock() else { return Ok(()) };
         if !self.lifecycle.hold_messages(|| self.is_idle(after)) {
@@ -118,7 +116,7 @@ impl Replica {
             self.settled_state(active).filter(|_| alone)
         });
         let closed = match taken {
-            Some((active, settled_state)) => self.close_at(&lock, active, settled_state).await,
+            Some((active, settled)) => self.close_at(&lock, active, settled).await,
             None => Ok(()),
         };
         self.shrink_tables();
@@ -130,8 +128,8 @@ impl Replica {
         closed
     }
 
-    /// Keeps none of the small tables that were made among what the instance had: the allocator gives back whole pages
-    /// only, and one small thing that stays behind keeps a page.
+    /// Releases the small tables that were allocated among the instance's memory. The allocator returns only whole
+    /// pages, and one small allocation keeps a page.
     fn shrink_tables(&self) {
         self.proposals.pending().shrink();
         self.proposals.batcher().shrink();
@@ -142,7 +140,7 @@ impl Replica {
         self: &Arc<Self>,
         lock: &BuildLock<'_>,
         active: Arc<ActiveInstance>,
-        settled_state: QuiescedState,
+        settled: QuiescedState,
     ) -> Result<(), RaftError> {
         if let Err(error) = self.finish_instance(&active).await {
             self.leadership.step_down(self.context());
@@ -150,11 +148,11 @@ impl Replica {
         }
         self.context.metrics.gone_cold.inc();
         let (vote, (_, last)) = (active.log.vote(), active.log.bounds());
-        let unchanged = vote == Some(settled_state.vote) && last == Some(settled_state.last);
+        let unchanged = vote == Some(settled.vote) && last == Some(settled.last);
         match unchanged || has(Bug::ColdMidWork) {
-            true => self.lifecycle.note_quiesced(lock, settled_state.leads),
+            true => self.lifecycle.note_quiesced(lock, settled.leads),
             false => {
-                // The last thing that the instance did was to listen to somebody else.
+                // The instance accepted a vote or entries from another replica just before it stopped.
                 vote.into_iter().for_each(|vote| self.vote_changed(vote));
                 self.leadership.step_down(self.context());
             }

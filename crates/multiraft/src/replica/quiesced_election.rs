@@ -1,17 +1,18 @@
-//! Elections among cold replicas, which build no Raft instance (docs/decisions/0032).
+//! Elections among quiesced replicas, without building Raft instances (docs/decisions/0032).
 //!
-//! When a node dies, or all start, thousands of ranges that nobody uses need a leader. An instance on each member
-//! costs many times what the election itself does: a comparison of two positions, and a vote on each disk. So the
-//! plain case is decided here, by Raft's rules and with the messages that openraft sends. Either side may have an
-//! instance, and the other cannot tell. What is not plain is left to openraft: logs that differ, entries that are not
-//! applied, a term that is taken, members that are changing.
+//! After a node failure or a cluster restart, thousands of idle ranges need a leader. An instance on each member costs
+//! far more than the election itself, which is a comparison of two log ids and one durable vote per member. So this
+//! module decides the simple case, by Raft's rules and with openraft's messages. Either side may have an instance, and
+//! the other cannot tell. openraft handles the rest: differing logs, unapplied entries, a term that is taken, and conf
+//! changes.
 //!
 //! Invariants:
-//! * the stored vote is read and written only while there is no instance, and none can be built;
-//! * a vote is given only in a term above the stored one, to a log that ends where this one does, and is durable
-//!   before anybody hears of it;
-//! * the winner has applied its whole log, and so all that was ever committed: it may evaluate at once. It reads only
-//!   once an entry of its own term is applied, which its first instance appends ([`crate::replica::read`]).
+//! * The stored vote is read and written only while no instance exists or can be built.
+//! * A vote is granted only in a term above the stored one and to a log that ends at the same entry. It is durable
+//!   before the response is sent.
+//! * The winner has applied its whole log, and so everything ever committed. It may evaluate commands at once. It
+//!   serves reads only after an entry of its own term is applied, which its first instance appends
+//!   ([`crate::replica::read`]).
 
 use std::io;
 use std::sync::Arc;
@@ -30,41 +31,41 @@ use crate::log::RangeLog;
 use crate::replica::Replica;
 use crate::replica::state::lifecycle::BuildLock;
 
-/// What a cold replica has on its disk. Nobody else changes it while this is held.
+/// The on-disk state of a quiesced replica. No other task changes it while this is held.
 struct Stored<'r> {
     log: Arc<RangeLog>,
     vote: HardState,
-    /// Where the log ends; applied.
+    /// The last log entry, which is applied.
     last: LogId,
     lock: BuildLock<'r>,
 }
 
-/// Why a campaign without an instance has made no leader.
+/// Why a quiesced election produced no leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotElected {
-    /// No majority wants this candidate now. An instance would fare no better.
+    /// No quorum accepts this candidate now. An instance would do no better.
     Refused,
-    /// The case is not plain.
+    /// This is not the simple case.
     NeedsInstance,
 }
 
 impl From<io::Error> for NotElected {
-    /// Who builds the instance meets the error again, and reports it.
+    /// Building the instance hits the error again, and reports it.
     fn from(_: io::Error) -> Self {
         Self::NeedsInstance
     }
 }
 
-/// One round of requests to the other voters.
+/// One round of vote or pre-vote requests to the other voters.
 struct VoteRound {
     candidacy: Candidacy,
     answers: FuturesUnordered<BoxFuture<(StoreId, Option<Ballot>)>>,
-    /// So many others make a majority with the candidate.
+    /// The number of other voters needed for a quorum.
     needed: usize,
 }
 
 impl VoteRound {
-    /// The store of the next voter that agrees; none once all have answered, or had their time.
+    /// The store of the next voter that grants, or `None` once all have responded or timed out.
     async fn next_grant(&mut self) -> Result<Option<StoreId>, NotElected> {
         while let Some((store, ballot)) = self.answers.next().await {
             let Some(ballot) = ballot else { continue };
@@ -79,7 +80,7 @@ impl VoteRound {
         Ok(None)
     }
 
-    /// The stores of the first voters that make a majority with the candidate.
+    /// The stores of the first voters that form a quorum with the candidate.
     async fn quorum(&mut self) -> Result<Vec<StoreId>, NotElected> {
         let mut agreed = Vec::new();
         while agreed.len() < self.needed {
@@ -90,8 +91,8 @@ impl VoteRound {
 }
 
 impl Replica {
-    /// None unless this is a cold follower with nothing under way that has applied its whole log, so that its
-    /// descriptor names the newest members that the log knows of.
+    /// Returns `None` unless this is a quiesced follower with nothing in flight that has applied its whole log. Its
+    /// descriptor then holds the newest membership in the log.
     fn stored<'r>(&self, lock: BuildLock<'r>) -> Option<Stored<'r>> {
         let follows_quiesced = self.active().is_none() && !self.leadership.is_elected();
         if !follows_quiesced || !self.is_quiet() || self.context.is_stopping() {
@@ -103,10 +104,10 @@ impl Replica {
         is_applied.then_some(Stored { log, vote, last, lock })
     }
 
-    /// As [`Replica::stored`], for who wants to lead.
+    /// Like [`Replica::stored`], for a candidate.
     async fn candidate(&self) -> Result<Stored<'_>, NotElected> {
         let lock = self.lifecycle.lock().await;
-        // It may have been elected since the driver looked.
+        // It may have been elected since the ticker checked.
         if self.leadership.is_elected() {
             return Err(NotElected::Refused);
         }
@@ -114,8 +115,8 @@ impl Replica {
         self.stored(lock).filter(|_| is_member).ok_or(NotElected::NeedsInstance)
     }
 
-    /// The same, if nothing has changed since a candidate looked last. Candidates let go while they wait
-    /// for answers: others may want a vote, or an instance.
+    /// Like [`Replica::candidate`], if the vote and log are unchanged. A candidate releases the lock while it waits for
+    /// responses, because other tasks may need to vote or build an instance.
     async fn still_stored(&self, vote: HardState, last: LogId) -> Result<Stored<'_>, NotElected> {
         let stored = self.candidate().await?;
         match (stored.vote, stored.last) == (vote, last) {
@@ -124,7 +125,7 @@ impl Replica {
         }
     }
 
-    /// Gives `vote` to a candidate on `store`, durably. False if this replica is bound to a leader.
+    /// Durably votes for a candidate on `store`. Returns false if this replica has fortified a leader.
     async fn cast(
         self: &Arc<Self>,
         stored: &Stored<'_>,
@@ -145,7 +146,7 @@ impl Replica {
         Ok(true)
     }
 
-    /// Answers a request for a vote or a pre-vote, without an instance if there is none and the case is plain.
+    /// Answers a vote or pre-vote request. A quiesced replica builds no instance in the simple case.
     pub(crate) fn deliver_vote(self: &Arc<Self>, from: StoreId, request: Message) {
         if self.active().is_some() {
             return self.deliver(from, request);
@@ -161,7 +162,7 @@ impl Replica {
 
     async fn vote_quiesced(self: &Arc<Self>, from: StoreId, request: &Message) -> Option<Ballot> {
         let asked = Candidacy::decode(request.payload.clone()).ok().filter(|it| !it.transfer)?;
-        // Nobody waits here: there is a bound on messages that wait for an instance, and none on tasks.
+        // Do not wait for the lock: messages queued for an instance are bounded, but tasks are not.
         let stored = self.stored(self.lifecycle.try_lock()?)?;
         let ballot = |vote, granted| Some(Ballot { vote, granted, last: Some(stored.last) });
         if !self.may_grant(from, request.from, false) {
@@ -180,12 +181,12 @@ impl Replica {
         }
     }
 
-    /// Stands for election without an instance: a pre-vote, a vote, and the news to those who gave theirs.
+    /// Campaigns without an instance: a pre-vote, a vote, and a leader hint to those that voted.
     pub(crate) async fn campaign_quiesced(self: &Arc<Self>) -> Result<(), NotElected> {
         let stored = self.candidate().await?;
         let (before, last, voters) = (stored.vote, stored.last, self.other_voters());
         drop(stored);
-        // It may have been told of a leader whose election it had no part in.
+        // A leader hint may have reported a term that this replica did not vote in.
         let term = before.term.max(self.leader().term).saturating_add(1);
         let vote = HardState { term, candidate: self.replica_id(), committed: false };
         let candidacy = Candidacy { vote, last: Some(last), transfer: false };
@@ -201,7 +202,7 @@ impl Replica {
         let mut agreed = vote_round.quorum().await?;
         self.become_leader(self.still_stored(vote, last).await?).await?;
 
-        // Each after its answer: a vote that is saved later would make it forget the news.
+        // Announce to each voter only after its response: saving the vote later would erase the hint.
         agreed.iter().for_each(|store| self.announce_leadership(*store, term));
         while let Ok(Some(store)) = vote_round.next_grant().await.inspect_err(|_| self.wake()) {
             self.announce_leadership(store, term);
@@ -217,7 +218,7 @@ impl Replica {
         self.descriptor().voters().filter(|voter| voter.id != self.replica_id()).collect()
     }
 
-    /// Asks those of the `others` that are alive.
+    /// Sends the request to those of `others` whose stores are live.
     fn vote_round(
         &self,
         kind: u8,
@@ -238,7 +239,7 @@ impl Replica {
         VoteRound { candidacy, answers: alive.map(ask).collect(), needed: others.len().div_ceil(2) }
     }
 
-    /// A majority has given the vote that is stored.
+    /// Becomes leader after a quorum has granted the stored vote.
     async fn become_leader(&self, stored: Stored<'_>) -> Result<(), NotElected> {
         let (context, term) = (self.context(), stored.vote.term);
         // openraft resumes as a leader under a committed vote only.
@@ -253,9 +254,9 @@ impl Replica {
         Ok(())
     }
 
-    /// Wakes a leader that was elected cold if a member is alive that has neither voted for it nor asked who leads. That
-    /// one may lack entries, or take itself for the leader still; an instance sends to it until it is in line. True if
-    /// there was such a member.
+    /// Wakes the winner of a quiesced election if a live member has neither voted for it nor asked for the leader. That
+    /// member may lack entries or still consider itself leader, and an instance replicates to it until it has caught
+    /// up. Returns true if there is such a member.
     pub(crate) fn wake_for_uninformed(self: &Arc<Self>) -> bool {
         let is_live = |store: &StoreId| self.context.liveness.is_live(*store);
         let is_back = self.lifecycle.any_uninformed(is_live);

@@ -1,8 +1,7 @@
-//! Reading and evaluating at the leader.
+//! Reads and command evaluation at the leader: lease reads and ReadIndex.
 //!
-//! The order of a lease read matters: take the engine snapshot FIRST, then check lease, leadership
-//! and fences by a clock read after it. A process that was paused in between then finds its lease
-//! expired and throws the snapshot away.
+//! A lease read must take the engine snapshot first, and then check the lease, leadership and fences against a later
+//! clock reading. A process that was paused in between then finds its lease expired and discards the snapshot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,11 +20,11 @@ use crate::replica::instance::{ActiveInstance, WriteError};
 use crate::replica::mutants;
 use crate::replica::state::activity::Event;
 
-/// How long a frozen leader tries to prove that it leads.
+/// How long a frozen leader tries to confirm its leadership.
 const FROZEN_PROOF_MAX: Duration = Duration::from_millis(200);
 
-/// Under which leadership and epoch something was read or evaluated. A command proposed with it
-/// takes effect only if both still hold when it is applied.
+/// The term and epoch under which a read or evaluation ran. A command proposed with this token takes effect only if
+/// both still hold when it is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteToken {
     term: u64,
@@ -53,7 +52,7 @@ impl WriteToken {
         Self { term, epoch }
     }
 
-    /// The same leadership, another epoch.
+    /// The same term with another epoch.
     pub(crate) fn at(self, epoch: RangeEpoch) -> Self {
         Self { epoch, ..self }
     }
@@ -66,24 +65,24 @@ impl WriteToken {
 /// A view of a range's data.
 #[derive(Clone)]
 pub struct ReadHandle {
-    /// All families at one instant; only keys inside the descriptor's span may be read from it.
+    /// All column families at one instant. Only keys inside the descriptor's span may be read from it.
     pub snapshot: Arc<dyn EngineSnapshot>,
-    /// The range as of that instant or a little later (never larger than what the snapshot holds).
+    /// The range at that instant or slightly later. It never covers more than the snapshot holds.
     pub descriptor: Arc<RangeDescriptor>,
-    /// For proposals that follow from what is read.
+    /// The token for proposals that depend on this read.
     pub token: WriteToken,
-    /// Below this, versions may be missing in it.
+    /// The GC safe point: versions below it may be missing.
     pub safe_point: Timestamp,
 }
 
 impl Replica {
-    /// A linearizable view without a round trip, if this leader's lease holds.
+    /// Returns a linearizable view without a round trip, if this replica holds the leader lease.
     pub fn try_read(&self) -> Option<ReadHandle> {
         let begun = self.begin_read()?;
         self.finish_read(begun)
     }
 
-    /// The first half of a read by the lease: the snapshot, and the term it was taken in.
+    /// The first half of a lease read: takes the engine snapshot.
     fn begin_read(&self) -> Option<BegunRead> {
         let term = self.leadership.serving_term();
         if term == 0 {
@@ -93,7 +92,7 @@ impl Replica {
         Some((self.context.engine.snapshot(), term))
     }
 
-    /// The second half: what was taken may be read if this leader's lease holds now.
+    /// The second half of a lease read: returns the view if the lease holds now.
     pub(super) fn finish_read(&self, (snapshot, term): BegunRead) -> Option<ReadHandle> {
         let stale = has(Bug::StaleLeaseRead) && self.quorum_age(term).is_some();
         if !(self.holds_lease(term) || stale) || !self.may_serve(term) {
@@ -111,21 +110,20 @@ impl Replica {
         self.finish_read(begun)
     }
 
-    /// The term in which [`Self::try_read`] would serve now, if it would. For observers: it counts as
-    /// no read.
+    /// The term in which [`Self::try_read`] would serve now, if any. For observers: it does not count as a read.
     pub fn lease_term(&self) -> Option<u64> {
         let term = self.leadership.serving_term();
         (term != 0 && self.holds_lease(term) && self.may_serve(term)).then_some(term)
     }
 
-    /// A linearizable view: by the lease if it holds, else by asking a majority.
+    /// Returns a linearizable view, by the leader lease if it holds and otherwise by ReadIndex.
     ///
     /// # Errors
-    /// [`RaftError::NotLeader`] if leadership cannot be proven in time.
+    /// [`RaftError::NotLeader`] if leadership cannot be confirmed in time.
     pub async fn read(self: &Arc<Self>) -> Result<ReadHandle, RaftError> {
         match self.read_by_lease().await {
             Some(handle) => Ok(handle),
-            // In a box, or every request would carry the room that this takes.
+            // Boxed, so that the large slow path does not enlarge the future of every request.
             None => Box::pin(self.read_by_read_index()).await,
         }
     }
@@ -156,8 +154,8 @@ impl Replica {
         }
     }
 
-    /// A view for evaluating a command: this replica leads and has applied all that earlier leaders
-    /// committed. No lease is needed, because the command is checked again when it is applied.
+    /// Returns a view for evaluating a command, once this leader has applied everything that earlier leaders committed.
+    /// It needs no lease, because the command's token is checked when it is applied.
     ///
     /// # Errors
     /// [`RaftError::NotLeader`] if this replica does not lead.
@@ -188,8 +186,8 @@ impl Replica {
         Ok(WriteToken { term, epoch: self.descriptor().epoch })
     }
 
-    /// Proves that this replica led at a moment after this call began, and that it has applied what
-    /// was committed then. Gives the term. Takes no longer than `limit`.
+    /// ReadIndex: confirms that this replica led at some moment after the call began, and has applied everything
+    /// committed by then. Returns the term. Takes at most `limit`.
     pub(crate) async fn read_index(
         self: &Arc<Self>,
         active: &ActiveInstance,
@@ -205,14 +203,14 @@ impl Replica {
         }
     }
 
-    /// The term last: the end of a term takes it away first.
+    /// True if nothing but the lease stands in the way of a read taken in `term`.
     fn may_serve(&self, term: u64) -> bool {
         self.leadership.may_serve(term, || !self.is_frozen() && self.has_applied_in(term))
     }
 
-    /// Until an entry of its own term is committed, what an earlier leader has left on a minority may still be
-    /// committed by a later one (Ongaro's thesis, 3.6.2): a commit would appear below a snapshot that was read here.
-    /// Only a leader that was elected cold serves before then.
+    /// True once an entry of `term` is applied. Until then, a later leader may still commit entries that an earlier one
+    /// left on a minority (Ongaro's thesis, 3.6.2), and a commit would appear below a snapshot read here. Only the
+    /// winner of a quiesced election serves before that point.
     fn has_applied_in(&self, term: u64) -> bool {
         self.applied.record().position.is_some_and(|at| at.term == term) || has(Bug::SkipBarrier)
     }
@@ -223,8 +221,8 @@ impl Replica {
         ReadHandle { snapshot, descriptor, token, safe_point: self.safe_point() }
     }
 
-    /// Waits until this replica serves, if it leads, hands over, is frozen, or nobody is known to lead; the
-    /// term.
+    /// Waits until this replica serves, and returns the term. It waits during an election, a transfer or a freeze, and
+    /// fails at once if another live replica leads.
     async fn serving(self: &Arc<Self>, deadline: Duration) -> Result<u64, RaftError> {
         loop {
             let changed = self.leadership.changed();
@@ -241,11 +239,10 @@ impl Replica {
             if elsewhere && self.has_live_leader() {
                 return Err(self.not_leader());
             }
-            // Nobody knows yet who leads next, the target of a transfer included: sent there, a client
-            // would be sent back, and use up its attempts within a moment. Where somebody waits, the
-            // election comes first.
+            // The next leader is unknown, even during a transfer. A client sent to the target would be sent back, and
+            // would quickly use up its attempts. Recording the wait gives this range's election priority.
             self.note(Event::LeaderWait);
-            // An instance would only make the election of a cold range longer.
+            // An instance would only slow down the election of a quiesced range.
             if self.active().is_none() && !self.is_quiet() {
                 self.wake();
             }
@@ -259,8 +256,8 @@ impl Replica {
         }
     }
 
-    /// What whoever has waited for a frozen range is told: one that was merged elsewhere, without this store,
-    /// has no majority any more, and is to be looked for.
+    /// The error for a request that timed out on a frozen range. If the merge was committed without this store, the
+    /// range has no quorum any more, and the client must look it up again.
     async fn frozen_error(self: &Arc<Self>) -> RaftError {
         let range = self.range_id();
         let confirmed = match self.instance().await {
@@ -276,11 +273,9 @@ impl Replica {
     async fn pause_for_change(&self, limit: Duration) {
         let _ = self.context.runtime.timeout(limit, self.leadership.changed()).await;
     }
-}
 
-impl Replica {
-    /// The range as of now: applied state and descriptor are read through the same engine snapshot
-    /// as the data.
+    /// Takes an engine snapshot, and reads the applied record and the descriptor from it. Returns `None` if the replica
+    /// has no data.
     pub(crate) fn applied_view(&self) -> Result<Option<AppliedView>, RaftError> {
         let snapshot = self.context.engine.snapshot();
         let range = self.range_id();

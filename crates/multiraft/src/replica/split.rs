@@ -1,4 +1,4 @@
-//! Splitting a range, and handing leadership over.
+//! Splitting a range.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::replica::Replica;
 use crate::replica::fence::Blocked;
 use crate::replica::read::WriteToken;
 
-/// Ids for the right side of a split, handed out by the placement group and never reused.
+/// Ids for the right side of a split. The placement driver allocates them and never reuses them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewRange {
     /// The range's id.
@@ -24,13 +24,12 @@ pub struct NewRange {
 }
 
 impl Replica {
-    /// Splits the range at `key`, an encoded bound strictly inside; gives left and right. A caller
-    /// that goes away stops nothing: no read is served here until the split's fate is known.
+    /// Splits the range at `key`, an encoded bound strictly inside it, and returns the left and right sides. This
+    /// replica serves no read until the outcome is known, even if the caller is cancelled.
     ///
     /// # Errors
-    /// [`RaftError::EpochChanged`] if the key lies in another range, now or since the token was taken;
-    /// [`RaftError::Refused`] if it cannot be a bound here, or the ids do not fit; else as
-    /// [`Replica::propose`].
+    /// [`RaftError::EpochChanged`] if the key belongs to another range, or has moved to one since the token was taken.
+    /// [`RaftError::Refused`] if it is not a valid bound or the ids do not fit. Otherwise as [`Replica::propose`].
     pub async fn split(
         self: &Arc<Self>,
         token: &WriteToken,
@@ -44,7 +43,7 @@ impl Replica {
         let now = self.descriptor();
         cribwork_router::split(&now, &key, right.id, &right.replicas).map_err(|error| {
             match error {
-                // Another split came first: whoever asks has an old route.
+                // Another split came first, so the caller's route is stale.
                 SplitError::Outside { .. } => RaftError::EpochChanged {
                     range,
                     epoch: now.epoch,

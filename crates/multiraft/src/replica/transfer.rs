@@ -11,9 +11,9 @@ use crate::replica::Replica;
 use crate::replica::instance::ActiveInstance;
 
 impl Replica {
-    /// Hands leadership to the replica on `store`. From the start of the transfer this replica
-    /// neither reads nor evaluates. If no new leader shows up in time, the instance is rebuilt,
-    /// because openraft never resumes a leader that tried to hand over.
+    /// Transfers leadership to the replica on `store`. Once the transfer starts, this replica neither reads nor
+    /// evaluates. If no new leader appears in time, the instance is rebuilt, because openraft never resumes a leader
+    /// that has attempted a transfer.
     ///
     /// # Errors
     /// [`RaftError::NotLeader`], or [`RaftError::TransferFailed`] with the reason.
@@ -29,21 +29,21 @@ impl Replica {
         }
         let target = self.descriptor().replica_on(store).ok_or(failed("it has no replica"))?;
         if !matches!(target.role, ReplicaRole::Voter | ReplicaRole::Incoming) {
-            return Err(failed("its replica does not vote, or is about to go"));
+            return Err(failed("its replica is not a voter, or is being removed"));
         }
         if !self.context.liveness.is_live(store) {
             return Err(failed("it is not reachable"));
         }
         let active = self.instance().await?;
-        // What waits for company goes first: the next leader would refuse it.
+        // Flush deferred writes first: the next leader would refuse them.
         self.flush_proposals();
         if !self.proposals.batcher().is_empty() {
-            // It leaves with the next wave.
+            // They are proposed with the next group.
             self.context.group_commit.join().await;
         }
         self.catch_up(&active, target.id, store).await?;
         if !self.leadership.begin_transfer(store) {
-            return Err(failed("another transfer is under way"));
+            return Err(failed("another transfer is in progress"));
         }
         active.raft.transfer(target.id).await;
         let limit = self.context.options.transfer_timeout;
@@ -55,10 +55,10 @@ impl Replica {
         } else if !has(Bug::TransferStuck) {
             self.recover_from_transfer(view.term).await;
         }
-        Err(failed("no new leader in time"))
+        Err(failed("timed out waiting for a new leader"))
     }
 
-    /// Waits until the target holds the whole log: a round of heartbeats tells.
+    /// Waits until heartbeat responses show that the target has caught up.
     async fn catch_up(
         self: &Arc<Self>,
         active: &ActiveInstance,
@@ -72,7 +72,7 @@ impl Replica {
         let raft = &active.raft;
         while !raft.caught_up(target) {
             if !self.leads() {
-                // Mostly by the same transfer, asked for twice.
+                // Usually because the same transfer was requested twice.
                 return Err(self.not_leader());
             }
             if self.context.runtime.now() >= deadline {
@@ -89,8 +89,8 @@ impl Replica {
         let deadline = self.context.runtime.now() + limit;
         loop {
             let changed = self.leadership.changed();
-            let seen = self.leadership.known();
-            if seen.term > term && seen.leader.is_some_and(|leader| leader != self.replica_id()) {
+            let known = self.leadership.known();
+            if known.term > term && known.leader.is_some_and(|leader| leader != self.replica_id()) {
                 return true;
             }
             let left = deadline.saturating_sub(self.context.runtime.now());
@@ -102,7 +102,7 @@ impl Replica {
 
     async fn recover_from_transfer(self: &Arc<Self>, term: u64) {
         // Routine when the target stops at the same time.
-        tracing::info!(range = %self.range_id(), "transfer of leadership failed, restarting");
+        tracing::info!(range = %self.range_id(), "leadership transfer failed, restarting the replica");
         self.context.metrics.transfers_failed.inc();
         let restarted = match self.close().await {
             Ok(()) => self.build(false).await,

@@ -9,20 +9,20 @@ use crate::format::records::AppliedRecord;
 /// This message ends the snapshot.
 pub(crate) const LAST: u8 = 1;
 
-/// The body goes on in the next message.
+/// The body continues in the next message.
 pub(crate) const MORE: u8 = 2;
 
-/// The head, which is answered by itself.
+/// The head, which gets a response of its own.
 pub(crate) const OFFER: u8 = 4;
 
-/// No data: a question, answered by itself once everything before it is out of the receiver's memory.
+/// A flow control request without data. The receiver responds once it has written out all earlier chunks.
 pub(crate) const ASK: u8 = 8;
 
-/// Of an offer: too large for memory, as far as its sender knows. Older builds neither say so nor look.
+/// On an offer: the sender expects the snapshot to be too large for memory. Older builds neither set nor read this.
 pub(crate) const LARGE: u8 = 16;
 
-/// One message of a snapshot: `number u32, flags u8, crc u32, part of a body`. The first message is
-/// the head, each other body a batch of puts; a body larger than a message travels in parts.
+/// Encodes one message of a snapshot: `number u32, flags u8, crc u32, part of a body`. The first body is the head, and
+/// every other one is a batch of puts. A body larger than a message is sent in parts.
 pub(crate) fn encode_chunk(number: u32, flags: u8, part: &[u8]) -> Bytes {
     let mut out = BytesMut::with_capacity(9 + part.len());
     out.put_u32(number);
@@ -43,7 +43,7 @@ pub(crate) fn decode_chunk(bytes: Bytes) -> Result<(u32, u8, Bytes), CodecError>
 }
 
 pub(crate) struct Head {
-    /// Under which the chunks come and the whole is answered.
+    /// The RPC number of the chunks and of the final response.
     pub(super) call: u64,
     pub(super) header: Bytes,
     pub(super) applied: AppliedRecord,

@@ -1,4 +1,4 @@
-//! Hostile bytes for the parts of a snapshot.
+//! Fuzz targets for snapshot chunks and heads.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_fuzz::{Shape, target};
@@ -16,7 +16,7 @@ pub(super) fn encode_head(head: &Head) -> Bytes {
     out.freeze()
 }
 
-/// The checksum of a chunk stands behind its number and flags.
+/// Repairs the checksum of a chunk, which follows its number and flags.
 fn sum(bytes: &mut [u8]) {
     if bytes.len() >= 9 {
         let sum = crc32c::crc32c(&bytes[9..]);
@@ -36,7 +36,7 @@ fn snapshot_chunks() {
     });
 }
 
-/// Puts the checksum of the applied record inside right.
+/// Repairs the checksum of the applied record inside a head.
 fn seal_applied(bytes: &mut [u8]) {
     let length = |bytes: &[u8], at: usize| {
         let length = bytes.get(at..at + 4)?;

@@ -1,9 +1,13 @@
-//! A range's data at one applied index, sent to a member that fell behind a purged log.
+//! Raft snapshots: the data of a range at one applied index, for a member that needs compacted entries.
 //!
-//! Taking a snapshot reads metadata only: an engine snapshot holds the data still until it is sent.
-//! It travels in chunks of puts, each with a checksum, on the transport's lowest class. The receiver
-//! collects it in memory and installs it as ONE batch, so an interrupted one leaves nothing behind. One
-//! that is too large for that waits in the store until it is whole ([`crate::snapshot::staging`]).
+//! Taking a snapshot reads only metadata; an engine snapshot pins the data until it is sent. The data travels as chunks
+//! of puts, each with a checksum, in the transport's lowest class. The receiver collects the chunks in memory and
+//! installs them as one batch, so an interrupted transfer leaves nothing behind. A snapshot too large for memory is
+//! staged in the store until it is complete.
+//!
+//! * [`chunk`]: the wire format.
+//! * [`send`], [`receive`]: the two ends of a transfer.
+//! * [`staging`]: large snapshots on disk, and their recovery after a crash.
 
 pub(crate) mod chunk;
 #[cfg(test)]
@@ -32,22 +36,22 @@ use crate::replica::Replica;
 use crate::snapshot::receive::Arriving;
 use crate::snapshot::staging::Staging;
 
-/// A snapshot in openraft's hands.
+/// A snapshot as openraft holds it.
 pub(crate) struct RangeSnapshot {
     pub(crate) descriptor: RangeDescriptor,
     /// The merge that the range takes part in.
     pub(crate) merging: Option<Merging>,
-    /// What may be missing in the data.
+    /// The GC safe point of the data.
     pub(crate) safe_point: Timestamp,
     pub(crate) data: SnapshotData,
 }
 
 pub(crate) enum SnapshotData {
-    /// Here, still in the engine.
+    /// Taken on this store, and still in the engine.
     Local(Arc<dyn EngineSnapshot>),
-    /// Received: puts, in the order of their families.
+    /// Received into memory: puts, ordered by column family.
     Received(WriteBatch),
-    /// Received, and too large for memory.
+    /// Received into the store, because it is too large for memory.
     Staged(Staging),
 }
 
@@ -84,7 +88,7 @@ impl RangeSnapshot {
         }))
     }
 
-    /// Waits until what is staged is written, if anything is.
+    /// Waits until all staged data, if any, is written.
     pub(crate) fn kept(&self) -> impl Future<Output = Result<(), RaftError>> + Send + use<> {
         let written = match &self.data {
             SnapshotData::Staged(staging) => Some(staging.written()),
@@ -99,7 +103,7 @@ impl RangeSnapshot {
     }
 }
 
-/// One more, for as long as it lives.
+/// Increments a gauge until it is dropped.
 pub(crate) struct Counted<'a>(&'a Gauge);
 
 impl<'a> Counted<'a> {
@@ -115,8 +119,8 @@ impl Drop for Counted<'_> {
     }
 }
 
-/// True if the disk takes so many bytes more, and what compactions write meanwhile. A write that fails for want of
-/// room stops the node.
+/// True if the disk has space for `bytes` more, plus concurrent compactions. A write that fails for lack of space stops
+/// the node.
 pub(crate) fn has_space(engine: &dyn Engine, bytes: u64) -> bool {
     let space = engine.disk_space();
     space.capacity_bytes == 0 || bytes <= space.available_bytes / 5 * 4

@@ -19,25 +19,25 @@ use crate::snapshot::chunk::{ASK, Head, LARGE, LAST, MORE, OFFER, decode_chunk, 
 use crate::snapshot::staging::Staging;
 use crate::snapshot::{RangeSnapshot, SnapshotData, SnapshotManager, has_space};
 
-/// A snapshot that brought nothing for this long is given up by its receiver.
+/// The receiver drops a snapshot after this long without a chunk.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
-/// Everything that arrived of one snapshot.
+/// A snapshot that is being received.
 pub(crate) struct Arriving {
-    /// As its sender said.
+    /// As declared by the sender.
     is_large: bool,
     next: u32,
     head: Head,
     /// Parts of a body that is not complete yet.
     parts: BytesMut,
-    /// Complete ones, and what they say, as long as they are in memory.
+    /// The complete bodies, encoded and decoded, while the snapshot is in memory.
     bodies: Vec<Bytes>,
     batch: WriteBatch,
-    /// Of all that were complete.
+    /// The size of all complete bodies.
     bytes: usize,
-    /// Where they are from then on.
+    /// Where the bodies go once the snapshot is too large for memory.
     staging: Option<Staging>,
-    /// Runtime clock of the last part.
+    /// When the last part arrived, by the runtime clock.
     touched: Duration,
 }
 
@@ -48,22 +48,22 @@ pub(crate) struct Complete {
     pub(crate) data: RangeSnapshot,
 }
 
-/// What a chunk made of its snapshot.
+/// The result of receiving one chunk.
 pub(crate) enum Taken {
-    /// The offer is accepted: say so.
+    /// The offer is accepted, and needs a response.
     Accepted,
     Part,
-    /// The sender is to hear when this completes, if there is anything to wait for.
+    /// A flow control request. Respond when the receiver completes, or at once if there is none.
     Asked(Option<oneshot::Receiver<()>>),
     Whole(Box<Complete>),
 }
 
 impl SnapshotManager {
-    /// Takes one chunk; gives the snapshot with the last one.
+    /// Receives one chunk. The last one yields the snapshot.
     ///
     /// # Errors
-    /// Why the whole snapshot is dropped: a chunk is missing or damaged, a bound is reached, or it
-    /// overlaps another range of this store. Said once a snapshot.
+    /// The reason for dropping the whole snapshot: a chunk is missing or damaged, a limit is reached, or the snapshot
+    /// overlaps another local range.
     pub(crate) fn take(
         &self,
         from: StoreId,
@@ -82,21 +82,21 @@ impl SnapshotManager {
         taken
     }
 
-    /// Drops what `peer` has begun to send: it begins anew.
+    /// Drops the partial snapshots from `peer`, which will start over.
     pub(crate) fn drop_from(&self, peer: StoreId) {
         self.arriving.lock().retain(|(from, _), _| *from != peer);
     }
 
-    /// Drops all: the node stops.
+    /// Drops all partial snapshots at shutdown.
     pub(crate) fn clear(&self) {
         self.arriving.lock().clear();
     }
 
-    /// Drops those whose sender was deposed or killed, or has given up: nothing more will come.
+    /// Drops idle snapshots, whose sender was deposed, has died or has aborted.
     pub(crate) fn expire(&self, context: &StoreContext) {
         let now = context.runtime.now();
         let mut arriving = self.arriving.lock();
-        // While this node is busy with what came, its sender waits.
+        // The sender waits while this node is still writing earlier chunks.
         let is_busy = |state: &Arriving| state.staging.as_ref().is_some_and(Staging::is_busy);
         arriving.retain(|_, state| now.saturating_sub(state.touched) < IDLE_MAX || is_busy(state));
         context.metrics.snapshots_receiving.set(arriving.len() as i64);
@@ -114,13 +114,13 @@ impl SnapshotManager {
         if flags & OFFER != 0 {
             let is_large = flags & LARGE != 0;
             let others = arriving.iter().filter(|(other, _)| **other != key);
-            // A large one may take hours, for which the small ones are not to wait.
+            // A large snapshot may take hours, and must not block small ones.
             if others.filter(|(_, it)| it.is_large == is_large).count() >= SNAPSHOTS_RECEIVED_MAX {
-                return Err("too many snapshots at once");
+                return Err("too many concurrent snapshots");
             }
             let head = head(part).map_err(|_| "a damaged head")?;
             if replica.context().installations.contains(head.descriptor.id) {
-                return Err("an earlier one is being installed");
+                return Err("an earlier snapshot is still being installed");
             }
             self.registry.check_overlap(&head.descriptor)?;
             arriving.insert(key, Arriving::new(head, is_large, replica.context().runtime.now()));
@@ -138,7 +138,7 @@ impl SnapshotManager {
             return Ok(Taken::Asked(state.staging.as_ref().map(Staging::written)));
         }
         if state.parts.len() + part.len() > SNAPSHOT_BODY_BYTES_MAX {
-            return Err("a body larger than a node takes in");
+            return Err("a body exceeds the size limit");
         }
         state.parts.extend_from_slice(&part);
         if flags & LAST != 0 {
@@ -158,22 +158,22 @@ impl Arriving {
         Self { is_large, next: 1, head, parts, bodies, batch, bytes: 0, staging: None, touched }
     }
 
-    /// A batch is complete.
+    /// Handles a complete body.
     fn body(&mut self, context: &Arc<StoreContext>) -> Result<(), &'static str> {
         let body = std::mem::take(&mut self.parts).freeze();
         let mut reader = Reader::new("snapshot chunk", body.clone());
         let puts = WriteBatch::decode(&mut reader).map_err(|_| "a damaged batch")?;
         self.bytes += body.len();
         if let Some(staging) = &self.staging {
-            // All of it is written once more when it is brought into place, and there is no way back then.
+            // Installing writes all data a second time, and cannot be undone.
             if !has_space(context.engine.as_ref(), self.bytes as u64) {
-                return Err("the disk has no room for it twice");
+                return Err("not enough disk space to stage and install it");
             }
             return staging.push(body);
         }
         self.bodies.push(body);
         self.batch.append(puts);
-        // At once, or the large ones would take as much memory again as the small ones.
+        // Stage a large snapshot from the start, or large ones would use as much memory as the small ones.
         if self.is_large || context.options.is_staged(self.bytes) {
             let staging = self.staging.insert(Staging::begin(context));
             self.batch = WriteBatch::new();

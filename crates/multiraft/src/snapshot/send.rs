@@ -25,13 +25,13 @@ use crate::replica::Replica;
 use crate::snapshot::chunk::{ASK, LARGE, LAST, MORE, OFFER, encode_chunk};
 use crate::snapshot::{Counted, RangeSnapshot, SnapshotData, SnapshotManager};
 
-/// How long the receiver of a snapshot may take to answer; to install a large one takes it longer.
+/// How long a snapshot's receiver may take to respond. Installing a large snapshot gets extra time.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pause while the transport's bulk queue is full.
 const FULL_PAUSE: Duration = Duration::from_millis(5);
 
-/// Sends `snapshot` to `target` and returns its answer.
+/// Sends `snapshot` to `target` and returns the response.
 pub(crate) async fn send(
     manager: &SnapshotManager,
     replica: &Arc<Replica>,
@@ -46,7 +46,7 @@ pub(crate) async fn send(
     let _held = LogHeld::of(replica, target);
     let size = |(cf, span): &(Cf, KeyRange)| context.engine.approximate_size_bytes(*cf, span);
     let total_bytes = data_spans(&snapshot.descriptor).iter().map(size).sum::<u64>();
-    // Before it waits for its turn, which may take long.
+    // Do this before waiting for a permit, which may take long.
     replica.retention().raise_allowance(total_bytes);
     let (turns, size) = match total_bytes > context.options.snapshot_memory_bytes_max as u64 {
         true => (&manager.large_permits, LARGE),
@@ -55,7 +55,10 @@ pub(crate) async fn send(
     let _permit = turns.acquire().await.map_err(|_| RaftError::Shutdown)?;
     let _counted = Counted::one_more(&context.metrics.snapshots_sending);
     let SnapshotData::Local(engine_snapshot) = snapshot.data else {
-        return Err(RaftError::Refused { range, why: "a received snapshot is not sent on".into() });
+        return Err(RaftError::Refused {
+            range,
+            why: "a received snapshot cannot be forwarded".into(),
+        });
     };
     let newest = has(Bug::SnapshotAhead).then(|| replica.applied_record());
     let applied = newest.as_ref().unwrap_or(applied);
@@ -64,12 +67,12 @@ pub(crate) async fn send(
     let mut head = BytesMut::new();
     head.put_u64(call);
     put_bytes(&mut head, &header);
-    // Raft's own description of a snapshot knows nothing of merges and safe points.
+    // openraft's snapshot metadata has no merge state or safe point.
     let (merging, safe_point) = (snapshot.merging, snapshot.safe_point);
     let applied = AppliedRecord { merging, safe_point, ..applied.clone() };
     put_bytes(&mut head, &applied.encode());
     put_bytes(&mut head, &snapshot.descriptor.encode());
-    // The offer goes first, alone: nothing is sent to a member that is gone or refuses.
+    // Send the offer alone first, so that no data goes to a member that is down or refuses.
     let (offer, accepted) = context.rpcs.open(store, context.runtime.now());
     let asks_at = context.options.snapshot_unasked(context.has(Feature::StagedSnapshots));
     let mut outbox = Outbox {
@@ -95,11 +98,14 @@ pub(crate) async fn send(
     let installs = Duration::from_secs(outbox.bytes / SNAPSHOT_INSTALLED_BYTES_MIN);
     match context.runtime.timeout(ANSWER_TIMEOUT + installs, &mut outbox.answer).await {
         Ok(Ok(bytes)) => Ok(bytes),
-        _ => Err(RaftError::Refused { range, why: "the snapshot was not answered".into() }),
+        _ => Err(RaftError::Refused {
+            range,
+            why: "the receiver did not respond to the snapshot".into(),
+        }),
     }
 }
 
-/// Keeps the log behind a snapshot from being cut while it is sent to a member, and tells how far that is.
+/// Holds back log compaction, and tracks progress, while a snapshot is sent to a member.
 struct LogHeld<'a>(&'a Replica, ReplicaId);
 
 impl<'a> LogHeld<'a> {
@@ -115,7 +121,7 @@ impl Drop for LogHeld<'_> {
     }
 }
 
-/// Forgets a call whose caller is gone.
+/// Cancels a pending RPC when it is dropped.
 struct OpenCall<'a> {
     context: &'a StoreContext,
     call: u64,
@@ -134,11 +140,11 @@ struct Outbox<'a> {
     store: StoreId,
     call: u64,
     number: u32,
-    /// Sent so far.
+    /// Bytes sent so far.
     bytes: u64,
-    /// How many of them have to be sent before the receiver is asked whether it keeps up.
+    /// The value of `bytes` at which the next flow control request is sent.
     asks_at: u64,
-    /// To the whole.
+    /// The response to the whole snapshot.
     answer: oneshot::Receiver<Bytes>,
 }
 
@@ -178,7 +184,8 @@ impl Outbox<'_> {
         Ok(())
     }
 
-    /// A receiver writes a large snapshot to its store as it comes, which may take longer than to send it.
+    /// Flow control: the receiver writes a large snapshot to its store as it arrives, which may be slower than sending
+    /// it.
     async fn wait_for_receiver(&mut self) -> Result<(), RaftError> {
         if self.bytes < self.asks_at {
             return Ok(());
@@ -195,7 +202,7 @@ impl Outbox<'_> {
         match context.runtime.timeout(ANSWER_TIMEOUT, answer).await {
             Ok(Ok(yes)) if !yes.is_empty() => Ok(()),
             _ => {
-                let (range, why) = (replica.range_id(), "the receiver does not keep up".to_owned());
+                let (range, why) = (replica.range_id(), "the receiver cannot keep up".to_owned());
                 Err(RaftError::Refused { range, why })
             }
         }
@@ -205,8 +212,9 @@ impl Outbox<'_> {
         let context = self.replica.context();
         let given_up = !matches!(self.answer.try_recv(), Err(oneshot::error::TryRecvError::Empty));
         if given_up || strikes(Quirk::StopSnapshot) {
-            // Before the last part, an answer means that the receiver has given it up.
-            let (range, why) = (self.replica.range_id(), "the receiver gave it up".to_owned());
+            // A response before the last part means that the receiver has aborted.
+            let (range, why) =
+                (self.replica.range_id(), "the receiver aborted the snapshot".to_owned());
             return Err(RaftError::Refused { range, why });
         }
         let wait = self.rate_limiter.take(context.runtime.now(), part.len());
@@ -234,7 +242,7 @@ impl Outbox<'_> {
                 return Ok(());
             }
             if !context.liveness.is_live(self.store) || context.is_stopping() {
-                let (range, why) = (self.replica.range_id(), "the peer is gone".to_owned());
+                let (range, why) = (self.replica.range_id(), "the receiver is down".to_owned());
                 return Err(RaftError::Refused { range, why });
             }
             context.runtime.sleep(FULL_PAUSE).await;
@@ -244,7 +252,7 @@ impl Outbox<'_> {
 
 type Chunk = (WriteBatch, Option<Bytes>);
 
-/// Puts of `cf` from key `from` on, and where to go on if they are not all.
+/// Reads a chunk of puts from `cf`, starting at key `from`. Also returns the next key, if more rows follow.
 fn read_chunk(
     snapshot: &dyn EngineSnapshot,
     span: &KeyRange,

@@ -1,28 +1,25 @@
-//! Snapshots that are too large for memory.
+//! Staging: snapshots that are too large for memory.
 //!
-//! What arrives of one is *staged*: written to the store as it comes, where nobody looks for data. Once
-//! it is whole, it is brought into place:
+//! The chunks are written to the store as they arrive, under keys that no reader uses. A complete snapshot is installed
+//! in three steps:
 //!
-//! 1. in one batch, the old data goes, the replica's record says that it holds none, and an
-//!    [`Installation`] is noted;
-//! 2. piece by piece, rows move from where they were staged to where they belong;
-//! 3. in one batch, the record and the applied position of the snapshot come, and the note goes.
+//! 1. One batch deletes the old data, marks the replica as uninitialised, and writes an [`Installation`] record.
+//! 2. The rows move to their real keys, piece by piece.
+//! 3. One batch writes the snapshot's replica record and applied record, and deletes the installation record.
 //!
-//! A crash leaves a prefix of what was written ([`Engine`]). So whoever finds the note also finds every row
-//! that has not moved yet, and ends the installation before anything else is looked at ([`resume`]): Raft
-//! sees a replica as it was, or as the snapshot made it. What was staged and has no note is dropped.
+//! A crash leaves a prefix of the writes ([`Engine`]). So a start that finds the installation record also finds every
+//! row that has not moved, and finishes the installation before it loads any replica ([`resume`]). Raft sees a replica
+//! either as it was or as the snapshot made it. Staged rows without an installation record are deleted.
 //!
-//! An installation that stops before its end is *half*: the node stops, or a row cannot be read. The next start
-//! of the process goes on with it, so until then nothing else may happen to the replica or to its keys, and it
-//! answers nobody ([`NodeShared::is_half_installed`]).
+//! An installation *stalls* if the node stops or a row cannot be read. The next process start resumes it. Until then
+//! nothing else may change the replica or its keys, and the replica serves nothing.
 //!
-//! Rows that move are written again before the room that they took is free, and others write, too. A write that
-//! fails stops the node, so the move rests while the disk is full and most of the reserve is gone ([`DiskUsage`]). A start
-//! that finds no room for all that is left leaves the range out of service, and goes on with it once there is.
+//! Moved rows are written before their staged copies free any space, and other writers use the disk too. A failed write
+//! stops the node, so the move pauses at [`DiskUsage::Spent`]. A start that lacks space for the remaining rows leaves
+//! the range out of service until there is space.
 //!
-//! The apply task goes on with other groups between the first batch and the last. Meanwhile nobody else may
-//! take the keys that the snapshot covers ([`NodeShared::check_overlap`]), and the replica's instance is not
-//! built anew ([`Replica::installed`]).
+//! The apply task serves other groups between the first batch and the last. Meanwhile no other range may take the
+//! snapshot's keys ([`crate::registry::overlap`]), and the replica's Raft instance is not rebuilt.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -46,23 +43,22 @@ use crate::format::records::{AppliedRecord, ReplicaRecord, open, seal};
 use crate::options::{SNAPSHOT_BODIES_QUEUED_MAX, SNAPSHOT_PIECE_BYTES};
 use crate::snapshot::{Counted, has_space};
 
-/// Pause between two looks whether there is room to go on.
+/// The pause between two checks for disk space.
 const SPACE_PAUSE: Duration = Duration::from_millis(250);
 
-/// What a task of its own does with a snapshot that is staged: whoever takes messages must not wait for
-/// a disk.
+/// A job for the staging task. Staging has its own task, because the message handler must not wait for the disk.
 enum Work {
     /// Rows to be written.
     Body(Bytes),
-    /// Everything before this is written.
+    /// A barrier: completes once all earlier bodies are written.
     Tell(oneshot::Sender<()>),
 }
 
-/// One snapshot on its way into the store. Dropped, it leaves nothing behind.
+/// One snapshot that is being staged. Dropping it deletes the staged rows.
 pub(crate) struct Staging {
     id: u64,
     work: mpsc::Sender<Work>,
-    /// It is being installed: what was written stays.
+    /// True once the installation has begun, so that the staged rows are kept.
     is_taken: Arc<AtomicBool>,
 }
 
@@ -75,12 +71,14 @@ impl Staging {
         Self { id, work, is_taken }
     }
 
-    /// Takes an encoded batch of puts.
+    /// Queues an encoded batch of puts.
     ///
     /// # Errors
-    /// The queue is full, or the store has failed.
+    /// The queue is full, or the engine has failed.
     pub(crate) fn push(&self, body: Bytes) -> Result<(), &'static str> {
-        self.work.try_send(Work::Body(body)).map_err(|_| "it comes faster than the disk takes it")
+        self.work
+            .try_send(Work::Body(body))
+            .map_err(|_| "it arrives faster than the disk can write it")
     }
 
     /// True while something waits to be written.
@@ -91,7 +89,7 @@ impl Staging {
     /// Completes once everything that was pushed before is written; fails if it never will be.
     pub(crate) fn written(&self) -> oneshot::Receiver<()> {
         let (tell, written) = oneshot::channel();
-        // Without room for the question, whoever waits for the answer hears at once that there is none.
+        // If the queue is full, the sender is dropped and the receiver fails at once.
         let _ = self.work.try_send(Work::Tell(tell));
         written
     }
@@ -124,27 +122,27 @@ async fn write_out(
         let mut batch = WriteBatch::new();
         batch.delete_range(Cf::Raft, keys::staged_rows(id));
         if let Err(error) = engine.write(&batch) {
-            tracing::error!(%error, "cannot drop what was staged of a snapshot");
+            tracing::error!(%error, "cannot delete a staged snapshot");
         }
     }
 }
 
-/// The end of an installation: what the range is then.
+/// The state that a replica will have once its snapshot is installed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Installation {
-    /// Under which its rows are staged.
+    /// The id under which the rows are staged; 0 for an in-memory snapshot.
     staged: u64,
     pub(crate) record: ReplicaRecord,
     pub(crate) applied: AppliedRecord,
 }
 
 impl Installation {
-    /// Of a snapshot that is in memory.
+    /// The installation of an in-memory snapshot.
     pub(crate) fn at_once(record: ReplicaRecord, applied: AppliedRecord) -> Self {
         Self { staged: 0, record, applied }
     }
 
-    /// Of a snapshot that was staged, and stays so until it is in place.
+    /// The installation of a staged snapshot, whose rows are kept from now on.
     pub(crate) fn of(staging: &Staging, record: ReplicaRecord, applied: AppliedRecord) -> Self {
         staging.is_taken.store(true, Ordering::Release);
         Self { staged: staging.id, record, applied }
@@ -159,14 +157,14 @@ impl Installation {
         self.record.descriptor.id
     }
 
-    /// From here on the replica, which was `old`, holds no data until the installation ends.
+    /// Step 1: marks the replica, whose descriptor was `old`, as uninitialised until the installation ends.
     pub(crate) fn begin(&self, batch: &mut WriteBatch, old: &RangeDescriptor) {
         let (id, descriptor) = (self.record.id, old.clone());
         put_record(batch, &ReplicaRecord { id, initialised: false, descriptor });
         batch.put(Cf::State, keys::installation(self.range()), self.encode());
     }
 
-    /// The data is in place.
+    /// Step 3: records that the data is in place.
     pub(crate) fn end(&self, batch: &mut WriteBatch) {
         batch.put(Cf::State, keys::applied(self.range()), self.applied.encode());
         put_record(batch, &self.record);
@@ -193,7 +191,7 @@ impl Installation {
     }
 }
 
-/// Moves the first staged rows of `span` to where they belong; what is left of it, if anything was there.
+/// Moves the first staged rows of `span` to their real keys. Returns the rest of the span, or `None` if it was empty.
 fn move_piece(engine: &dyn Engine, span: &KeyRange) -> Result<Option<KeyRange>, RaftError> {
     let snapshot = engine.snapshot();
     let mut cursor = snapshot.cursor(Cf::Raft, span);
@@ -203,10 +201,10 @@ fn move_piece(engine: &dyn Engine, span: &KeyRange) -> Result<Option<KeyRange>, 
         bytes += cursor.value().len();
         let mut body = Reader::new("staged snapshot", Bytes::copy_from_slice(cursor.value()));
         batch.append(WriteBatch::decode(&mut body)?);
-        // With the rows themselves: whoever goes on after a crash finds each of them in one place. One by one:
-        // the logs of all groups are in this family, and each interval that is deleted costs their readers.
+        // Delete in the same batch, so that after a crash each row is in exactly one place. Use point deletes: this
+        // column family holds all Raft logs, and each range deletion slows their readers.
         batch.delete(Cf::Raft, Bytes::copy_from_slice(cursor.key()));
-        // The first key behind this one.
+        // The first key after this one.
         end = Some([cursor.key(), &[0]].concat());
         found = cursor.next()?;
     }
@@ -224,11 +222,11 @@ pub(crate) async fn move_all(
     while let Some(span) = left {
         wait_for_space(context, installation, || context.disks.own() < DiskUsage::Spent).await;
         if context.is_stopping() {
-            // The next start of the process goes on from here.
+            // The next process start resumes from here.
             return Err(RaftError::Shutdown);
         }
         left = move_piece(context.engine.as_ref(), &span)?;
-        // Not faster than the disk takes it: logs of other groups wait for the same one.
+        // Go no faster than the disk, which the logs of other groups share.
         context.writer.barrier().await?;
     }
     Ok(())
@@ -244,31 +242,30 @@ pub(crate) async fn wait_for_space(
         return;
     }
     let range = installation.range();
-    tracing::warn!(%range, "no room on the disk to install a snapshot: the range is out of service");
+    tracing::warn!(%range, "not enough disk space to install a snapshot: the range is out of service");
     let _counted = Counted::one_more(&context.metrics.installations_waiting);
     while !has_space() && !context.is_stopping() {
         context.runtime.sleep(SPACE_PAUSE).await;
     }
 }
 
-/// True if the disk takes all that is left of an installation.
+/// True if the disk has space for the rest of an installation.
 pub(crate) fn fits(engine: &dyn Engine, installation: &Installation) -> bool {
     let rows = keys::staged_rows(installation.staged);
     has_space(engine, engine.approximate_size_bytes(Cf::Raft, &rows))
 }
 
-/// Installations that a start has not ended.
+/// The installations that start-up could not finish.
 #[derive(Default)]
 pub(crate) struct Unfinished {
-    /// They cannot be ended ([`NodeShared::mark_stalled`]).
+    /// These failed, and stay stalled.
     pub(crate) damaged: Vec<Installation>,
-    /// The disk has no room for them now ([`x`]).
+    /// These wait for disk space.
     pub(crate) postponed: Vec<Installation>,
 }
 
-/// Ends the installations that a crash has interrupted, and drops what arrived of other snapshots. Comes
-/// before anybody looks at a replica. Gives those that are not ended: for the sake of one range, the others are
-/// not to stay away.
+/// Finishes the installations that a crash has interrupted, and deletes all other staged rows. Runs before any replica
+/// is loaded. Returns the unfinished installations instead of failing, so that one range does not keep the store down.
 pub(crate) fn resume(engine: &dyn Engine) -> Result<Unfinished, RaftError> {
     let snapshot = engine.snapshot();
     let mut cursor = snapshot.cursor(Cf::State, &keys::all_installations());
@@ -281,7 +278,7 @@ pub(crate) fn resume(engine: &dyn Engine) -> Result<Unfinished, RaftError> {
             unfinished.postponed.push(installation);
             continue;
         }
-        tracing::info!(%range, "ending the installation of a snapshot");
+        tracing::info!(%range, "resuming the installation of a snapshot");
         if let Err(error) = finish(engine, &installation) {
             tracing::error!(%range, %error, "cannot install a snapshot: the range is out of service");
             unfinished.damaged.push(installation);
@@ -305,7 +302,7 @@ fn finish(engine: &dyn Engine, installation: &Installation) -> Result<(), RaftEr
     Ok(engine.write(&batch)?)
 }
 
-/// Drops all that is staged, but for what is still needed.
+/// Deletes all staged rows except those of unfinished installations.
 fn drop_staged(engine: &dyn Engine, unfinished: &Unfinished) -> Result<(), RaftError> {
     let needed = unfinished.damaged.iter().chain(&unfinished.postponed);
     let needed: BTreeSet<u64> = needed.map(|installation| installation.staged).collect();

@@ -1,4 +1,4 @@
-//! What a store takes in of snapshots.
+//! The limits on received snapshots.
 
 #![allow(clippy::unwrap_used, reason = "tests unwrap")]
 
@@ -39,11 +39,11 @@ async fn small_snapshots_do_not_wait_for_large_ones() {
     assert!(!takes(most, LARGE));
     assert!((most..2 * most).all(|store| takes(store, 0)));
     assert!(!takes(2 * most, 0));
-    assert!(takes(0, LARGE) && takes(most, 0), "who begins anew keeps its place");
+    assert!(takes(0, LARGE) && takes(most, 0), "a sender that starts over keeps its slot");
 }
 
-/// To write what was staged may take longer than a follower stays live without a message. Who holds its instance keeps
-/// it from going cold, which would cost the whole transfer.
+/// Writing staged data may take longer than a follower stays active without messages. Holding the instance keeps the
+/// replica from quiescing, which would waste the whole transfer.
 #[tokio::test]
 async fn an_instance_is_held_until_its_snapshot_is_installed() {
     let multi = follower(true);

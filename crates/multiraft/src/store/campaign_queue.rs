@@ -9,27 +9,27 @@ use crate::replica::Replica;
 use crate::replica::campaign::{CampaignTime, URGENT, campaign, campaign_time, is_urgent};
 use crate::store::Node;
 
-/// Least time between two looks for campaigns that are due.
+/// The minimum time between two checks for due campaigns.
 pub(crate) const CHECK_PAUSE: Duration = Duration::from_millis(20);
 
-/// Least time between two looks whether there is room for campaigns that wait for nothing else.
+/// The minimum time between two checks for a free election slot.
 const SLOT_PAUSE: Duration = Duration::from_millis(5);
 
-/// What one look at all replicas leaves to be done until the next.
+/// The campaigns that remain after a scan of all replicas.
 #[derive(Default)]
 pub(crate) struct CampaignQueue {
-    /// Replicas that want to campaign as soon as there is room, the most urgent last. After a start of all nodes
-    /// these are thousands, and not all replicas are to be looked at for each handful that begins.
+    /// Candidates that wait for an election slot, the most urgent last. After a cluster restart there are thousands,
+    /// and the queue avoids a full scan for each few that start.
     waiting: Vec<Arc<Replica>>,
-    /// Runtime clock: when the first of those falls due that have to wait.
+    /// When the earliest future campaign is due, by the runtime clock.
     next: Option<Duration>,
-    /// Nobody wanted to campaign. Otherwise the next look comes soon: a campaign that comes to nothing changes nothing
-    /// that would call for one.
+    /// True if no replica needed to campaign. Otherwise the next scan comes soon, because a failed campaign causes no
+    /// event that would trigger one.
     pub(super) all_led: bool,
 }
 
 impl CampaignQueue {
-    /// When there is something to do, if there is.
+    /// When the queue next has work, if ever.
     pub(super) fn due(&self, now: Duration) -> Option<Duration> {
         if self.waiting.is_empty() { self.next } else { Some(now) }
     }
@@ -38,7 +38,7 @@ impl CampaignQueue {
         if self.waiting.is_empty() { CHECK_PAUSE } else { SLOT_PAUSE }
     }
 
-    /// Does what is due.
+    /// Starts the campaigns that are due.
     pub(super) fn go_on(&mut self, node: &Arc<Node>) {
         if self.waiting.is_empty() {
             if self.next.is_some() {
@@ -46,7 +46,7 @@ impl CampaignQueue {
             }
             return;
         }
-        // Since the look somebody may have begun to wait.
+        // Requests may have started waiting since the scan.
         let urgent: Vec<_> = self.waiting.extract_if(.., |replica| is_urgent(replica)).collect();
         self.waiting.extend(urgent);
         let may_begin = |next: &mut Arc<Replica>| match is_urgent(next) {
@@ -54,7 +54,7 @@ impl CampaignQueue {
             false => node.context.elections.slots() > 0,
         };
         while let Some(replica) = self.waiting.pop_if(may_begin) {
-            // It may have a leader by now, or have voted for somebody a moment ago.
+            // It may have found a leader by now, or have just voted for another candidate.
             if let Some(CampaignTime::Now(..)) = campaign_time(&replica) {
                 campaign(&replica);
             }
@@ -62,9 +62,9 @@ impl CampaignQueue {
     }
 }
 
-/// Looks at all replicas, and starts the campaigns that are due, a bounded number at once; what is left.
+/// Scans `replicas` and starts as many due campaigns as there are slots. Returns the rest.
 pub(crate) fn campaigns(node: &Arc<Node>, replicas: &[Arc<Replica>]) -> CampaignQueue {
-    // Until the first lease ends, nobody campaigns, and its end changes nothing either that would call for a look.
+    // No replica campaigns during the first lease, and its end causes no event that would trigger a scan.
     let early = node.context.within_first_lease();
     let (mut candidates, mut next) = (Vec::new(), None);
     for replica in replicas {
@@ -84,15 +84,15 @@ pub(crate) fn campaigns(node: &Arc<Node>, replicas: &[Arc<Replica>]) -> Campaign
     CampaignQueue { waiting, next: next.map(Duration::from_millis), all_led }
 }
 
-/// How urgent a candidate is, since when it wants to campaign, and its range.
+/// The sort key of a candidate: its urgency, when its campaign became due, and its range.
 type Order = (u8, u64, RangeId);
 
-/// Takes those that begin now out of `candidates`, and leaves the others in order.
+/// Removes the candidates that start now, and leaves the others sorted.
 ///
-/// Ranges with waiting requests come first, then recently used ones, then the rest; of those, who has waited longest.
-/// Elections that are not over yet leave less `slots` for more: begun all at once, none would end in time. There is
-/// more, but not without end, for those that somebody waits for. Who has waited longest of all that are left begins in
-/// any case: ranges that cannot elect anybody try again for ever, and may hold all the room, and be waited for.
+/// Ranges with waiting requests come first, then recently used ones, then the rest, each by waiting time. `slots`
+/// limits concurrent elections, because all at once would all time out. Awaited ranges may use the larger
+/// `urgent_slots`. The longest-waiting of the rest always starts too: ranges that cannot elect a leader retry forever,
+/// and could hold all slots.
 fn take_first<T>(candidates: &mut Vec<(Order, T)>, slots: usize, urgent_slots: usize) -> Vec<T> {
     candidates.sort_unstable_by_key(|(order, _)| *order);
     let urgent = candidates.iter().take_while(|((urgency, ..), _)| *urgency <= URGENT).count();
@@ -123,7 +123,7 @@ mod tests {
     use crate::store::MultiRaft;
     use crate::store::tests::{heartbeat_from_store_1, member, open_on};
 
-    /// Store 2 of 600 ranges that are on store 1 too and have no leader. All want to campaign, and none has begun.
+    /// Store 2 with 600 leaderless ranges that are also on store 1. All campaigns are due, and none has started.
     fn leaderless(store_1_lives: bool) -> MultiRaft {
         let (engine, mut batch) = (MemoryEngine::new(), WriteBatch::new());
         for number in 1..=600 {
@@ -148,7 +148,7 @@ mod tests {
         multi
     }
 
-    /// So many elections have begun of ranges up to 100, and of those above. None ends before the test does.
+    /// The number of started elections for ranges up to 100, and for those above. None ends during the test.
     fn begun(multi: &MultiRaft) -> [usize; 2] {
         let mut begun = [0, 0];
         for replica in multi.replicas().iter() {
@@ -165,18 +165,18 @@ mod tests {
         }
     }
 
-    /// Else clients that wait for thousands of ranges would have so many begun that none ends in time.
+    /// Otherwise clients that wait for thousands of ranges would start so many elections that all time out.
     #[tokio::test]
     async fn elections_are_limited_even_for_awaited_ranges() {
         let multi = leaderless(true);
         let (node, limit) = (&multi.node, multi.node.context.options.elections_max);
         let mut queue = campaigns(node, &multi.replicas());
         let [low, high] = begun(&multi);
-        assert_eq!(low + high, limit + 1, "nobody waits yet; one begins in any case");
+        assert_eq!(low + high, limit + 1, "no request waits yet; one more always starts");
         wait_for_ranges_above_100(&multi);
         (0..5).for_each(|_| queue.go_on(node));
         let high = 16 * limit - low;
-        assert_eq!(begun(&multi), [low, high], "who is waited for goes first");
+        assert_eq!(begun(&multi), [low, high], "awaited ranges go first");
         node.context.elections.end(Duration::from_secs(1));
         queue.go_on(node);
         assert_eq!(begun(&multi), [low, high + 1], "one is over");
@@ -195,14 +195,14 @@ mod tests {
     #[tokio::test]
     async fn scans_are_frequent_until_all_ranges_have_leaders() {
         let starting = open_on(Arc::default(), MemoryEngine::new(), StoreId(2));
-        assert!(!campaigns(&starting.node, &[]).all_led, "nobody may campaign yet");
+        assert!(!campaigns(&starting.node, &[]).all_led, "no replica may campaign yet");
         let multi = leaderless(true);
         let begun = campaigns(&multi.node, &multi.replicas()[..1]);
         assert!(begun.waiting.is_empty() && begun.next.is_none() && !begun.all_led);
         assert!(campaigns(&multi.node, &[]).all_led);
     }
 
-    /// A replica that heard its leader, on store 1, so long ago.
+    /// A replica whose last message from its leader, on store 1, arrived `ago_ms` ago.
     fn led(multi: &MultiRaft, ago_ms: u64) -> Arc<Replica> {
         let replica = multi.replicas()[0].clone();
         replica.leadership().follow_since(StoreId(1), ReplicaId(1), ago_ms, replica.context());
@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn the_longest_waiting_candidate_always_starts() {
-        // Each of them has tried in vain a moment ago.
+        // Each of them has just failed an attempt.
         let hopeless = |number| ((URGENT, 1000 + number, RangeId(number)), number);
         for count in [3, 100] {
             let mut candidates: Vec<_> = (10..10 + count).map(hopeless).collect();

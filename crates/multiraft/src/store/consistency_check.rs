@@ -10,21 +10,20 @@ use crate::error::RaftError;
 use crate::store::MultiRaft;
 
 impl MultiRaft {
-    /// Which replicas of all stores are known to differ from the others of their ranges.
+    /// Sets the replicas, on all stores, that are known to be inconsistent.
     pub fn set_inconsistent(&self, replicas: BTreeSet<(RangeId, ReplicaId)>) {
         self.node.context.inconsistent.replace(replicas, |range, replica| {
 if self.replica(range).is_some_and(|here| here.replica_id() == replica) {
-                tracing::error!(%range, "the replica here differs from the others: it serves no reads");
+                tracing::error!(%range, "the local replica is inconsistent with the others: it serves no reads");
             }
         });
     }
 
-    /// What this store's replica of `range` held behind the entry at `index`, which asked for it. Waits
-    /// until that is known, at most for `limit`.
+    /// Returns the checksums of the local replica of `range` at the checksum entry `index`. Waits at most `limit`.
     ///
     /// # Errors
-    /// [`RaftError::RangeNotFound`]; [`RaftError::Refused`] with the reason if there is none: the replica
-    /// got past the entry by a snapshot or in an earlier life, is too far behind, or could not read.
+    /// [`RaftError::RangeNotFound`]. [`RaftError::Refused`] if there is no result: the replica passed the entry by a
+    /// snapshot or before a restart, is too far behind, or could not read its data.
     pub async fn checksum_at(
         &self,
         range: RangeId,

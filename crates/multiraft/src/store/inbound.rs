@@ -1,4 +1,4 @@
-//! Messages from other nodes find their replica, or their caller.
+//! Dispatches messages from other nodes to their replica, or to the pending RPC that they answer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::replica::campaign::vote_lease_left;
 use crate::replica::conf_change::ReplicaChange;
 use crate::store::Node;
 
-/// The transport's view of a node's groups.
+/// The transport's message handler for a store.
 pub(crate) struct Inbound {
     pub(crate) node: Arc<Node>,
 }
@@ -52,8 +52,8 @@ impl MessageHandler for Inbound {
         }
     }
 
-    /// Answers that were on their way when the peer's older stream broke are gone: whoever waits
-    /// for one has to ask again, and not to wait for a time-out.
+    /// Responses in flight on the peer's previous stream are lost. Fail their RPCs now, so that callers retry without
+    /// waiting for a timeout.
     fn on_accepted(&self, peer: StoreId) {
         self.node.context.rpcs.fail_all(peer);
         self.node.snapshots.drop_from(peer);
@@ -61,19 +61,19 @@ impl MessageHandler for Inbound {
 
     fn on_disconnected(&self, peer: StoreId) {
         self.node.context.rpcs.fail_all(peer);
-        let seen = self
+        let known = self
             .node
             .registry
             .active_replicas()
             .into_iter()
             .map(|replica| replica.leadership().known());
         let led_ms =
-            seen.filter(|seen| seen.store == Some(peer)).map(|seen| seen.last_message_ms).max();
+            seen.filter(|known| known.store == Some(peer)).map(|known| known.last_message_ms).max();
         self.node.context.liveness.reset(peer, Duration::from_millis(led_ms.unwrap_or(0)));
     }
 }
 
-/// True for what is written to the disk of whoever takes it.
+/// True if the receiver would write the message's content to disk.
 fn brings_data(message: &Message) -> bool {
     match message.kind {
         kind::SNAPSHOT => true,
@@ -93,8 +93,8 @@ impl Inbound {
         }
     }
 
-    /// One that comes just before a promise ends waits for that: refused, its candidate would pause for much longer. It is
-    /// judged then like any message that is late.
+    /// Delays a pre-vote that arrives just before a vote lease ends, and then handles it like any late message. A
+    /// refusal would delay its candidate much longer.
     fn pre_vote(&self, from: StoreId, message: Message) {
         let replica = self.node.registry.replica(message.range);
         let Some(rest) = replica.and_then(|replica| vote_lease_left(&replica)) else {
@@ -119,7 +119,7 @@ impl Inbound {
         if replica.replica_id() != message.to {
             node.context.metrics.messages_unknown_range.inc();
             if replica.replica_id() < message.to {
-                // A later member on this store: the one that is here may be gone.
+                // The message is for a later replica on this store, so the local one may have been removed.
                 node.message_for_unknown_range(from, &message);
             }
             return node.context.refuse(from, &message);
@@ -140,9 +140,9 @@ impl Inbound {
         replica.deliver(from, message);
     }
 
-    /// This store holds no data of the range, so entries alone would make a replica with a hole: it is
-    /// a new member, or slept through the split that made the range. Its leader finds that no entry
-    /// fits, and sends a snapshot once its log does not reach back to the beginning.
+    /// Answers an append to an uninitialised replica: a new member, or one that missed the split that created the
+    /// range. Entries alone would leave a gap, so every append is rejected. The leader sends a snapshot once its log no
+    /// longer starts at the first entry.
     fn append_without_log(&self, from: StoreId, replica: &Arc<Replica>, message: &Message) {
         replica.wake();
         let append = match message.kind {
@@ -180,7 +180,7 @@ impl Inbound {
         self.node.context.send(from, Class::Control, ask);
     }
 
-    /// A member does not know the range that a message of this store was for.
+    /// Sends the descriptor to a member that has received a message for a range that it does not know.
     fn answer_descriptor_lookup(&self, from: StoreId, message: &Message) {
         let Some(replica) = self.node.registry.replica(message.range) else {
             return;
@@ -223,7 +223,7 @@ impl Inbound {
         });
     }
 
-    /// A member says that the replica that this message is for was removed.
+    /// Handles a member's report that the addressed replica was removed.
     fn gone(&self, message: Message) {
         let addressed = self.node.registry.replica(message.range);
         if addressed.is_none_or(|replica| replica.replica_id() != message.to) {
@@ -235,8 +235,8 @@ impl Inbound {
         }
     }
 
-    /// A store was rid of a replica that is a member all the same: it was taken in again under its old id.
-    /// It never comes back, so a leader lets the learner go.
+    /// Handles a store's report that it has a tombstone for a current member, which was added again under its old id.
+    /// That replica can never exist, so the leader removes the learner.
     fn tombstoned(&self, from: StoreId, message: &Message) {
         let Some(replica) = self.node.registry.replica(message.range) else { return };
         let descriptor = replica.descriptor();
@@ -247,14 +247,14 @@ impl Inbound {
         self.node.context.runtime.spawn(Box::pin(async move {
             let change = ReplicaChange::Members { promote: vec![], remove: vec![learner.id] };
             if let Err(error) = replica.change_replicas(change).await {
-                // The store says so again with the next message for it.
-                tracing::info!(range = %replica.range_id(), %error, "a dead learner stays");
+                // The store reports the tombstone again on the next message.
+                tracing::info!(range = %replica.range_id(), %error, "cannot remove a learner that has a tombstone");
             }
         }));
     }
 
-    /// A leader that is told so cuts the first entry of its log, which makes Raft send a snapshot. It may
-    /// not serve yet: the member without data may be the one that its majority lacks.
+    /// Compacts the first log entry, which makes Raft send a snapshot. The leader need not serve yet: its quorum may
+    /// depend on the uninitialised member.
     fn needs_snapshot(&self, message: Message) {
         let Some(replica) = self.node.registry.replica(message.range) else {
             return;
@@ -271,10 +271,12 @@ impl Inbound {
 }
 
 impl Node {
-    /// A message of a range that this store does not know: the right side of a split that it has not
-    /// applied yet, or slept through. Where the range lies decides what is done, so the sender is
-    /// asked, a leader or one that wants to be (if the leader has died, this member's vote may be the one
-    /// that is missing). The message is lost and comes again.
+    /// Handles a message for a range that this store does not know, such as the right side of a split that it has not
+    /// applied or has missed.
+    ///
+    /// The next step depends on the range's bounds, so this asks the sender for its descriptor. The sender may be a
+    /// candidate: if the leader has died, the election may need this member's vote. The message itself is dropped, and
+    /// the sender retries.
     pub(crate) fn message_for_unknown_range(&self, from: StoreId, message: &Message) {
         let wants_a_member = matches!(
             message.kind,

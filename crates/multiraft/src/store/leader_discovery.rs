@@ -12,7 +12,7 @@ use crate::format::leader_hint::{
 use crate::store::Node;
 
 impl Node {
-    /// Asks `store` for the ranges that it may lead and that have no leader as far as is known here.
+    /// Queries `store` for the ranges that have a member there and no known live leader.
     pub(crate) fn query_leaders(&self, store: StoreId) {
         let lost: Vec<LeaderQuery> = self
             .registry
@@ -26,7 +26,8 @@ impl Node {
         }
     }
 
-    /// Answers what a peer asks for: where a replica leads, and where it does not, if that is asked.
+    /// Answers a query with hints for the ranges that this store leads. If `all` is set, also denies leading the
+    /// others.
     pub(crate) fn answer_leader_query(&self, from: StoreId, question: Message, all: bool) {
         let Ok(lost) = decode_query(question.payload) else {
             self.context.metrics.malformed_messages.inc();
@@ -36,7 +37,7 @@ impl Node {
         for lost in lost {
             let Some(replica) = self.registry.replica(lost.range) else {
                 if all {
-                    // What is not here leads in no term, and whoever follows it waits for nothing.
+                    // A replica that does not exist leads in no term, so its followers should stop waiting.
                     hints.push(LeaderHint { range: lost.range, leader: None, term: u64::MAX });
                 }
                 continue;
@@ -44,7 +45,7 @@ impl Node {
             let Some(hint) = replica.hint_for(from, lost) else { continue };
             let leads = hint.leader.is_some();
             if leads && lost.applied > 0 {
-                // It has data, knows that it does not lead, and is sent below what it lacks.
+                // The peer has data and knows that it does not lead. It gets any missing entries below.
                 replica.lifecycle().note_informed(from);
             }
             if leads && all {
@@ -58,7 +59,7 @@ impl Node {
             }
         }
         if !behind.is_empty() {
-            // One after the other: they may be all that this node has.
+            // Wake them one at a time: they may be all replicas of this node.
             self.context.runtime.spawn(Box::pin(async move {
                 for replica in behind {
                     if let Ok(active) = replica.instance().await {
@@ -72,7 +73,7 @@ impl Node {
         }
     }
 
-    /// A peer says what it leads.
+    /// Handles a peer's leader hints.
     pub(crate) fn receive_hints(&self, from: StoreId, answer: Message) {
         let Ok(hints) = decode_hints(answer.payload) else {
             self.context.metrics.malformed_messages.inc();

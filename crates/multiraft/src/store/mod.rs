@@ -1,4 +1,9 @@
-//! A node's replicas: the registry, start-up, creation, shutdown.
+//! [`MultiRaft`]: the public face of a store, which connects all other folders.
+//!
+//! * [`start`], [`shutdown`], [`settings`]: opening, stopping and configuring the store.
+//! * [`inbound`], [`leader_discovery`]: messages from peers.
+//! * [`ticker`], [`campaign_queue`]: periodic work for all replicas.
+//! * [`removal`], [`consistency_check`], [`replication`]: stale replicas, checksums and replication progress.
 
 pub(crate) mod campaign_queue;
 pub(crate) mod consistency_check;
@@ -64,7 +69,7 @@ pub struct MultiRaft {
 }
 
 impl MultiRaft {
-    /// Takes messages from the transport.
+    /// The handler for messages from the transport.
     pub fn handler(&self) -> Arc<dyn MessageHandler> {
         Arc::new(Inbound { node: self.node.clone() })
     }
@@ -84,8 +89,8 @@ impl MultiRaft {
         self.node.registry.replicas()
     }
 
-    /// True while this node elects so many leaders that work which nobody waits for had better wait: after a
-    /// start of all nodes, or the death of one.
+    /// True while so many elections are in flight that background work should wait, as after a cluster restart or a
+    /// node failure.
     pub fn has_election_backlog(&self) -> bool {
         self.node.context.elections.are_many()
     }
@@ -95,22 +100,22 @@ impl MultiRaft {
         self.node.context.metrics.snapshots_installed.get()
     }
 
-    /// True if the store was heard from lately.
+    /// True if a liveness heartbeat from `store` arrived recently.
     pub fn store_is_live(&self, store: StoreId) -> bool {
         self.node.context.liveness.is_live(store)
     }
 
-    /// The stores that this one exchanges liveness messages with, by id. Each comes with the random number of its
-    /// process, or with `None` if it was not heard from lately.
+    /// The stores that exchange liveness heartbeats with this one, sorted by id. Each comes with its incarnation, or
+    /// `None` if it is not live.
     pub fn peers(&self) -> Vec<(StoreId, Option<u64>)> {
         let process = |store| (store, self.node.context.liveness.incarnation(store));
         self.node.context.peers().into_iter().map(process).collect()
     }
 
-    /// Closes a range's instance; the replica is cold then and comes back on demand.
+    /// Closes the Raft instance of a range. The replica is then quiesced, and wakes on demand.
     ///
     /// # Errors
-    /// [`RaftError::RangeNotFound`], or what closing meets.
+    /// [`RaftError::RangeNotFound`], or an error from closing.
     pub async fn close_instance(&self, range: RangeId) -> Result<(), RaftError> {
         let store = self.node.context.options.store;
         let replica =

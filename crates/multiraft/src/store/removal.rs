@@ -5,17 +5,15 @@ use cribwork_types::{RangeDescriptor, RangeId};
 use crate::store::MultiRaft;
 
 impl MultiRaft {
-    /// Tells the node what a range's leader has applied, as placement knows it. A replica of this
-    /// store that is no member of it any more is removed. True if so.
+    /// Starts removing the local replica if `now`, the descriptor that its leader has reported to the placement driver,
+    /// shows that it is no longer a member. Returns true in that case.
     pub fn remove_if_stale(&self, now: &RangeDescriptor) -> bool {
         self.node.applier.remove_if_stale(now)
     }
-}
 
-impl MultiRaft {
-    /// Placement knows `newer`, which holds the first key of a range that this store holds a replica of, at
-    /// a later version: that range was merged away. A replica that no merge here waits for is
-    /// removed. True if so.
+    /// Removes the local replica of `range` if it was merged away: `newer`, a descriptor from the placement driver,
+    /// holds its first key at a later version. A replica that a local merge still needs is kept. Returns true if the
+    /// replica is being removed.
     pub fn remove_if_merged(&self, range: RangeId, newer: &RangeDescriptor) -> bool {
         let Some(replica) = self.node.registry.replica(range) else { return false };
         let mine = replica.descriptor();

@@ -1,4 +1,4 @@
-//! How far the followers of this store's leaders have come. Read-only, for health checks.
+//! The replication progress of the ranges that this store leads. Read-only, for health checks.
 
 use cribwork_types::{RangeId, StoreId};
 
@@ -18,9 +18,9 @@ pub struct Replication {
 }
 
 impl MultiRaft {
-    /// The progress of every range that has a live leader on this store, by range id.
+    /// The progress of every range with an active leader on this store, sorted by range id.
     ///
-    /// Cold replicas are neither visited nor woken. A leader goes cold only when all members have its whole log.
+    /// Quiesced replicas are neither visited nor woken. A leader quiesces only when all members have its whole log.
     pub fn replication(&self) -> Vec<Replication> {
         let leaders =
             self.node.registry.active_replicas().into_iter().filter(|replica| replica.leads());

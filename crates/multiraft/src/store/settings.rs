@@ -10,34 +10,29 @@ use crate::error::RaftError;
 use crate::store::MultiRaft;
 
 impl MultiRaft {
-    /// All stores of the cluster know the features of `level`, as placement says. Until it does, none that
-    /// came after the first build is used.
+    /// Records that all stores support the features of `level`, as reported by the placement driver. Until then, only
+    /// the features of the first release are used.
     pub fn set_features(&self, level: FeatureLevel) {
         self.node.context.raise_features(level);
     }
-}
 
-impl MultiRaft {
-    /// From now on replicas that were written to go cold when they have been idle for this long (two leases at least); zero
-    /// for never, unless there are more instances than [`crate::MultiRaftOptions::live_idle_max`].
+    /// Sets how long a replica that was written to must be idle before it quiesces (at least two leases). Zero means
+    /// never, unless there are more instances than [`crate::MultiRaftOptions::live_idle_max`].
     pub fn set_quiesce_after(&self, after: Duration) {
         self.node.context.quiesce.set(after);
     }
-}
 
-impl MultiRaft {
-    /// How much this store may still write, from now on.
+    /// Sets this store's disk usage.
     pub fn set_disk_usage(&self, usage: DiskUsage) {
         self.node.context.disks.set_own(self.node.context.options.store, usage);
     }
 
-    /// Which stores have full disks, as placement says.
+    /// Sets the stores with full disks, as reported by the placement driver.
     pub fn set_full_stores(&self, full: BTreeSet<StoreId>) {
         self.node.context.disks.set_others(self.node.context.options.store, full);
     }
 
-    /// Whether the leader of `range`, which is this store, may take new data; `from_reserve` if it may use
-    /// the reserve for that.
+    /// Checks that `range`, which this store leads, may accept new data. `from_reserve` allows it to use the reserve.
     ///
     /// # Errors
     /// [`RaftError::DiskFull`] if it may not.

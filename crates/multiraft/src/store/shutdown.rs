@@ -9,14 +9,14 @@ use crate::apply::Job;
 use crate::replica::{Replica, deferred_follower};
 use crate::store::MultiRaft;
 
-/// Leaderships that a stopping node hands over at once.
+/// The number of leaderships that a stopping node transfers concurrently.
 const TRANSFERS_AT_ONCE: usize = 16;
 
-/// From when on a stopping node hands over nothing more that is cold.
+/// After this long, a stopping node transfers no more leaderships of quiesced ranges.
 const QUIESCED_TRANSFERS_MAX: Duration = Duration::from_secs(2);
 
-/// Moves one leadership away, to the first member that takes it. The order in which members are tried differs
-/// from range to range, so that one node's ranges spread.
+/// Transfers one leadership to the first voter that accepts it. The order of the targets varies by range, to spread
+/// this node's leaderships.
 async fn transfer_away(replica: &Arc<Replica>) {
     let descriptor = replica.descriptor();
     let mut targets: Vec<StoreId> = descriptor
@@ -37,20 +37,20 @@ async fn transfer_away(replica: &Arc<Replica>) {
 }
 
 impl MultiRaft {
-    /// Hands leaderships to live members, closes all instances and forgets the replicas.
+    /// Transfers leaderships to live members, closes all Raft instances and drops the replicas.
     pub async fn shutdown(&self) {
         let mut leading = self.replicas().to_vec();
         leading.retain(|replica| replica.leader().is_self);
         leading.iter().for_each(Replica::flush_proposals);
-        // For all at once, so that not each transfer waits for the beat of its spare member.
+        // Flush all ranges now, so that the transfers do not each wait for a deferred follower.
         leading.iter().for_each(|replica| replica.flush_followers());
-        // Those in use first. Of a cold one nobody wants anything now, and whoever does later finds that
-        // this store is gone, so that thousands of them are not worth the wait.
+        // Active ranges go first. Thousands of quiesced ones are not worth the wait: no request needs them now, and a
+        // later one finds this store gone and causes an election.
         leading.sort_by_key(|replica| replica.active().is_none());
         let runtime = &self.node.context.runtime;
-        let time_left = runtime.now() + QUIESCED_TRANSFERS_MAX;
+        let deadline = runtime.now() + QUIESCED_TRANSFERS_MAX;
         for chunk in leading.chunks(TRANSFERS_AT_ONCE) {
-            if chunk.iter().all(|replica| replica.active().is_none()) && runtime.now() > time_left {
+            if chunk.iter().all(|replica| replica.active().is_none()) && runtime.now() > deadline {
                 break;
             }
             futures::future::join_all(chunk.iter().map(transfer_away)).await;
@@ -61,8 +61,8 @@ impl MultiRaft {
                 tracing::warn!(range = %replica.range_id(), %error, "cannot close cleanly");
             }
         }
-        // Replicas and tasks hold the node, and the node holds them: let go, or the store would
-        // stay open for as long as the process lives. An error means that it is stopped already.
+        // Replicas and tasks refer to the node, and the node to them. Break the cycles, or the engine stays open until
+        // the process exits. An error means that the apply task has already stopped.
         let _ = self.node.applier.submit_apply(Job::Stop).await;
         self.node.snapshots.clear();
         self.node.registry.clear();

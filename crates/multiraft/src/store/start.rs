@@ -19,7 +19,7 @@ use crate::replica::Replica;
 use crate::snapshot::{SnapshotManager, staging};
 use crate::store::{MultiRaft, Node, ticker};
 
-/// Fills the registry; gives the replicas that are members no longer.
+/// Fills the registry. Returns the replicas that are no longer members of their ranges.
 fn load(node: &Arc<Node>) -> Result<Vec<Arc<Replica>>, RaftError> {
     let (context, host) = (&node.context, node.as_host());
     let unfinished = staging::resume(context.engine.as_ref())?;
@@ -36,10 +36,10 @@ fn load(node: &Arc<Node>) -> Result<Vec<Arc<Replica>>, RaftError> {
         let range = record.descriptor.id;
         let replica = node.registry.register(&host, record, applied, |_| {});
         if replica.descriptor().replica(replica.replica_id()).is_none() {
-            // The entry that removed it was applied, and the crash came before it was forgotten.
+            // The entry that removed it was applied, but the store crashed before destroying it.
             forgotten.push(replica.clone());
         }
-        // One without data may have voted, too.
+        // An uninitialised replica may have voted too.
         if let Some(vote) = snapshot.get(Cf::Raft, &keys::vote(range))? {
             replica.leadership().recall_leader(decode_vote(vote)?);
         }
@@ -54,7 +54,7 @@ fn load(node: &Arc<Node>) -> Result<Vec<Arc<Replica>>, RaftError> {
         let here = node.registry.replica(range).is_some();
         let mut left = snapshot.cursor(Cf::Raft, &keys::whole_group(range));
         if !here && left.seek_to_first()? {
-            // Its range was absorbed, and the crash came before the end of its instance.
+            // The range was merged away, but the store crashed before its instance was closed.
             tombstone::delete_log(context.engine.as_ref(), range)?;
         }
     }
@@ -62,7 +62,7 @@ fn load(node: &Arc<Node>) -> Result<Vec<Arc<Replica>>, RaftError> {
 }
 
 impl MultiRaft {
-    /// Loads the registry from the store: one scan, no instance is built.
+    /// Loads the replicas from the store in one scan. Builds no Raft instance.
     ///
     /// # Errors
     /// [`RaftError`] if the store cannot be read.
@@ -75,27 +75,28 @@ impl MultiRaft {
         let factory = Box::new(OpenraftFactory::<TokioRuntime>::new(services));
         let node = Arc::new(Node { context, registry, snapshots, applier, factory });
         let removed = load(&node)?;
-        // The apply task runs on the node's runtime: passing work to another thread costs more than applying it (measured).
+        // The apply task runs on the node's runtime: passing work to another thread costs more than applying it
+        // (measured).
         node.context.runtime.spawn(Box::pin(task::run(node.applier.clone(), jobs)));
         removed.iter().for_each(|replica| node.applier.remove(replica));
         Ok(Self { node })
     }
 
-    /// Connects the groups to the other nodes and starts the liveness driver.
+    /// Connects the groups to the other nodes and starts the ticker.
     pub fn start(&self, sender: Arc<dyn Sender>) {
         if !self.node.context.connect(sender) {
             return;
         }
-        // Its own thread in production: a busy node must not look dead.
-        let driver = ticker::run(self.node.clone());
-        self.node.context.runtime.spawn_worker("liveness", Box::pin(driver));
+        // The ticker has its own thread in production, so that a busy node keeps sending heartbeats.
+        let ticker = ticker::run(self.node.clone());
+        self.node.context.runtime.spawn_worker("liveness", Box::pin(ticker));
     }
 
-    /// Creates this store's replica of a new range whose first leader is `leader`. It begins cold, the
-    /// leader too. Idempotent: a range that is here already is left alone.
+    /// Creates this store's replica of a new range whose first leader is `leader`. The replica starts quiesced, even as
+    /// leader. Does nothing if the range already exists here.
     ///
     /// # Errors
-    /// [`RaftError::Refused`] if this store is not among the members.
+    /// [`RaftError::Refused`] if this store is not a member.
     pub async fn create_range(
         &self,
         descriptor: RangeDescriptor,
@@ -108,7 +109,7 @@ impl MultiRaft {
         self.create_ranges(vec![(descriptor, leader)]).await
     }
 
-    /// As [`MultiRaft::create_range`] for many, made durable at once.
+    /// Like [`MultiRaft::create_range`] for many ranges, with one durable write.
     ///
     /// # Errors
     /// As [`MultiRaft::create_range`].

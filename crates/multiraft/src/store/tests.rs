@@ -1,4 +1,4 @@
-//! What a node makes of what it finds on its disk.
+//! How a store starts from what it finds on disk, and handles leader hints.
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests unwrap")]
 
@@ -61,7 +61,7 @@ pub(crate) fn follower(initialised: bool) -> MultiRaft {
     follower_with(initialised, WriteBatch::new())
 }
 
-/// The same, which finds `batch` on its disk too.
+/// Like `follower`, with `batch` on its disk too.
 pub(crate) fn follower_with(initialised: bool, mut batch: WriteBatch) -> MultiRaft {
     let replicas = vec![member(71, 1), member(72, 2)];
     let descriptor = RangeDescriptor { id: RANGE, replicas, ..RangeDescriptor::default() };
@@ -78,14 +78,14 @@ fn led_by(multi: &MultiRaft) -> (u64, Option<ReplicaId>) {
     (view.term, view.leader.map(|it| it.id))
 }
 
-/// A message of store 1.
+/// Delivers a message from store 1.
 fn tell(multi: &MultiRaft, kind: u8, payload: Bytes) {
     let (range, no_replica) = (RangeId::PLACEMENT, ReplicaId(0));
     let message = Message { range, from: no_replica, to: no_replica, kind, call: 0, payload };
     Inbound { node: multi.node.clone() }.on_message(StoreId(1), message);
 }
 
-/// Store 1 says what it says to show that it lives.
+/// Delivers a liveness heartbeat from store 1.
 pub(crate) fn heartbeat_from_store_1(multi: &MultiRaft) {
     tell(multi, kind::LIVENESS, multi.node.context.liveness_heartbeat(StoreId(1)));
 }
@@ -93,7 +93,7 @@ pub(crate) fn heartbeat_from_store_1(multi: &MultiRaft) {
 /// Store 1 is alive, and has said that its replica leads in term 7.
 fn led_in_term_7() -> MultiRaft {
     let multi = follower(true);
-    assert!(!multi.replica(RANGE).unwrap().has_live_leader(), "not heard of yet");
+    assert!(!multi.replica(RANGE).unwrap().has_live_leader(), "no heartbeat yet");
     heartbeat_from_store_1(&multi);
     tell(&multi, kind::LEADER_HINTS, hint(71, 7));
     assert_eq!(led_by(&multi), (7, Some(ReplicaId(71))));
@@ -108,14 +108,15 @@ fn hint(leader: u64, term: u64) -> Bytes {
     out.freeze()
 }
 
-/// A snapshot is preceded by its leader's vote. If the power goes in between, the vote is all there is, and
-/// the leader does not repeat it: it sees one that has it already.
+/// A snapshot is preceded by its leader's vote. After a power cut in between, only the vote remains, and the leader
+/// does not repeat it.
 #[tokio::test]
 async fn an_uninitialised_replica_remembers_its_leader() {
     assert_eq!(led_by(&follower(false)), (5, Some(ReplicaId(71))));
 }
 
-/// A later start may still end the installation: it must find the keys free, and the replica not forgotten.
+/// A later start may still finish the installation, so the keys must stay reserved and the replica must not be
+/// destroyed.
 #[tokio::test]
 async fn a_range_that_is_half_installed_is_out_of_service_and_nothing_else_is() {
     let multi = open(staging::tests::damaged(), StoreId(1));
@@ -128,17 +129,17 @@ async fn a_range_that_is_half_installed_is_out_of_service_and_nothing_else_is() 
     assert!(destroy::destroy(&node.applier, &replica).is_err());
     assert!(multi.replica(range).is_some());
     assert!(node.context.next_number() > 9, "other snapshots are staged elsewhere");
-    // Nobody waits for it.
+    // Shutdown does not wait for the stalled installation.
     multi.shutdown().await;
 }
 
-/// Else whoever has proposed it would wait in vain when a node stops, and not know that it is durable.
+/// Otherwise the proposer would time out when a node stops, and not learn that its write is durable.
 #[tokio::test]
 async fn what_is_committed_is_applied_before_its_instance_is_closed() {
     let multi = follower(true);
     let replica = multi.replica(RANGE).unwrap();
     let active = replica.instance().await.unwrap();
-    // So that closing does not wait for that, and the apply task gets no turn by it.
+    // Shut down first, so that closing does not wait for that and give the apply task a turn.
     active.raft.shutdown().await;
     let (id, term) = (ProposalId { incarnation: multi.node.context.incarnation, number: 1 }, 5);
     let (caller, mut outcome) = oneshot::channel();
@@ -153,8 +154,8 @@ async fn what_is_committed_is_applied_before_its_instance_is_closed() {
     assert!(matches!(outcome.try_recv(), Ok(ProposalOutcome::Applied(_))));
 }
 
-/// Store 2 has voted for the right side's replica 81 before it comes to the split: as a replica without data, or as
-/// one of which nothing but the vote is left. The split says that 81 leads in term 5, and must not hide the vote.
+/// Store 2 has voted for replica 81 of the right side before it applies the split: as an uninitialised replica, or with
+/// only the vote left. The split makes 81 the leader of term 5, and must not overwrite the vote.
 #[tokio::test]
 async fn a_split_keeps_a_vote_that_was_given_before() {
     let (right, term) = (RangeId(8), 5);
@@ -198,7 +199,7 @@ async fn a_split_keeps_a_vote_that_was_given_before() {
     }
 }
 
-/// What waited behind it was proposed to nobody, so its callers may try elsewhere at once.
+/// The proposal never entered the log, so its callers may retry elsewhere at once.
 #[tokio::test]
 async fn an_instance_that_has_stopped_takes_no_proposal() {
     let active = follower(true).replica(RANGE).unwrap().instance().await.unwrap();
@@ -207,8 +208,7 @@ async fn an_instance_that_has_stopped_takes_no_proposal() {
     assert!(matches!(refused, Err(WriteError::NotLeader)), "{refused:?}");
 }
 
-/// The simulator's seeds 57 and 163: a vote for a candidate of an earlier term came after the leader's store
-/// had told of a later one.
+/// A vote for a candidate of an earlier term may be saved after a leader hint has reported a later term.
 #[tokio::test]
 async fn a_late_vote_hides_no_newer_leader() {
     let multi = led_in_term_7();
@@ -219,7 +219,7 @@ async fn a_late_vote_hides_no_newer_leader() {
     assert_eq!(led_by(&multi), (8, None));
 }
 
-/// Else nobody would be elected with the vote of a member that was away while its leader was deposed.
+/// Otherwise a member that was down while its leader was deposed would never vote again.
 #[tokio::test]
 async fn a_deposed_leader_denies_its_leadership() {
     let multi = led_in_term_7();
@@ -230,9 +230,8 @@ async fn a_deposed_leader_denies_its_leadership() {
     assert_eq!(led_by(&multi), (7, None));
 }
 
-/// A follower with a slow disk may answer an append after its leader's store was restarted. Simulator, seed
-/// 186: the new life took it for the answer to a question of its own, about another range, which had the same
-/// number.
+/// A follower with a slow disk may answer an append after its leader's store has restarted. The new incarnation must
+/// not take that for the response to one of its own RPCs.
 #[tokio::test]
 async fn a_response_to_an_earlier_incarnation_is_dropped() {
     let store_1 = || open(MemoryEngine::new(), StoreId(1));

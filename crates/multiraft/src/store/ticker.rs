@@ -1,13 +1,11 @@
-//! The node's liveness driver: one sweep a period over all replicas instead of a tick in each.
+//! The ticker: one periodic tick for the whole store, instead of one per Raft group.
 //!
-//! It sends liveness messages, renews leases of leaders that serve reads but append nothing, makes
-//! replicas without a live leader campaign, cuts logs, and restarts instances that died.
+//! It sends store liveness heartbeats, renews the leases of leaders that serve reads but append nothing, starts
+//! campaigns for replicas without a live leader, compacts logs, and restarts failed instances.
 //!
-//! Level-triggered: a sweep looks at the state as it is, so a lost event delays nothing by more than a
-//! second, or ten on a node with ten thousand replicas. While nothing changes, most sweeps look at nothing at all:
-//! idle ranges cost little. Candidates of one range go in order of rank, the longest log first, else spread
-//! by range over the survivors; with jitter, and by pre-vote only. The first one goes
-//! as soon as the promises to the dead leader end, and the driver wakes early for it.
+//! The ticker is level-triggered: it acts on the current state, so a lost event delays work by at most a second, or ten
+//! seconds on a node with ten thousand replicas. While nothing changes, most ticks scan nothing, so idle ranges cost
+//! little. It wakes between ticks for campaigns and renewals that fall due.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,15 +21,16 @@ use crate::replica::leader_lease::renew_lease;
 use crate::store::Node;
 use crate::store::campaign_queue::{CHECK_PAUSE, CampaignQueue, campaigns};
 
-/// Sweeps between two looks at every replica while nothing has changed and replicas are few ([`scan_interval`]).
+/// Ticks between two scans of all replicas while nothing changes. With many replicas, [`scan_interval`] stretches this.
 const QUIET_TICKS: u32 = 10;
-/// Sweeps between two looks at logs, dead instances and unanswered calls.
+/// Ticks between two checks of logs, failed instances and pending RPCs.
 const MAINTENANCE_TICKS: u64 = 5;
 
-/// Looks at logs and instances, among which each idle replica is looked at once.
+/// Each idle replica is checked once in this many maintenance ticks.
 const IDLE_TURNS: u64 = 10;
 
-/// Cold leaders that one such look wakes for members that are back: a node may return to thousands.
+/// The most quiesced leaders that one maintenance tick wakes for returning members. A returning node may have
+/// thousands.
 const WOKEN_MAX: usize = 64;
 
 /// Runs until the node stops.
@@ -68,7 +67,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         ticks += 1;
         renewals.check(&node);
         let next = now + node.context.options.liveness_period;
-        // Campaigns and renewals that fall due before the next sweep are not kept waiting for it.
+        // Campaigns and renewals that fall due before the next tick do not wait for it.
         let earliest = |queue: &CampaignQueue, renewals: &Renewals| {
             let due = queue.due(node.context.runtime.now());
             due.into_iter().chain(renewals.due(&node)).min().filter(|at| *at + CHECK_PAUSE < next)
@@ -97,7 +96,7 @@ fn send_heartbeats(node: &Node) {
     }
 }
 
-/// A peer that was dead, or lives a new life, or was never heard of, may lead what this node holds.
+/// Queries the peers that have just become live or have restarted: they may lead local ranges.
 fn ask_for_leaders(
     node: &Node,
     before: &[(StoreId, Option<u64>)],
@@ -110,13 +109,13 @@ fn ask_for_leaders(
     }
 }
 
-/// The peers, and which life each is in; none for one that is dead.
+/// The peers and their incarnations; `None` for a peer that is not live.
 fn incarnations(node: &Node) -> Vec<(StoreId, Option<u64>)> {
     let incarnation = |store| (store, node.context.liveness.incarnation(store));
     node.context.peers().into_iter().map(incarnation).collect()
 }
 
-/// Looks after logs, instances and unanswered calls, when it is time.
+/// Maintains logs, instances and pending RPCs, on every maintenance tick.
 fn tick(node: &Arc<Node>, number: u64) {
     if !number.is_multiple_of(MAINTENANCE_TICKS) {
         return;
@@ -140,14 +139,14 @@ fn tick(node: &Arc<Node>, number: u64) {
     }
 }
 
-/// When leases are renewed: as long as there are any that matter, and no longer.
+/// The lease renewal timer, which runs only while the store serves reads.
 struct Renewals {
-    /// Runtime clock of the last look.
+    /// The last check, by the runtime clock.
     last: Duration,
 }
 
 impl Renewals {
-    /// When the next look is due, if any.
+    /// When the next check is due, if ever.
     fn due(&self, node: &Node) -> Option<Duration> {
         node.context.served_reads_lately().then(|| self.last + node.context.options.lease_renewal)
     }
@@ -161,14 +160,14 @@ impl Renewals {
     }
 }
 
-/// Cuts a log that is long, restarts an instance that died.
+/// Restarts a failed instance. For a healthy one: leaves a joint membership, quiesces, and compacts the log.
 fn maintain(node: &Node, replica: &Arc<Replica>, periodic: bool) {
     let Some(active) = replica.active() else { return };
     if let Some(why) = active.raft.fatal() {
         if node.context.is_stopping() {
             return;
         }
-        tracing::error!(range = %replica.range_id(), why, "raft stopped, restarting it");
+        tracing::error!(range = %replica.range_id(), why, "the Raft instance has failed, restarting it");
         node.context.metrics.rebuilt.inc();
         let replica = replica.clone();
         node.context.runtime.spawn(Box::pin(async move { replica.restart(&active).await }));

@@ -1,4 +1,4 @@
-//! Stopped stores: brought up to each other in memory, and compared.
+//! Stopped stores catch up in memory and are compared.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ const RIGHT: RangeId = RangeId(2);
 
 type Stopped = Vec<(StoreId, Arc<MemoryEngine>)>;
 
-/// Three stopped stores; the one that is returned heard nothing of a split and of the puts around it.
+/// Three stopped stores. The returned one has missed a split and the puts around it.
 async fn stopped_with_one_behind() -> (Stopped, StoreId) {
     let mut cluster = Cluster::start().await;
     for name in ["a", "z"] {

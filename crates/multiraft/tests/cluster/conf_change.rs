@@ -1,4 +1,4 @@
-//! Changes of members: learners, promotion, removal, and replicas that come back after they were removed.
+//! Conf changes: learners, promotion, removal, and replicas that return after their removal.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ async fn change(cluster: &Cluster, change: ReplicaChange) -> Arc<RangeDescriptor
     change_range(cluster, RANGE, change).await
 }
 
-/// Asks again as placement does, while that may help.
+/// Retries a conf change while the error is retryable, as the placement driver does.
 pub async fn change_range(
     cluster: &Cluster,
     range: RangeId,
@@ -123,7 +123,7 @@ async fn a_store_with_a_tombstone_accepts_only_a_new_replica_id() {
     wait_for("the learner's data", || holds(&cluster, FOURTH, "a")).await;
     change(&cluster, ReplicaChange::Members { promote: vec![], remove: vec![NEWCOMER] }).await;
     wait_for("the learner to go", || cluster.replica(FOURTH, RANGE).is_none()).await;
-    // The leader knows no better; the store does, and says so.
+    // The leader does not know of the tombstone until the store reports it.
     add_learner(&cluster, FOURTH, NEWCOMER).await;
     cluster.put(RANGE, "b", "2").await;
     let leader = cluster.leader(RANGE).await;

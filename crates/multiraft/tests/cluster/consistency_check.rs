@@ -1,4 +1,4 @@
-//! Fingerprints of running replicas at one entry.
+//! Consistency checks of running replicas.
 
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ async fn an_inconsistent_replica_is_detected() {
     cluster.put(RANGE, "a", "1").await;
     cluster.settle(RANGE).await;
     let odd = stores()[2];
-    cluster.nodes[&odd].engine.write(&one_put("b", "of nobody else")).unwrap();
+    cluster.nodes[&odd].engine.write(&one_put("b", "only here")).unwrap();
     let all = checksums(&cluster).await;
     assert_eq!(all[0].sums, all[1].sums);
     assert_ne!(all[0].sums, all[2].sums);
@@ -75,7 +75,7 @@ async fn a_replica_that_skipped_the_entry_has_no_checksum() {
     let index = leader.start_consistency_check().await.unwrap();
     let multi = cluster.nodes[&late].multi.clone();
     multi.checksum_at(RANGE, index, LIMIT).await.unwrap();
-    // What was taken is kept in memory only.
+    // Checksums are kept in memory only.
     cluster.put(RANGE, "a", "1").await;
     cluster.settle(RANGE).await;
     let engine = cluster.kill(late);
@@ -86,7 +86,7 @@ async fn a_replica_that_skipped_the_entry_has_no_checksum() {
     .await;
     let multi = cluster.nodes[&late].multi.clone();
     match multi.checksum_at(RANGE, index, LIMIT).await {
-        // It applied the entry again, and took the same once more.
+        // It applied the entry again, and computed the same checksums.
         Ok(again) => {
             let others = cluster.nodes[&home].multi.checksum_at(RANGE, index, LIMIT).await;
             assert_eq!(again.sums, others.unwrap().sums);

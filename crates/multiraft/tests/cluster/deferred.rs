@@ -1,4 +1,4 @@
-//! What nobody waits for.
+//! Deferred writes, deferred apply and deferred followers.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::harness::{Cluster, RANGE, one_put, put, stores, wait_for};
 
-/// Nothing leaves by itself within a test.
+/// Options under which no timer flushes anything during a test.
 const NEVER: Duration = Duration::from_secs(24 * 3600);
 
 #[tokio::test(start_paused = true)]
@@ -30,7 +30,7 @@ async fn deferred_writes_are_flushed_together_on_timeout() {
     cluster.put(RANGE, "first", "1").await;
     let leader = cluster.leader(RANGE).await;
     let token = leader.token().await.unwrap();
-    // The second time after a rest, when no timer runs any more.
+    // The second pass follows an idle period, when no timer is running.
     for round in ["1", "2"] {
         let begun = Instant::now();
         let (one, other) = tokio::join!(
@@ -67,7 +67,7 @@ async fn followers_defer_applying_until_flushed() {
     let followers = replicas.iter().filter(|it| it.replica_id() != leader.replica_id());
     let applied = || followers.clone().map(|it| it.applied_index()).collect::<Vec<_>>();
     let (begun, mut before) = (Instant::now(), applied());
-    // What begins a stream tells them something, and a leader that was just elected tells them all.
+    // A new stream announces the commit index, and so does a new leader.
     loop {
         for _ in 0..100 {
             put(&leader, "k", "old").await.unwrap();
@@ -84,8 +84,8 @@ async fn followers_defer_applying_until_flushed() {
     cluster.settle(RANGE).await;
 }
 
-/// One follower gets entries at once, and the other one at the next beat. Whichever falls silent, the first commit
-/// behind that waits for a beat at most, and those that follow for none.
+/// One follower gets entries at once, and the other at the next flush. If either stops responding, the next commit
+/// waits for at most one flush, and later ones do not wait.
 #[tokio::test(start_paused = true)]
 async fn a_silent_follower_delays_one_commit_and_no_more() {
     const BEAT: Duration = Duration::from_millis(500);
@@ -93,7 +93,7 @@ async fn a_silent_follower_delays_one_commit_and_no_more() {
     for silent in [0, 1] {
         let cluster = Cluster::start_tuned(|options| {
             options.lazy_append = BEAT;
-            // Nobody is taken for dead: what the others acknowledge has to tell.
+            // No store is considered dead, so the leader must notice from the acknowledgements.
             options.liveness_timeout = NEVER;
         })
         .await;

@@ -8,7 +8,7 @@ use cribwork_types::{Cf, StoreId};
 
 use crate::harness::{Cluster, RANGE, stores, wait_for};
 
-/// The disks of `full` are full, everybody knows, and all nodes have heard of each other.
+/// Marks the disks of `full` as full on all nodes, once all nodes see each other as live.
 async fn fill(cluster: &Cluster, full: &[StoreId], room: DiskUsage) {
     for (store, node) in &cluster.nodes {
         node.multi.set_full_stores(full.iter().copied().collect());
@@ -38,7 +38,7 @@ async fn a_store_with_a_full_disk_is_left_out_until_it_has_space() {
     let next = [&RANGE.get().to_be_bytes()[..], &[1], &(before + 1).to_be_bytes()].concat();
     assert_eq!(cluster.nodes[&full].engine.get(Cf::Raft, &next).unwrap(), None, "an entry");
 
-    // With another node dead it is needed, so it takes what comes, but nobody is to send new data.
+    // With another node dead, the full store is needed and accepts entries, but new data is refused.
     let engine = cluster.kill(other);
     wait_for("the death", || !cluster.nodes[&full].multi.store_is_live(other)).await;
     cluster.put(RANGE, "k", "w").await;
@@ -68,7 +68,7 @@ async fn with_most_disks_full_there_is_the_reserve() {
             error => panic!("{error}"),
         }
         multi.check_disk_space(RANGE, true).unwrap();
-        // What does not ask gets through everywhere.
+        // A proposal that skips the disk check is replicated everywhere.
         cluster.put(RANGE, "k", "w").await;
         cluster.settle(RANGE).await;
     }

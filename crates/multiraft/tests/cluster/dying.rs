@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cribwork_engine::{DiskSpace, Engine, EngineError, EngineSnapshot, MemoryEngine};
 use cribwork_types::{Cf, KeyRange, Mutation, WriteBatch};
 
-/// Takes the first batch with a certain mutation, and nothing more: neither a sync nor a write.
+/// Accepts the first batch with a given mutation, and then fails every write and sync.
 pub struct Dying {
     engine: Arc<MemoryEngine>,
     is_last: fn(&Mutation) -> bool,

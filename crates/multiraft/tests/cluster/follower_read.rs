@@ -1,4 +1,4 @@
-//! Views of replicas that do not lead.
+//! Follower reads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +57,7 @@ async fn a_quiesced_follower_that_has_applied_enough_stays_quiesced() {
     cluster.settle(RANGE).await;
     let (store, follower) = follower(&cluster).await;
     cluster.nodes[&store].multi.set_quiesce_after(Duration::from_millis(1));
-    wait_for("it to go cold", || follower.state() == ReplicaState::Cold).await;
+    wait_for("it to quiesce", || follower.state() == ReplicaState::Cold).await;
     let handle = follower.follower_read(follower.applied_index(), LIMIT).await.unwrap();
     assert_eq!(handle.snapshot.get(Cf::Raw, b"k").unwrap().unwrap(), "v");
     assert_eq!(follower.state(), ReplicaState::Cold);

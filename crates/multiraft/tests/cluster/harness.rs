@@ -104,7 +104,7 @@ impl Wire {
         lane.clone()
     }
 
-    /// How many messages `from` has brought to `to`.
+    /// The number of messages delivered from `from` to `to`.
     pub fn delivered(&self, from: StoreId, to: StoreId) -> u64 {
         self.delivered.lock().unwrap().get(&(from, to)).copied().unwrap_or_default()
     }
@@ -131,7 +131,7 @@ impl Wire {
 struct Port {
     wire: Arc<Wire>,
     from: StoreId,
-    /// openraft's own tasks outlive a killed node; they must not speak for its successor.
+    /// openraft's own tasks outlive a killed node, and must not send messages as its successor.
     runtime: Arc<TestRuntime>,
 }
 
@@ -301,11 +301,12 @@ impl Cluster {
         handle.snapshot.get(Cf::Raw, name.as_bytes()).unwrap()
     }
 
-    /// Waits until the driver of `store` has dropped the first entries of `range`.
+    /// Waits until `store` has compacted the first entries of `range`.
     pub async fn wait_for_cut_log(&self, store: StoreId, range: RangeId) {
         let first = [range.get().to_be_bytes().as_slice(), &[1], &0u64.to_be_bytes()].concat();
         let engine = self.nodes[&store].engine.clone();
-        wait_for("the log to be cut", || engine.get(Cf::Raft, &first).unwrap().is_none()).await;
+        wait_for("the log to be compacted", || engine.get(Cf::Raft, &first).unwrap().is_none())
+            .await;
     }
 
     /// Waits until every member that is up has applied what the leader has.
@@ -347,7 +348,7 @@ pub fn bound(name: &str) -> Bytes {
 pub async fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(10);
     while !condition() {
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

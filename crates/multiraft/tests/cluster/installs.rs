@@ -1,4 +1,4 @@
-//! The power goes in the middle of the installation of a snapshot.
+//! Power cuts during the installation of a snapshot.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,7 +10,7 @@ use cribwork_types::{Cf, KeyRange, Mutation, StoreId, WriteBatch};
 use crate::dying::Dying;
 use crate::harness::{Cluster, RANGE, stores, wait_for};
 
-/// Of the batch that replaces a range.
+/// A mutation of the batch that replaces a range.
 fn replaces(mutation: &Mutation) -> bool {
     matches!(mutation, Mutation::DeleteRange { cf: Cf::Raw, .. })
 }
@@ -20,7 +20,7 @@ fn held(engine: &MemoryEngine) -> [bool; 2] {
     ["old", "new"].map(|name| engine.get(Cf::Raw, name.as_bytes()).unwrap().is_some())
 }
 
-/// Logs are cut soon.
+/// Options that compact logs early.
 fn short_logs(options: &mut MultiRaftOptions) {
     options.log_entries_max = 40;
     options.log_entries_kept = 5;
@@ -32,15 +32,15 @@ fn slow(options: &mut MultiRaftOptions) {
     options.snapshot_bytes_per_second = 200_000;
 }
 
-/// No snapshot is small enough for memory, and receivers are asked whether they keep up from the start.
+/// Options that stage every snapshot, with flow control from the start.
 fn staged(options: &mut MultiRaftOptions) {
     short_logs(options);
     options.snapshot_memory_bytes_max = 0;
     options.snapshot_unasked_bytes = 0;
 }
 
-/// The disk has taken `unsynced` batches of those that nobody asked it to keep. That leaves the store as
-/// `left`, and its next start makes it `found`.
+/// Crashes with `unsynced` unsynced batches on disk. The store must hold `left` afterwards, and `found` after its next
+/// start.
 async fn the_power_goes(
     tune: fn(&mut MultiRaftOptions),
     unsynced: usize,
@@ -53,7 +53,7 @@ async fn the_power_goes(
     let leader = cluster.leader(RANGE).await;
     let home = leader.descriptor().replica(leader.replica_id()).unwrap().store;
     let behind = stores().into_iter().find(|store| *store != home).unwrap();
-    // All that it has applied is to be there.
+    // Everything that it has applied must be there.
     let engine = cluster.kill_keeping(behind, usize::MAX);
     assert_eq!(held(&engine), [true, false]);
 
@@ -112,7 +112,7 @@ async fn one_behind(tune: fn(&mut MultiRaftOptions)) -> (Cluster, StoreId, Arc<M
         cluster.put(RANGE, "new", "v").await;
     }
     let disk = cluster.nodes[&home].engine.clone();
-    // Until it needs no further cut.
+    // Wait until no further compaction is needed.
     wait_for("a short log", || {
         let logs = stored_logs(&*disk.snapshot()).unwrap();
         logs.iter().all(|log| log.cut.is_some() && log.entries.len() <= 45)
@@ -132,7 +132,7 @@ async fn a_snapshot_that_is_too_large_for_memory_comes_by_way_of_the_store() {
         let value = engine.get(Cf::Raw, format!("large {number}").as_bytes()).unwrap();
         assert_eq!(value.map(|value| value.len()), Some(60_000), "{number}");
     }
-    // What has no group lies behind all groups.
+    // Staged rows sort after all groups.
     let staged = KeyRange::new(vec![u8::MAX; 8], "");
     wait_for("nothing to be left staged", || {
         !engine.snapshot().cursor(Cf::Raft, &staged).seek_to_first().unwrap()
@@ -140,12 +140,11 @@ async fn a_snapshot_that_is_too_large_for_memory_comes_by_way_of_the_store() {
     .await;
 }
 
-/// Rows that were staged are written again before the room that they took is free. The disk would be full half-way, and
-/// again whenever the node starts.
+/// Staged rows are written again before their space is freed. The disk would fill up halfway, and again at every start.
 #[tokio::test(start_paused = true)]
 async fn a_large_snapshot_that_fits_only_once_is_refused_before_anything_is_replaced() {
     let (mut cluster, behind, engine) = one_behind(staged).await;
-    // Of 600 kB that come.
+    // The snapshot has 600 kB.
     let space = DiskSpace { capacity_bytes: 100 << 20, available_bytes: 400_000 };
     let disk = Dying::new(&engine, replaces, space);
     cluster.boot_behind(behind, engine.clone(), disk.clone());
@@ -159,7 +158,7 @@ async fn a_large_snapshot_that_fits_only_once_is_refused_before_anything_is_repl
 
 #[tokio::test(start_paused = true)]
 async fn replicated_entries_are_compacted_early_and_missing_ones_are_kept() {
-    // Each log is looked at every 50 periods.
+    // Each log is checked every 50 periods.
     let quick = |options: &mut MultiRaftOptions| options.liveness_period /= 10;
     let mut cluster = Cluster::start_tuned(quick).await;
     let [home, other, away] = stores();
@@ -168,7 +167,7 @@ async fn replicated_entries_are_compacted_early_and_missing_ones_are_kept() {
         cluster.put(RANGE, "large", &"x".repeat(60_000)).await;
     }
     let heard = cluster.wire.delivered(home, other);
-    wait_for("three looks", || cluster.wire.delivered(home, other) > heard + 160).await;
+    wait_for("three checks", || cluster.wire.delivered(home, other) > heard + 160).await;
     assert_eq!(cluster.counted("cribwork_raft_log_cuts_total"), 0);
     cluster.boot(away, engine);
     for store in stores() {
@@ -177,15 +176,14 @@ async fn replicated_entries_are_compacted_early_and_missing_ones_are_kept() {
     assert_eq!(cluster.counted("cribwork_raft_snapshots_installed_total"), 0);
 }
 
-/// Else the log would begin behind the snapshot's end when that is installed, and another one would have to
-/// follow it.
+/// Otherwise the log would start after the end of the installed snapshot, and another snapshot would be needed.
 #[tokio::test(start_paused = true)]
 async fn the_log_behind_a_snapshot_is_kept_while_it_is_sent() {
     let (mut cluster, behind, engine) = one_behind(slow).await;
     cluster.boot(behind, engine);
     wait_for("a snapshot to be sent", || cluster.counted("cribwork_raft_snapshots_sending") == 1)
         .await;
-    // More than makes a log give way at other times, and less than the data that is sent.
+    // More than normally forces a compaction, but less than the snapshot.
     for _ in 0..130 {
         cluster.put(RANGE, "new", "v").await;
     }

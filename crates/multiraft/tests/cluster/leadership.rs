@@ -29,7 +29,8 @@ async fn a_dead_leader_is_replaced_within_two_seconds() {
     assert_eq!(cluster.get(RANGE, "k").await.as_deref(), Some(&b"w"[..]));
 }
 
-/// The spare member may have heard the leader later than the heir did: it dies after so many more `messages` to that one.
+/// The deferred follower may have a later message from the leader than the successor has. The leader dies after this
+/// many more `messages` to it.
 #[tokio::test(start_paused = true)]
 async fn a_process_that_ends_is_replaced_at_the_first_attempt_when_its_lease_is_over() {
     for messages in 0..4 {
@@ -39,7 +40,7 @@ async fn a_process_that_ends_is_replaced_at_the_first_attempt_when_its_lease_is_
         write_entries(&cluster, 3).await;
         let [dead, _, spare] = stores();
         let last = cluster.wire.delivered(dead, spare) + messages;
-        wait_for("its last word", || cluster.wire.delivered(dead, spare) >= last).await;
+        wait_for("its last message", || cluster.wire.delivered(dead, spare) >= last).await;
         let asked = cluster.counted("cribwork_raft_campaigns_total");
         cluster.kill(dead);
         let killed = Instant::now();
@@ -50,7 +51,7 @@ async fn a_process_that_ends_is_replaced_at_the_first_attempt_when_its_lease_is_
     }
 }
 
-/// Bytes of the values that [`write_entries`] writes: a thousand of them are not yet trimmed.
+/// The size of the values that [`write_entries`] writes. A thousand of them do not trigger a compaction.
 const VALUE_BYTES: usize = 300;
 
 async fn write_entries(cluster: &Cluster, count: usize) {
@@ -98,7 +99,7 @@ async fn a_leader_without_a_quorum_steps_down() {
     cluster.put(RANGE, "k", "v").await;
     cluster.settle(RANGE).await;
     assert!(cluster.replica(old, RANGE).unwrap().leader().is_self);
-    // Three of five reach each other, but one of them hears the old leader, too.
+    // Three of five reach each other, but one of them also reaches the old leader.
     cluster.kill(dead);
     cluster.wire.part(old, near);
     cluster.wire.part(old, far);
@@ -119,7 +120,7 @@ async fn a_live_leader_is_not_deposed_while_idle() {
     assert_eq!(cluster.get(RANGE, "k").await.as_deref(), Some(&b"v"[..]));
 }
 
-/// Several leases pass: no reads, no writes, no heartbeats; only nodes speak, once a period.
+/// Several leases pass without reads, writes or Raft heartbeats. Only liveness heartbeats are sent.
 async fn pass_periods(cluster: &Cluster, periods: u64) {
     let (wire, [first, second, third]) = (&cluster.wire, stores());
     let spoken = || {
@@ -137,7 +138,7 @@ async fn pass_periods(cluster: &Cluster, periods: u64) {
 async fn a_quiet_leader_reads_by_the_support_of_its_members() {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
-    // On a machine that stands still for a moment, support ends, and every member has to be asked once more.
+    // If the machine stalls, support lapses, and every member must acknowledge again.
     for _ in 0..20 {
         assert!(cluster.get(RANGE, "k").await.is_some());
         pass_periods(&cluster, 10).await;
@@ -195,7 +196,7 @@ async fn a_shutdown_transfers_leaderships_first() {
     .await;
 }
 
-/// So the ranges of one node spread.
+/// This spreads the leaderships of one node.
 #[tokio::test(start_paused = true)]
 async fn a_shutdown_picks_transfer_targets_by_range() {
     let [first, second, third] = stores();

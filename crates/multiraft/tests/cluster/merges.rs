@@ -1,4 +1,4 @@
-//! Merges: both promise, placement decides, nothing is lost, and what comes late has no effect.
+//! Merges: both ranges prepare, the placement driver decides, nothing is lost, and late requests have no effect.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +48,7 @@ async fn plan(cluster: &Cluster) -> (MergePart, MergePart) {
     (part(target, RIGHT, source), part(source, RANGE, target))
 }
 
-/// Both sides have promised, and every store is ready; the source as it is frozen.
+/// Prepares both sides and waits until every store is ready. Returns the frozen source.
 async fn promise(cluster: &Cluster) -> Arc<RangeDescriptor> {
     let (target, source) = plan(cluster).await;
     let frozen = cluster.leader(RIGHT).await.prepare_merge_source(source).await.unwrap();
@@ -62,7 +62,7 @@ async fn promise(cluster: &Cluster) -> Arc<RangeDescriptor> {
 
 async fn ready(cluster: &Cluster, store: StoreId, range: RangeId) {
     let replica = || cluster.replica(store, range);
-    wait_for("a promise", || replica().is_some_and(|it| it.is_merging())).await;
+    wait_for("the prepare", || replica().is_some_and(|it| it.is_merging())).await;
     replica().unwrap().check_merge_prepared(MERGE).await.unwrap();
 }
 
@@ -173,7 +173,7 @@ async fn nothing_is_read_or_written_behind_the_freeze() {
     }
 }
 
-/// Who waits for a frozen range is sent to the one that absorbs it.
+/// A request that waits for a frozen range is redirected to the merge target.
 #[tokio::test(start_paused = true)]
 async fn a_waiting_request_is_redirected_to_the_merge_target() {
     let cluster = neighbours().await;
@@ -208,7 +208,7 @@ async fn a_rolled_back_merge_leaves_both_ranges_unchanged() {
     }
 }
 
-/// The order to begin may still be under way when the merge is abandoned.
+/// The prepare may still be in flight when the merge is rolled back.
 #[tokio::test(start_paused = true)]
 async fn a_merge_that_was_rolled_back_first_never_begins() {
     let cluster = neighbours().await;
@@ -250,7 +250,7 @@ async fn a_prepared_range_keeps_its_bounds_and_members() {
     }
 }
 
-/// Leaders of both move in the middle; the next ones know.
+/// Both leaders change during the merge, and their successors know of it.
 #[tokio::test(start_paused = true)]
 async fn a_prepared_merge_survives_leader_changes() {
     let cluster = neighbours().await;
@@ -261,7 +261,7 @@ async fn a_prepared_merge_survives_leader_changes() {
         let home = home(&leader);
         let other = stores().into_iter().find(|store| *store != home).unwrap();
         let multi = &cluster.nodes[&home].multi;
-        wait_for("the other store to be heard of", || multi.store_is_live(other)).await;
+        wait_for("the other store to be live", || multi.store_is_live(other)).await;
         leader.transfer_leader(other).await.unwrap();
     }
     let right = cluster.leader(RIGHT).await;
@@ -270,7 +270,7 @@ async fn a_prepared_merge_survives_leader_changes() {
     check_one_range(&cluster).await;
 }
 
-/// A store that promised and was away when it was decided absorbs when it returns.
+/// A store that prepared, and was down at the decision, applies the merge when it returns.
 #[tokio::test(start_paused = true)]
 async fn a_member_that_slept_through_a_merge_catches_up() {
     let mut cluster = neighbours().await;
@@ -284,7 +284,7 @@ async fn a_member_that_slept_through_a_merge_catches_up() {
     check_one_range(&cluster).await;
 }
 
-/// The same with a log that is cut: the snapshot of the target takes the place of both.
+/// The same with a compacted log: the target's snapshot replaces both ranges.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_past_a_merge_destroys_the_source() {
     let mut cluster = neighbours_tuned(short_logs).await;
@@ -303,8 +303,7 @@ async fn a_snapshot_past_a_merge_destroys_the_source() {
     assert!(cluster.nodes[&behind].multi.snapshots_installed() > 0);
 }
 
-/// Simulator, seed 45 of that build: a store that had a promise by snapshot did not know of it, and went
-/// its own way when the merge was abandoned.
+/// A store that gets the prepare through a snapshot must know of the merge, or it diverges at the rollback.
 #[tokio::test(start_paused = true)]
 async fn snapshots_carry_a_prepared_merge() {
     let mut cluster = neighbours_tuned(short_logs).await;
@@ -327,7 +326,7 @@ async fn snapshots_carry_a_prepared_merge() {
     assert!(cluster.nodes[&behind].multi.snapshots_installed() > 1);
 }
 
-/// The target was split inside of what it had absorbed before the late store came to it.
+/// The target splits inside the merged keys before the lagging store applies the merge.
 #[tokio::test(start_paused = true)]
 async fn a_merged_range_may_split_before_all_stores_apply_the_merge() {
     let mut cluster = neighbours_tuned(short_logs).await;
@@ -358,8 +357,8 @@ async fn a_merged_range_may_split_before_all_stores_apply_the_merge() {
     assert_eq!(cluster.get(third, "z").await.as_deref(), Some(&b"right"[..]));
 }
 
-/// A store that is cut off misses that its range is split, that both parts move away from it, and that they are
-/// merged. The range has the same id and the same bounds again, and is none of its business.
+/// A partitioned store misses that its range is split, that both parts move away, and that they merge again. The range
+/// has its old id and bounds, but no replica on that store.
 #[tokio::test(start_paused = true)]
 async fn a_store_that_missed_a_split_moves_and_a_merge_forgets_what_it_held() {
     let (mut cluster, fourth) = (Cluster::start().await, StoreId(4));
@@ -392,7 +391,7 @@ async fn a_store_that_missed_a_split_moves_and_a_merge_forgets_what_it_held() {
 
     cluster.wire.heal(away);
     wait_for("the late replica to go", || {
-        // Placement shows it the range if nobody else does.
+        // The placement driver reports the descriptor if no peer does.
         cluster.nodes[&away].multi.remove_if_stale(&merged);
         cluster.replica(away, RANGE).is_none()
     })

@@ -1,4 +1,4 @@
-//! Idle replicas close their instances, and nobody notices.
+//! Idle replicas quiesce without any visible effect.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,14 +16,14 @@ pub fn all_are(cluster: &Cluster, state: ReplicaState) -> bool {
     replicas(cluster).iter().all(|replica| replica.state() == state)
 }
 
-/// A range that was written to and then left alone until all of it is cold.
+/// A range that was written to and then left idle until all its replicas quiesced.
 pub async fn cold_range() -> Cluster {
     let cluster = Cluster::start().await;
     cluster.put(RANGE, "k", "v").await;
     for node in cluster.nodes.values() {
         node.multi.set_quiesce_after(Duration::from_millis(1));
     }
-    // A replica is called cold a moment earlier, before what it has applied is synced.
+    // A replica reports being quiesced shortly before its applied state is synced.
     wait_for("all instances to close", || cluster.counted("cribwork_raft_live_replicas") == 0)
         .await;
     cluster
@@ -49,7 +49,7 @@ async fn an_idle_range_quiesces_and_resumes_its_term_on_demand() {
     let cluster = cold_range().await;
     let leader = cluster.leader(RANGE).await;
     let before = (leader.leader(), leader.applied_index());
-    assert_eq!(leader.state(), ReplicaState::Cold, "asking who leads wakes nobody");
+    assert_eq!(leader.state(), ReplicaState::Cold, "asking for the leader wakes no replica");
     assert_eq!(cluster.get(RANGE, "k").await.unwrap(), "v");
     cluster.put(RANGE, "k", "w").await;
     assert_eq!(leader.state(), ReplicaState::Live);
@@ -57,7 +57,7 @@ async fn an_idle_range_quiesces_and_resumes_its_term_on_demand() {
     assert_eq!(leader.leader(), before.0, "the same leader in the same term");
     assert_eq!(leader.applied_index(), before.1 + 1, "and no entry but the write");
     assert_eq!(cluster.counted("cribwork_raft_campaigns_total"), 0);
-    wait_for("all to go cold again", || all_are(&cluster, ReplicaState::Cold)).await;
+    wait_for("all to quiesce again", || all_are(&cluster, ReplicaState::Cold)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -65,8 +65,8 @@ async fn a_replica_woken_by_a_read_quiesces_again_soon() {
     let cluster = Cluster::start().await;
     assert_eq!(cluster.get(RANGE, "k").await, None);
     assert_eq!(cluster.leader(RANGE).await.state(), ReplicaState::Live);
-    // It is given up long before `QUIESCE_AFTER`.
-    wait_for("all replicas to go cold", || all_are(&cluster, ReplicaState::Cold)).await;
+    // The instance closes long before `QUIESCE_AFTER`.
+    wait_for("all replicas to quiesce", || all_are(&cluster, ReplicaState::Cold)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -74,7 +74,7 @@ async fn reads_that_need_no_instance_keep_none() {
     let cluster = cold_range().await;
     cluster.put(RANGE, "k", "w").await;
     let leader = cluster.leader(RANGE).await;
-    wait_for("a read of the cold leader", || {
+    wait_for("a read at the quiesced leader", || {
         leader.try_read().is_some() && leader.state() == ReplicaState::Cold
     })
     .await;
@@ -89,7 +89,7 @@ async fn above_their_bound_idle_instances_close_whatever_is_set() {
             node.multi.set_quiesce_after(after);
         }
         cluster.put(RANGE, "k", "v").await;
-        wait_for("all replicas to go cold", || {
+        wait_for("all replicas to quiesce", || {
             cluster.counted("cribwork_raft_gone_cold_total") >= closed
         })
         .await;
@@ -124,7 +124,7 @@ async fn a_restarted_node_discovers_the_leaders() {
     cluster.boot(other, engine);
     wait_for("the leader to be named", || cluster.replica(other, RANGE).unwrap().has_live_leader())
         .await;
-    assert!(all_are(&cluster, ReplicaState::Cold), "that wakes nobody");
+    assert!(all_are(&cluster, ReplicaState::Cold), "that wakes no replica");
     cluster.put(RANGE, "k", "w").await;
     cluster.settle(RANGE).await;
     assert_eq!(cluster.counted("cribwork_raft_campaigns_total"), 0);

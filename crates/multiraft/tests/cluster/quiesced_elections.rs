@@ -1,4 +1,4 @@
-//! Ranges that nobody uses get a leader without a Raft instance.
+//! Idle ranges elect a leader without a Raft instance.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -51,7 +51,7 @@ async fn quiesced_votes_survive_a_power_cut_of_all() {
     assert_eq!(cluster.get(RANGE, "k").await.unwrap(), "v");
 }
 
-/// The vote is in the store then, where an instance that took over would find it, and repeat it.
+/// The unsynced vote is in the engine, where a new instance would find and repeat it.
 #[tokio::test(start_paused = true)]
 async fn a_vote_whose_sync_has_failed_elects_no_leader() {
     let mut cluster = cold_range().await;
@@ -59,7 +59,7 @@ async fn a_vote_whose_sync_has_failed_elects_no_leader() {
     let is_vote = |it: &Mutation| matches!(it, Mutation::Put { cf: Cf::Raft, .. });
     let disk = Dying::new(&voter, is_vote, DiskSpace::default());
     cluster.boot_behind(StoreId(2), voter, disk.clone());
-    // It stands first.
+    // It campaigns first.
     cluster.boot(StoreId(3), candidate);
     wait_for("the vote to be written", || disk.is_dead.load(Ordering::SeqCst)).await;
     let is_led = || replicas(&cluster).iter().any(|it| it.leads());
@@ -69,7 +69,7 @@ async fn a_vote_whose_sync_has_failed_elects_no_leader() {
     assert!(!is_led());
 }
 
-/// Either of the two may stand first.
+/// Either of the two may campaign first.
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_missed_a_write_is_not_elected_and_catches_up() {
     for (behind, ahead) in [(StoreId(2), StoreId(3)), (StoreId(3), StoreId(2))] {

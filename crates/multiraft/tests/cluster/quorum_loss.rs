@@ -1,4 +1,4 @@
-//! Two of three stores are lost for good: the ranges of the third go on alone, and grow again.
+//! Two of three stores are permanently lost. The ranges continue on the third, and are re-replicated.
 
 use std::collections::BTreeMap;
 
@@ -66,7 +66,7 @@ async fn the_last_of_three_goes_on_with_everything_and_grows_again() {
     }
     cluster.put(RANGE, "c", "4").await;
 
-    // One that comes back after all is no member any more.
+    // A lost store that returns is no longer a member.
     cluster.boot(lost, old);
     wait_for("the replicas of before to go", || {
         [RANGE, RIGHT].into_iter().all(|range| cluster.replica(lost, range).is_none())

@@ -50,7 +50,7 @@ async fn more_ranges_than_election_slots_all_elect_leaders_after_a_power_cut() {
     }
     for number in 1..=50 {
         let leader = cluster.leader(RangeId(number)).await;
-        assert!(leader.leader().term > 1, "elected anew");
+        assert!(leader.leader().term > 1, "elected again");
     }
 }
 

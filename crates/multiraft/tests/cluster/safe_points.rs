@@ -1,4 +1,4 @@
-//! Safe points are replicated state, and deletions that hang on what is there.
+//! Replicated GC safe points, and conditional deletes.
 
 use cribwork_multiraft::ConditionalDelete;
 use cribwork_types::{Cf, RangeId, Timestamp};
@@ -77,7 +77,7 @@ async fn what_was_written_since_is_not_deleted() {
         head: "ol".into(),
     };
     let rows = ["a", "b", "c"].map(row).to_vec();
-    // Proposed first, and often applied in the same round.
+    // This is proposed first, and often applied in the same batch.
     let (written, deleted) =
         tokio::join!(put(&leader, "b", "new"), leader.delete_if_unchanged(&token, rows));
     written.unwrap();

@@ -1,4 +1,4 @@
-//! Splits: routing, fencing by epoch, crashes, members that slept through one.
+//! Splits: routing, fencing by epoch, crashes, and members that miss a split.
 
 use cribwork_multiraft::{NewRange, RaftError};
 use cribwork_types::{Cf, KeyRange, RangeId, ReplicaId};
@@ -111,9 +111,8 @@ async fn a_member_that_slept_through_a_split_catches_up() {
     cluster.settle(RANGE).await;
 }
 
-/// In a cluster of more nodes than a range has replicas, every node's part of the key space has gaps.
-/// A message for the right side of a split that comes before the split itself must not make a second
-/// replica beside the one that the split makes.
+/// With more nodes than replicas, each node's part of the keyspace has gaps. A message for the right side that
+/// overtakes the split must not create a second replica in addition to the split's.
 #[tokio::test(start_paused = true)]
 async fn messages_that_overtake_their_split_make_no_replica() {
     let mut low = descriptor();
@@ -179,8 +178,8 @@ async fn replicas_hold_the_same_bytes() {
     }
 }
 
-/// A caller that goes away in the middle of a split leaves the fence up until the split is decided.
-/// On the real clock: a paused one stands still while the test looks at every turn.
+/// If the caller of a split is cancelled, the fence stays up until the split is decided. This uses the real clock,
+/// because a paused one does not advance while the test polls.
 #[tokio::test]
 async fn reads_wait_for_a_split_whose_caller_has_left() {
     let cluster = Cluster::start().await;
@@ -190,18 +189,18 @@ async fn reads_wait_for_a_split_whose_caller_has_left() {
     assert!(leader.read().await.is_ok() && leader.try_read().is_some());
     {
         let splitting = leader.split(&token, bound("m"), new_range());
-        // Polled once, so that it is under way, and dropped.
+        // Poll once, so that the split is in flight, and then drop it.
         assert!(futures::poll!(std::pin::pin!(splitting)).is_pending());
     }
     let mut served = 0;
     while leader.descriptor().epoch.version == 1 {
         if let Some(handle) = leader.try_read() {
-            // It may have been decided since the loop looked.
+            // The split may have been decided since the loop's check.
             served += u32::from(handle.descriptor.epoch.version == 1);
         }
         tokio::task::yield_now().await;
     }
-    assert_eq!(served, 0, "read while the fate of the split was open");
+    assert_eq!(served, 0, "read while the split was pending");
     wait_for("reads of the left side", || leader.try_read().is_some()).await;
     assert_eq!(cluster.get(RIGHT, "z").await.as_deref(), Some(&b"1"[..]));
 }
@@ -257,8 +256,8 @@ async fn a_member_without_data_votes_when_the_leader_is_gone() {
     cluster.settle(RANGE).await;
     cluster.settle(RIGHT).await;
     cluster.wait_for_cut_log(stays, RANGE).await;
-    // The one that slept gets the left side by snapshot, so nothing but the right side's members can
-    // tell it of the right side, and the one that leads those is gone.
+    // The lagging store gets the left side by snapshot, so it can learn of the right side only from that range's
+    // members, whose leader is down.
     cluster.kill(home);
     cluster.boot(behind, engine);
     let vote = |cluster: &Cluster| cluster.replica(behind, RIGHT).and_then(|it| it.saved_vote());

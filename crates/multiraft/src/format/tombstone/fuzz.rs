@@ -1,4 +1,4 @@
-//! Hostile bytes for tombstones, and for the keys that the records of a store lie under.
+//! Fuzz targets for tombstones and record keys.
 
 use cribwork_fuzz::{Shape, target};
 

@@ -1,4 +1,4 @@
-//! The bond of one replica against a clock that is set.
+//! The fortification of one replica, on a manual clock.
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests unwrap")]
 
@@ -43,7 +43,7 @@ fn returning_support_restores_the_fortification() {
     clock.set(1_000);
     hear(&support, &leader, 11);
     assert!(!fortification.grant_vote(&support, 6, OTHER, false));
-    // In another life it leads nothing of what it led.
+    // A new incarnation leads none of the ranges that the old one led.
     let (leader, _) = store(12);
     hear(&support, &leader, 12);
     assert!(fortification.grant_vote(&support, 6, OTHER, false));
@@ -54,7 +54,7 @@ fn each_acknowledgement_fortifies_the_current_incarnation() {
     let ((earlier, _), (later, _)) = (store(11), store(12));
     let (support, _) = store(22);
     let fortification = Fortification::default();
-    // A message of the leader's earlier life was late: it arrived after that of the later life was lost.
+    // A heartbeat from the leader's earlier incarnation arrives late, and that of the later one was lost.
     hear(&support, &earlier, 11);
     assert!(fortification.acknowledge(&support, 5, LEADER));
     hear(&support, &later, 12);
@@ -95,5 +95,5 @@ fn a_transfer_or_a_later_term_releases_the_fortification() {
     assert_eq!(fortification.blocks_vote(&support, OTHER), None);
     assert!(fortification.acknowledge(&support, 7, LEADER));
     fortification.release(8, None);
-    assert_eq!(fortification.blocks_vote(&support, OTHER), None, "somebody else leads");
+    assert_eq!(fortification.blocks_vote(&support, OTHER), None, "another replica leads");
 }

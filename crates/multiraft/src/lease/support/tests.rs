@@ -1,4 +1,4 @@
-//! Two stores, each with a clock that is set, tell each other of their support.
+//! Two stores with manual clocks exchange support heartbeats.
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests unwrap")]
 
@@ -8,7 +8,7 @@ use cribwork_types::BoxFuture;
 
 use super::*;
 
-/// A clock that is set.
+/// A manual clock.
 #[derive(Default)]
 pub(crate) struct Clock(AtomicU64);
 
@@ -43,18 +43,18 @@ impl Runtime for Clock {
 const LEASE: Duration = Duration::from_millis(300);
 const SAFE: Duration = Duration::from_millis(260);
 
-/// A store of this life, whose clock is its own.
+/// The support state of a store in this incarnation, with its own clock.
 pub(crate) fn store(incarnation: u64) -> (Support, Arc<Clock>) {
     let clock = Arc::new(Clock::default());
     (Support::new(incarnation, LEASE, SAFE, clock.clone()), clock)
 }
 
-/// `to`, on store 2, hears what `from`, on store 1 in its life `incarnation`, says now.
+/// Delivers a heartbeat from `from`, on store 1, to `to`, on store 2.
 pub(crate) fn hear(to: &Support, from: &Support, incarnation: u64) {
     to.receive(StoreId(1), incarnation, from.heartbeat(StoreId(2)));
 }
 
-/// `to`, on store 1, hears what `from`, on store 2 in its life `incarnation`, says now.
+/// Delivers a heartbeat from `from`, on store 2, to `to`, on store 1.
 fn answer(to: &Support, from: &Support, incarnation: u64) {
     to.receive(StoreId(2), incarnation, from.heartbeat(StoreId(1)));
 }
@@ -74,8 +74,8 @@ fn a_leader_counts_support_from_its_own_send_time() {
     theirs.set(70_000);
     hear(&member, &leader, 11);
     assert_eq!(member.given_to(LEADER), Some((11, at(70_300))));
-    assert_eq!(leader.epoch_of(MEMBER), None, "it has not been told yet");
-    // The answer is late: the promise does not get longer by that.
+    assert_eq!(leader.epoch_of(MEMBER), None, "no grant has arrived yet");
+    // A late heartbeat does not extend the support.
     its.set(1_200);
     theirs.set(70_200);
     answer(&leader, &member, 22);
@@ -105,7 +105,7 @@ fn uninterrupted_support_keeps_its_epoch() {
         assert_eq!(leader.epoch_of(MEMBER), Some(first));
         assert!(leader.holds(MEMBER, first, at(ms + 259)));
     }
-    // What comes late takes nothing back, and what claims to be of the future adds nothing.
+    // A late grant shortens nothing, and one with a future time extends nothing.
     leader.take(MEMBER, first, at(100));
     assert!(leader.holds(MEMBER, first, at(869)));
     leader.take(MEMBER, first, at(5_000));
@@ -128,7 +128,7 @@ fn restarted_support_has_a_new_epoch() {
     assert!(!leader.holds(MEMBER, first, at(301)));
     assert!(leader.holds(MEMBER, second, at(301)));
 
-    // A member that was restarted has forgotten, and counts from the beginning.
+    // A restarted member has forgotten its support, and counts epochs from the start.
     let (member, theirs) = store(23);
     theirs.set(1);
     hear(&member, &leader, 11);
@@ -137,7 +137,7 @@ fn restarted_support_has_a_new_epoch() {
     assert!(!leader.holds(MEMBER, first, at(301)));
     assert!(!leader.holds(MEMBER, second, at(301)));
 
-    // A leader's store that was restarted is not told of what its life before was promised.
+    // A restarted leader ignores support for its previous incarnation.
     let (leader, its) = store(12);
     its.set(900);
     answer(&leader, &member, 23);

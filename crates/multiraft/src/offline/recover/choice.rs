@@ -1,6 +1,6 @@
-//! Which replica of a range goes on when others are lost for good.
+//! Chooses the replica with which a range continues after others are permanently lost.
 //!
-//! Pure: replicas as their logs tell of them go in, a choice comes out.
+//! This is a pure function of the survivors' log summaries.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use cribwork_types::{RangeDescriptor, ReplicaId, StoreId};
 use crate::format::log_id::LogId;
 use crate::format::records::Members;
 
-/// A replica that is left, and holds data.
+/// A surviving, initialised replica.
 #[derive(Clone, Debug)]
 pub(super) struct Survivor {
     pub(super) store: StoreId,
@@ -22,22 +22,22 @@ pub(super) struct Survivor {
     pub(super) term: u64,
     /// It was elected in that term.
     pub(super) led: bool,
-    /// The newest ones in its log, committed or not: by these Raft counts votes.
+    /// The newest membership in its log, committed or not. Raft counts votes by it.
     pub(super) members: Members,
     /// As applied.
     pub(super) descriptor: Arc<RangeDescriptor>,
-    /// A split or a part of a merge is in its log and not applied, or the merge has not ended.
+    /// True if its log has an unapplied split or merge step, or a merge is prepared.
     pub(super) is_changing: bool,
 }
 
-/// How a range goes on.
+/// How a range continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum GoesOn {
-    /// As it is: those that are left can elect a leader.
+    /// Unchanged: the survivors can elect a leader.
     Whole,
     /// With one replica.
     Alone {
-        /// Those that are left could have elected it, so that it has all that was ever acknowledged.
+        /// True if the survivors could elect a leader, so that the chosen replica has every acknowledged write.
         is_complete: bool,
     },
 }
@@ -48,15 +48,15 @@ pub(super) struct Choice {
     /// Which survivor has the newest log.
     pub(super) best: usize,
     pub(super) goes_on: GoesOn,
-    /// Where replicas are that were removed from the range before, and have not heard of it.
+    /// The stores of replicas that were removed from the range and do not know it.
     pub(super) removed: BTreeSet<StoreId>,
 }
 
-/// Chooses among the replicas of one range; `None` if there are none.
+/// Chooses among the replicas of one range. Returns `None` if there are none.
 ///
-/// The newest log is that with the last entry of the highest term, and of these the longest: whoever can be
-/// elected has one like it (Ongaro, Ousterhout, 2014, 5.4.1). A range that is changing, of which not all know the
-/// bounds, or that has to be `alone`, goes on with one replica even if a majority is left. That loses nothing.
+/// The newest log ends in the highest term and is the longest of those; any electable replica has such a log (Ongaro,
+/// Ousterhout, 2014, 5.4.1). A range continues with one replica even with a quorum if it is splitting or merging, if
+/// the survivors disagree on its bounds, or if `alone` is set. That loses nothing.
 pub(super) fn choose(survivors: &[Survivor], alone: bool) -> Option<Choice> {
     let newest = survivors.iter().map(|it| &it.descriptor).max_by_key(|it| it.epoch.conf_ver)?;
     let is_removed = |it: &Survivor| {
@@ -77,7 +77,7 @@ pub(super) fn choose(survivors: &[Survivor], alone: bool) -> Option<Choice> {
     Some(Choice { best, goes_on, removed })
 }
 
-/// Whether enough of the others would vote for `candidate`: a majority of each set of voters that it knows.
+/// True if a quorum of each voter set that `candidate` knows would vote for it.
 fn wins(candidate: &Survivor, all: &[(usize, &Survivor)]) -> bool {
     let sets = &candidate.members.voter_sets;
     let votes = |set: &BTreeSet<ReplicaId>| {
@@ -142,15 +142,15 @@ mod tests {
         assert_eq!(chosen(&two, false), (1, GoesOn::Whole));
         assert_eq!(chosen(&two, true), (1, COMPLETE), "placement");
         two[1].is_changing = true;
-        assert_eq!(chosen(&two, false), (1, COMPLETE), "a merge that nobody would end");
+        assert_eq!(chosen(&two, false), (1, COMPLETE), "a merge without a coordinator");
         two[1].is_changing = false;
         Arc::make_mut(&mut two[0].descriptor).epoch.version = 2;
-        assert_eq!(chosen(&two, false), (1, COMPLETE), "a split that store 2 has not heard of");
+        assert_eq!(chosen(&two, false), (1, COMPLETE), "a split that store 2 has not seen");
         assert_eq!(chosen(&two[..1], false), (1, MINORITY));
         assert_eq!(chosen(&[survivor(4, &[4], (2, 7))], false), (4, GoesOn::Whole));
     }
 
-    /// Store 2 has the range, too, but is no voter yet, or votes in one set only.
+    /// Store 2 also has the range, but is not a voter yet, or votes in only one set.
     #[test]
     fn votes_are_counted_by_the_newest_members() {
         let mut two = [survivor(1, &[1, 2, 3], (2, 9)), survivor(2, &[1, 2, 3], (2, 9))];
@@ -167,7 +167,7 @@ mod tests {
         }
     }
 
-    /// Stores 1 and 2 slept while the range moved away from them. By their own word they are two of three.
+    /// Stores 1 and 2 were down while the range moved away. By their own descriptors they are two of three.
     #[test]
     fn removed_replicas_do_not_count() {
         let mut now = survivor(4, &[4, 5, 6], (7, 80));
@@ -177,6 +177,6 @@ mod tests {
         let choice = choose(&all, false).unwrap();
         assert_eq!((choice.best, choice.goes_on), (2, MINORITY));
         assert_eq!(choice.removed, BTreeSet::from([StoreId(1), StoreId(2)]));
-        assert_eq!(chosen(&old, false), (1, GoesOn::Whole), "nobody here knows better");
+        assert_eq!(chosen(&old, false), (1, GoesOn::Whole), "no survivor knows of the removal");
     }
 }

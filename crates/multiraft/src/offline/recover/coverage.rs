@@ -1,4 +1,4 @@
-//! Whether ranges that were chosen one by one make a key space.
+//! Keyspace coverage: whether ranges that were chosen independently cover all keys exactly once.
 
 use std::collections::BTreeSet;
 
@@ -8,16 +8,16 @@ use cribwork_types::{KeyRange, RangeDescriptor, RangeId, key};
 /// How ranges fit together.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Coverage {
-    /// Others have absorbed these: a range never loses its first key but by a merge.
+    /// Ranges that were merged into others. Only a merge takes a range's first key.
     pub(super) absorbed: BTreeSet<RangeId>,
-    /// Keys that no range has any more, from left to right.
+    /// The spans that no range covers, from left to right.
     pub(super) gaps: Vec<KeyRange>,
 }
 
-/// Looks how `ranges` fit together, in whatever order they come.
+/// Checks how `ranges`, in any order, cover the keyspace.
 ///
 /// # Errors
-/// Two of them that are not of one time: the second has keys that the first has not given away yet.
+/// Two ranges from different points in time: the second has keys that the first has not given up yet.
 pub(super) fn check_coverage<'a>(
     ranges: impl IntoIterator<Item = &'a RangeDescriptor>,
 ) -> Result<Coverage, [RangeId; 2]> {
@@ -42,7 +42,7 @@ pub(super) fn check_coverage<'a>(
         reached = range.span.end.clone();
         last = Some(range);
     }
-    // An empty end is that of the key space.
+    // An empty end bound is the end of the keyspace.
     if last.is_none_or(|last| !last.span.end.is_empty()) {
         coverage.gap(KeyRange { start: reached, end: Bytes::new() });
     }
@@ -51,7 +51,7 @@ pub(super) fn check_coverage<'a>(
 
 impl Coverage {
     fn gap(&mut self, gap: KeyRange) {
-        // The bound above all keys of users stays one.
+        // The bound above all user keys must remain a range bound.
         let top = key::top_bound();
         if gap.start < top && gap.contains(&top) {
             self.gaps.push(KeyRange { start: gap.start, end: top.clone() });
@@ -114,7 +114,7 @@ mod tests {
         assert_eq!(covered(&same_start), Ok((vec![1], vec![])));
     }
 
-    /// The first has slept through the split that made the second.
+    /// The first range has missed the split that created the second.
     #[test]
     fn ranges_of_different_times_do_not_fit() {
         assert_eq!(covered(&[range(1, 1, "", ""), range(2, 2, "m", "")]), Err([1, 2]));

@@ -1,4 +1,4 @@
-//! Stores as they were left, and what is made of them.
+//! Recovery plans for stores in various states.
 
 #![allow(clippy::unwrap_used, reason = "tests unwrap")]
 
@@ -72,7 +72,7 @@ fn applied(engine: &MemoryEngine, range: RangeId) -> AppliedRecord {
     AppliedRecord::decode(stored).unwrap()
 }
 
-/// What there is to do for these stores.
+/// The recovery plan for these stores.
 fn planned(stores: &[(u64, &Arc<MemoryEngine>)]) -> Result<RecoveryPlan, RaftError> {
     let views: Vec<_> =
         stores.iter().map(|(store, engine)| (StoreId(*store), engine.snapshot())).collect();
@@ -91,7 +91,7 @@ fn recover(stores: &[(u64, &Arc<MemoryEngine>)]) -> Result<RecoveryPlan, RaftErr
 }
 
 /// Of each range but placement: id, how it goes on, what may be lost, and where its replicas are.
-fn told(plan: &RecoveryPlan) -> Vec<(u64, Continuation, Loss, Vec<u64>)> {
+fn summary(plan: &RecoveryPlan) -> Vec<(u64, Continuation, Loss, Vec<u64>)> {
     let ranges = plan.ranges.iter().filter(|it| it.descriptor.id != RangeId::PLACEMENT);
     let stores = |range: &RangeDescriptor| range.replicas.iter().map(|it| it.store.get()).collect();
     ranges.map(|it| (it.descriptor.id.get(), it.goes_on, it.loss, stores(&it.descriptor))).collect()
@@ -99,7 +99,7 @@ fn told(plan: &RecoveryPlan) -> Vec<(u64, Continuation, Loss, Vec<u64>)> {
 
 const ALONE: Continuation = Continuation::Alone;
 
-/// The last of three has a write and a split in its log, and has not heard that they are committed.
+/// The only survivor of three has a write and a split in its log, and does not know that they are committed.
 #[test]
 fn the_whole_log_counts_and_a_split_in_it_makes_both_sides() {
     let whole = range(4, "", "");
@@ -111,7 +111,7 @@ fn the_whole_log_counts_and_a_split_in_it_makes_both_sides() {
 
     let plan = recover(&[(2, &last)]).unwrap();
     let expected = vec![(4, ALONE, Loss::Newest, vec![2]), (9, ALONE, Loss::Newest, vec![2])];
-    assert_eq!(told(&plan), expected);
+    assert_eq!(summary(&plan), expected);
     assert_eq!(last.get(Cf::Raw, b"k").unwrap().as_deref(), Some(&b"v"[..]));
     let spans: Vec<_> = plan.ranges[1..].iter().map(|it| it.descriptor.span.clone()).collect();
     assert_eq!(spans, [range(4, "", "m").span, range(9, "m", "").span]);
@@ -123,8 +123,8 @@ fn the_whole_log_counts_and_a_split_in_it_makes_both_sides() {
     let members = applied(&last, RangeId(9)).members;
     assert_eq!(members.stores, BTreeMap::from([(ReplicaId(92), StoreId(2))]));
     assert_eq!(members.voter_sets, [BTreeSet::from([ReplicaId(92)])]);
-    // The same again finds a range that can elect its leader.
-    let again = told(&recover(&[(2, &last)]).unwrap());
+    // A second recovery finds ranges that can elect their leaders.
+    let again = summary(&recover(&[(2, &last)]).unwrap());
     assert!(again.iter().all(|it| it.1 == Continuation::Unchanged), "{again:?}");
 }
 
@@ -144,7 +144,7 @@ fn a_split_in_the_log_keeps_a_vote_that_was_given_before() {
 
     let plan = recover(&[(1, &late), (2, &other)]).unwrap();
     let right = (9, Continuation::Unchanged, Loss::Nothing, vec![1, 2, 3]);
-    assert_eq!(told(&plan), [(4, ALONE, Loss::Nothing, vec![1]), right]);
+    assert_eq!(summary(&plan), [(4, ALONE, Loss::Nothing, vec![1]), right]);
     assert_eq!(late.get(Cf::Raft, &keys::vote(RangeId(9))).unwrap(), Some(vote));
 }
 
@@ -154,14 +154,14 @@ fn a_range_with_a_quorum_is_not_touched() {
     let (first, second) = (store(1, &ranges), store(2, &ranges));
     let plan = recover(&[(1, &first), (2, &second)]).unwrap();
     let expected = vec![(4, Continuation::Unchanged, Loss::Nothing, vec![1, 2, 3])];
-    assert_eq!(told(&plan), expected);
+    assert_eq!(summary(&plan), expected);
     assert!(plan.writes[&StoreId(2)].is_empty());
     // One of them led as far as it knows.
     let plan = recover(&[(1, &first)]).unwrap();
-    assert_eq!(told(&plan), [(4, ALONE, Loss::IfDeposed, vec![1])]);
+    assert_eq!(summary(&plan), [(4, ALONE, Loss::IfDeposed, vec![1])]);
 }
 
-/// Stores 1 and 2 of ranges 4 and 5, which have promised to merge and were not told how that ends.
+/// Stores 1 and 2 of ranges 4 and 5, which have prepared a merge and do not know the decision.
 fn about_to_merge() -> [Arc<MemoryEngine>; 2] {
     let ranges = [range(4, "", "m"), range(5, "m", "")];
     let stores = [store(1, &ranges), store(2, &ranges)];
@@ -184,21 +184,21 @@ fn holds(engine: &MemoryEngine, range: RangeId) -> (bool, bool) {
     (is_there(keys::replica(range)), is_there(keys::tombstone(range)))
 }
 
-/// Two of three are left, so nothing is lost; but nobody would tell the ranges how their merge ends.
+/// Two of three survive, so nothing is lost, but no coordinator would finish the merge.
 #[test]
 fn a_merge_that_was_only_prepared_is_forgotten() {
     let stores = about_to_merge();
     let plan = recover(&[(1, &stores[0]), (2, &stores[1])]).unwrap();
     let alone = |range| (range, ALONE, Loss::Nothing, vec![1]);
-    assert_eq!(told(&plan), [alone(4), alone(5)]);
+    assert_eq!(summary(&plan), [alone(4), alone(5)]);
     for range in [RangeId(4), RangeId(5)] {
         assert_eq!(applied(&stores[0], range).merging, None);
-        // Elsewhere it is as if it had been removed, so that it never votes again.
+        // The other replica is destroyed, so that it never votes again.
         assert_eq!(holds(&stores[1], range), (false, true));
     }
 }
 
-/// Each store is written to in one batch. Range 5 goes on where its log is longer, and 4 on the other store.
+/// Each store gets one batch. Range 5 continues on the store with the longer log, and range 4 on the other.
 #[test]
 fn the_same_again_ends_what_was_interrupted_between_two_stores() {
     for written in [0, 1] {
@@ -240,7 +240,7 @@ fn keys_without_a_surviving_replica_get_an_empty_range() {
         (6, ALONE, Loss::Newest, vec![3]),
         (100, Continuation::Empty, Loss::Everything, vec![3]),
     ];
-    assert_eq!(told(&plan), expected);
+    assert_eq!(summary(&plan), expected);
     assert_eq!(plan.ranges[3].descriptor.span, range(0, "f", "m").span);
     assert_eq!(last.get(Cf::Raw, &bound("g")).unwrap(), None);
     let group = &plan.ranges[0];
@@ -258,7 +258,7 @@ fn what_the_next_start_would_overwrite_is_refused() {
     assert!(matches!(refused, RaftError::Refused { range: RangeId(4), .. }), "{refused}");
 }
 
-/// Store 1 slept while range 4 was split, and everybody else who knows the left side is lost.
+/// Store 1 was down while range 4 was split, and all other replicas of the left side are lost.
 #[test]
 fn replicas_of_different_times_are_refused() {
     let mut right = range(5, "m", "");
@@ -267,7 +267,7 @@ fn replicas_of_different_times_are_refused() {
     let refused = recover(&[(1, &old), (2, &new)]).unwrap_err().to_string();
     assert!(refused.contains("leave out store 1"), "{refused}");
     let plan = recover(&[(2, &new)]).unwrap();
-    assert_eq!(told(&plan).len(), 2, "the right side, and one without data");
+    assert_eq!(summary(&plan).len(), 2, "the right side, and one without data");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Hostile bytes for the Raft messages of peers.
+//! Fuzz targets for Raft messages.
 
 use cribwork_fuzz::{Shape, target};
 use openraft::OptionalSend;
@@ -37,7 +37,7 @@ fn check<T: OptionalSend>(
 
 fn as_it_is(_: &mut [u8]) {}
 
-/// Puts the checksums of the entries of an append right, as far as they can be found.
+/// Repairs the checksums of the entries in an append, as far as they can be found.
 fn seal_entries(bytes: &mut [u8]) {
     let mut at = 18;
     for _ in 0..2 {
@@ -114,7 +114,7 @@ fn appends_without_a_log() {
         let answer = append.and_then(without_log);
         if let Some(answer) = &answer {
             let read = decode_append_result::<Rt>(answer.clone()).expect("an answer of ours");
-            assert!(!read.promised, "it promises the sender nothing");
+            assert!(!read.promised, "it grants no vote lease");
             let conflict = matches!(read.result, Err(StreamAppendError::Conflict(_)));
             assert!(conflict, "nothing of it fits");
         }

@@ -1,4 +1,4 @@
-//! What an instance makes of a snapshot.
+//! How an instance handles a snapshot.
 
 use cribwork_types::{Cf, Timestamp, WriteBatch};
 use openraft_rt_tokio::TokioRuntime;
@@ -10,7 +10,7 @@ use crate::format::records::{AppliedRecord, Payload, encode_entry};
 use crate::snapshot::{RangeSnapshot, SnapshotData};
 use crate::store::tests::{RANGE, follower, follower_with};
 
-/// The acknowledgements of these entries were lost, and the leader has cut its log since.
+/// The acknowledgements of these entries were lost, and the leader has compacted its log since.
 #[tokio::test]
 async fn a_snapshot_that_ends_within_the_log_only_tells_what_is_committed() {
     let multi = follower(true);
@@ -39,8 +39,8 @@ async fn a_snapshot_that_ends_within_the_log_only_tells_what_is_committed() {
     assert_eq!(multi.node.context.metrics.snapshots_installed.get(), 0);
 }
 
-/// The disk holds a snapshot up to entry 6 of term 3, and still the four entries that it has replaced. These may be of
-/// a later term, whose leader committed nothing.
+/// The disk holds a snapshot up to entry 6 of term 3, and still the four entries that it replaced. They may be from a
+/// later term, whose leader committed nothing.
 #[tokio::test]
 async fn a_crash_between_an_installation_and_its_purge_is_made_up_for() {
     let (installed, next) = (LogId { term: 3, index: 6 }, LogId { term: 5, index: 7 });

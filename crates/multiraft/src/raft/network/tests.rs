@@ -1,4 +1,4 @@
-//! What leaves a candidate that is bound to a leader.
+//! The vote requests of a candidate that has fortified a leader.
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests unwrap")]
 
@@ -12,7 +12,7 @@ use super::*;
 use crate::store::MultiRaft;
 use crate::store::tests::{RANGE, follower, heartbeat_from_store_1};
 
-/// What comes at once of asking for votes in term 6.
+/// The immediate error of requesting a vote in term 6.
 fn ask(multi: &MultiRaft, asked_to: bool) -> String {
     let replica = multi.replica(RANGE).unwrap();
     let factory =
@@ -37,11 +37,11 @@ async fn a_candidate_with_a_fortified_leader_requests_no_votes() {
     ));
     assert!(ask(&multi, false).contains("bound to a leader"));
     assert_eq!(replica.leadership().fortification().term(), 5);
-    // There is no wire to send on, but it tries.
+    // The store has no transport, so the attempt to send fails.
     assert!(ask(&multi, true).contains("unknown"));
     assert_eq!(
         replica.leadership().fortification().term(),
         6,
-        "it acknowledges nobody of term 5 any more"
+        "it no longer acknowledges a leader of term 5"
     );
 }

@@ -1,4 +1,4 @@
-//! Which votes a cold replica gives, and which requests it leaves to an instance.
+//! Which votes a quiesced replica grants, and which requests it leaves to an instance.
 
 use std::sync::atomic::Ordering;
 
@@ -34,7 +34,7 @@ fn voter(engine: Arc<MemoryEngine>, age_ms: u64) -> Arc<Replica> {
     multi.replica(RANGE).unwrap()
 }
 
-/// Whether it is granted; none if an instance has to say.
+/// Whether the vote is granted; `None` if an instance must decide.
 async fn ask(voter: &Arc<Replica>, kind: u8, who: u64, term: u64, last: LogId) -> Option<bool> {
     let (from, to) = (ReplicaId(who), voter.replica_id());
     let vote = HardState { term, candidate: from, committed: false };
@@ -48,7 +48,7 @@ async fn one_vote_in_a_term_also_after_a_power_cut() {
     let engine = disk();
     let replica = voter(engine.clone(), 1000);
     assert_eq!(ask(&replica, kind::PRE_VOTE, 1, 6, END).await, Some(true));
-    assert_eq!(ask(&replica, kind::VOTE, 3, 6, END).await, Some(true), "a pre-vote binds nobody");
+    assert_eq!(ask(&replica, kind::VOTE, 3, 6, END).await, Some(true), "a pre-vote is not binding");
     let restarted = voter(engine.crash_keeping(0), 1000);
     assert_eq!(ask(&restarted, kind::VOTE, 1, 6, END).await, None);
     assert_eq!(ask(&restarted, kind::VOTE, 1, 7, END).await, Some(true));

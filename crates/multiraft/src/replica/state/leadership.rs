@@ -136,7 +136,8 @@ impl Leadership {
         known.leader == Some(self.me) && known.term == term
     }
 
-    /// True if a read taken in `term` may be served, given a lease or ReadIndex. `is_readable` checks the applied state.
+    /// True if a read taken in `term` may be served, given a lease or ReadIndex. `is_readable` checks the applied
+    /// state.
     pub(crate) fn may_serve(&self, term: u64, is_readable: impl FnOnce() -> bool) -> bool {
         let transferring = self.transfer_target.load(Ordering::SeqCst) != 0;
         let fenced = self.fences.load(Ordering::SeqCst) != 0 && !has(Bug::FenceForgotten);

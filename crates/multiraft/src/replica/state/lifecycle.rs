@@ -3,8 +3,8 @@
 //! Invariants:
 //!
 //! 1. The instance is set or taken only under the [`BuildLock`], so a replica has at most one open log.
-//! 2. While an instance is built or closed, messages wait in a bounded queue, in arrival order. The queue is removed only
-//!    when it is empty, so no later message overtakes them.
+//! 2. While an instance is built or closed, messages wait in a bounded queue, in arrival order. The queue is removed
+//! only    when it is empty, so no later message overtakes them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -100,7 +100,8 @@ impl Lifecycle {
         Some((instance, checked))
     }
 
-    /// Routes an inbound message. Its arrival is recorded under the queue lock, so [`Self::hold_messages`] cannot miss it.
+    /// Routes an inbound message. Its arrival is recorded under the queue lock, so [`Self::hold_messages`] cannot miss
+    /// it.
     pub(crate) fn route(
         &self,
         from: StoreId,

@@ -47,7 +47,7 @@ pub(crate) struct Queued {
     pub(crate) term: u64,
     pub(crate) bytes: Bytes,
     pub(crate) caller: OutcomeSender,
-    /// Runtime clock.
+    /// When it was queued, by the runtime clock.
     pub(crate) since: Duration,
 }
 
@@ -55,15 +55,14 @@ pub(crate) struct Queued {
 struct Queue {
     commands: Vec<Queued>,
     bytes: usize,
-    /// So many of them, from the first on, are to leave now. The others wait for company. Zero while no round
-    /// runs.
+    /// How many commands, from the front, are due now. The rest are deferred. Zero while no batch runs.
     due: usize,
     running: bool,
-    /// A timer sees to it that those others do not wait for too long.
+    /// True while a timer limits the wait of the deferred commands.
     timed: bool,
 }
 
-/// Commands of one range that wait for the next round.
+/// The commands of one range that wait for the next proposal batch.
 #[derive(Default)]
 pub(crate) struct Batcher {
     queue: Mutex<Queue>,
@@ -98,26 +97,26 @@ impl Batcher {
         Some(if std::mem::replace(started, true) { Start::Nothing } else { start })
     }
 
-    /// True if no command waits, and no round runs.
+    /// True if no command is queued and no batch runs.
     pub(crate) fn is_empty(&self) -> bool {
         let queue = self.queue.lock();
         queue.commands.is_empty() && !queue.running
     }
 
-    /// Keeps no room for more than it holds.
+    /// Releases unused capacity.
     pub(crate) fn shrink(&self) {
         self.queue.lock().commands.shrink_to_fit();
     }
 
-    /// Whatever is here is to leave now. True if the caller has to start the rounds for that.
+    /// Makes all queued commands due. Returns true if the caller must start the batch task.
     pub(crate) fn flush(&self) -> bool {
         let mut queue = self.queue.lock();
         queue.due = queue.commands.len();
         queue.due > 0 && !std::mem::replace(&mut queue.running, true)
     }
 
-    /// For how much longer the first of those that wait for company may do so, if each may for `limit`. None if
-    /// there are none: the timer ends then.
+    /// How much longer the first deferred command may wait, given `limit` for each. Returns `None` if there is none,
+    /// which ends the timer.
     pub(crate) fn time_left(&self, now: Duration, limit: Duration) -> Option<Duration> {
         let mut queue = self.queue.lock();
         let until = queue.commands.get(queue.due).map(|command| command.since + limit);
@@ -125,14 +124,14 @@ impl Batcher {
         until.map(|until| until.saturating_sub(now))
     }
 
-    /// Whether another round is due. If not, the rounds are over until somebody starts them again.
+    /// True if another batch is due. Otherwise the batch task must end.
     pub(crate) fn has_due(&self) -> bool {
         let mut queue = self.queue.lock();
         queue.running = queue.due > 0;
         queue.running
     }
 
-    /// Commands for one entry: all of one term, up to a size.
+    /// Takes the commands for one entry: all of one term, up to a size limit.
     pub(crate) fn next_batch(&self) -> Option<(u64, Vec<Queued>)> {
         let mut queue = self.queue.lock();
         let term = queue.commands.first()?.term;
@@ -146,7 +145,7 @@ impl Batcher {
             })
             .count()
             .max(1);
-        // Those that wait for company and still fit have found it.
+        // Deferred commands that fit join this entry.
         queue.due = queue.due.saturating_sub(count);
         let batch: Vec<Queued> = queue.commands.drain(..count).collect();
         queue.bytes -= batch.iter().map(|command| command.bytes.len()).sum::<usize>();

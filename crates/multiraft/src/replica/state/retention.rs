@@ -90,12 +90,12 @@ impl LogRetention {
     }
 }
 
-/// Of a snapshot that the leader of a range sends now.
+/// The progress of a snapshot that a leader is sending.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotProgress {
-    /// Sent so far, bytes.
+    /// Bytes sent so far.
     pub sent_bytes: u64,
-    /// What the data takes in the store, bytes: an estimate, and compressed, so that more may be sent in
-    /// the end. 0 for a snapshot that waits for its turn.
+    /// The estimated size of the data in the store, in bytes. It is the compressed size, so more may be sent. 0 while
+    /// the snapshot waits for its turn.
     pub total_bytes: u64,
 }

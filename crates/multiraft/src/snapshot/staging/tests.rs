@@ -1,4 +1,4 @@
-//! An installation that the power cuts short anywhere.
+//! Snapshot installation with a power cut at every step.
 
 #![allow(clippy::unwrap_used, reason = "tests unwrap")]
 
@@ -17,7 +17,7 @@ use crate::store::tests::open;
 
 pub(crate) const RANGE: RangeId = RangeId(4);
 const STAGED: u64 = 9;
-/// Of each row: two of them make a piece.
+/// The size of each row. Two rows make a piece.
 const VALUE_BYTES: usize = SNAPSHOT_PIECE_BYTES * 2 / 3;
 const ROWS: u64 = 5;
 
@@ -34,7 +34,7 @@ fn applied(index: u64) -> AppliedRecord {
     AppliedRecord { position: Some(LogId { term: 1, index }), members, ..Default::default() }
 }
 
-/// A replica with an old row, beside a neighbour's.
+/// A replica with one old row, next to a row of its neighbour.
 fn before() -> Arc<MemoryEngine> {
     let engine = MemoryEngine::new();
     let mut batch = WriteBatch::new();
@@ -111,7 +111,7 @@ fn a_start_finds_what_was_there_or_all_of_the_snapshot() {
     }
 }
 
-/// The power goes again while the next start ends the installation.
+/// The power fails again while the next start resumes the installation.
 #[test]
 fn a_start_that_dies_is_followed_by_another() {
     for kept in 0..6 {
@@ -138,7 +138,7 @@ pub(crate) fn damaged() -> Arc<MemoryEngine> {
     let engine = interrupted();
     let mut batch = WriteBatch::new();
     batch.put(Cf::Raft, keys::staged(STAGED, 3), "");
-    // Of snapshots that had not come as far.
+    // Rows of snapshots whose installation had not begun.
     for other in [STAGED - 1, STAGED + 1] {
         batch.put(Cf::Raft, keys::staged(other, 0), "");
     }
@@ -160,7 +160,7 @@ fn what_cannot_be_ended_is_kept_and_nothing_else() {
     }
 }
 
-/// A store on a disk of which so much is left.
+/// A store with a settable amount of free disk space.
 struct Disk {
     engine: Arc<MemoryEngine>,
     available_bytes: AtomicU64,
@@ -208,7 +208,7 @@ async fn all_get_on() {
     }
 }
 
-/// Others have filled the disk since it began. To go on would stop the node, and so would each start.
+/// Other writers have filled the disk since the installation began. Continuing would stop the node, at every start.
 #[tokio::test]
 async fn an_installation_continues_only_with_disk_space() {
     let (engine, available_bytes) = (interrupted(), AtomicU64::new(1 << 20));
@@ -220,7 +220,7 @@ async fn an_installation_continues_only_with_disk_space() {
     assert_eq!((waiting(), held(&engine).0.len()), (1, 1), "only the neighbour's");
     assert!(replica.instance().await.is_err(), "out of service");
 
-    // There is room for it now, but somebody else is faster.
+    // There is space now, but another writer takes it first.
     disk.available_bytes.store(1 << 30, Ordering::Relaxed);
     multi.set_disk_usage(DiskUsage::Spent);
     all_get_on().await;
