@@ -1,7 +1,7 @@
 //! The wire format of a snapshot: a head, followed by numbered chunks with checksums.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use cribwork_types::codec::Reader;
+use cribwork_types::codec::{Reader, put_bytes};
 use cribwork_types::{CodecError, RangeDescriptor};
 
 use crate::format::records::AppliedRecord;
@@ -57,4 +57,14 @@ pub(crate) fn head(body: Bytes) -> Result<Head, CodecError> {
     let descriptor = RangeDescriptor::decode(reader.bytes()?)?;
     reader.finish()?;
     Ok(Head { call, header, applied, descriptor })
+}
+
+/// Encodes the first body of a snapshot.
+pub(super) fn encode_head(head: &Head) -> Bytes {
+    let mut out = BytesMut::new();
+    out.put_u64(head.call);
+    put_bytes(&mut out, &head.header);
+    put_bytes(&mut out, &head.applied.encode());
+    put_bytes(&mut out, &head.descriptor.encode());
+    out.freeze()
 }

@@ -1,20 +1,10 @@
 //! Fuzz targets for snapshot chunks and heads.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use cribwork_fuzz::{Shape, target};
-use cribwork_types::codec::put_bytes;
 
 use crate::format::fuzz;
-use crate::snapshot::chunk::{Head, LAST, OFFER, decode_chunk, encode_chunk, head};
-
-pub(super) fn encode_head(head: &Head) -> Bytes {
-    let mut out = BytesMut::new();
-    out.put_u64(head.call);
-    put_bytes(&mut out, &head.header);
-    put_bytes(&mut out, &head.applied.encode());
-    put_bytes(&mut out, &head.descriptor.encode());
-    out.freeze()
-}
+use crate::snapshot::chunk::{Head, LAST, OFFER, decode_chunk, encode_chunk, encode_head, head};
 
 /// Repairs the checksum of a chunk, which follows its number and flags.
 fn sum(bytes: &mut [u8]) {

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use cribwork_engine::EngineSnapshot;
 use cribwork_transport::{Class, Message};
-use cribwork_types::codec::put_bytes;
+
 use cribwork_types::quirk::{Quirk, strikes};
 use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{
@@ -22,7 +22,7 @@ use crate::format::kind;
 use crate::format::records::AppliedRecord;
 use crate::options::{SNAPSHOT_ASKED_BYTES, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_INSTALLED_BYTES_MIN};
 use crate::replica::Replica;
-use crate::snapshot::chunk::{ASK, LARGE, LAST, MORE, OFFER, encode_chunk};
+use crate::snapshot::chunk::{ASK, Head, LARGE, LAST, MORE, OFFER, encode_chunk, encode_head};
 use crate::snapshot::{Counted, RangeSnapshot, SnapshotData, SnapshotManager};
 
 /// How long a snapshot's receiver may take to respond. Installing a large snapshot gets extra time.
@@ -64,14 +64,12 @@ pub(crate) async fn send(
     let applied = newest.as_ref().unwrap_or(applied);
     let (call, answer) = context.rpcs.open_slow(store);
     let _open = OpenCall { context, call };
-    let mut head = BytesMut::new();
-    head.put_u64(call);
-    put_bytes(&mut head, &header);
+
     // openraft's snapshot metadata has no merge state or safe point.
     let (merging, safe_point) = (snapshot.merging, snapshot.safe_point);
     let applied = AppliedRecord { merging, safe_point, ..applied.clone() };
-    put_bytes(&mut head, &applied.encode());
-    put_bytes(&mut head, &snapshot.descriptor.encode());
+    let head =
+        encode_head(&Head { call, header, applied, descriptor: snapshot.descriptor.clone() });
     // Send the offer alone first, so that no data goes to a member that is down or refuses.
     let (offer, accepted) = context.rpcs.open(store, context.runtime.now());
     let asks_at = context.options.snapshot_unasked(context.has(Feature::StagedSnapshots));

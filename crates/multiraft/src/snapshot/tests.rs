@@ -6,11 +6,10 @@ use bytes::Bytes;
 use cribwork_transport::Message;
 use cribwork_types::ReplicaId;
 
-use super::fuzz::encode_head;
 use super::*;
 use crate::format::kind;
 use crate::options::SNAPSHOTS_RECEIVED_MAX;
-use crate::snapshot::chunk::{Head, LARGE, LAST, OFFER, encode_chunk};
+use crate::snapshot::chunk::{Head, LARGE, LAST, OFFER, encode_chunk, encode_head};
 use crate::store::tests::{RANGE, follower};
 
 /// A part of a snapshot for the replica of [`follower`].

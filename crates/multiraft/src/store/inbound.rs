@@ -67,8 +67,10 @@ impl MessageHandler for Inbound {
             .active_replicas()
             .into_iter()
             .map(|replica| replica.leadership().known());
-        let led_ms =
-            seen.filter(|known| known.store == Some(peer)).map(|known| known.last_message_ms).max();
+        let led_ms = known
+            .filter(|known| known.store == Some(peer))
+            .map(|known| known.last_message_ms)
+            .max();
         self.node.context.liveness.reset(peer, Duration::from_millis(led_ms.unwrap_or(0)));
     }
 }
