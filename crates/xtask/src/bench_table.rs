@@ -1,8 +1,8 @@
 //! The last benchmark run as one table: name, time for one iteration, throughput.
 //!
-//! criterion leaves two files below `target/criterion/<group>/…/new/`: `benchmark.json` (who it is and
+//! criterion leaves two files below `target/criterion/<group>/…/new/`: `benchmark.json` (the name, and
 //! what one iteration processes) and `estimates.json` (statistics in nanoseconds). The table shows the
-//! median with its confidence interval: it is what one noisy neighbour moves least.
+//! median with its confidence interval: other load on the machine affects it least.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use cargo_metadata::MetadataCommand;
 use serde_json::Value;
 
-/// The table for the workspace at `root`, from cargo's target directory.
+/// Renders the table for the workspace at `root`, from cargo's target directory.
 ///
 /// # Errors
 /// When no benchmark has run yet, or its files cannot be read.
@@ -76,7 +76,7 @@ fn row(benchmark: &Value, estimates: &Value) -> anyhow::Result<Row> {
     })
 }
 
-/// What `"throughput": {"Bytes": 4096}` and its like mean at `ns` for one iteration.
+/// Converts a throughput such as `{"Bytes": 4096}` to a rate, given `ns` per iteration.
 fn throughput(stated: &Value, ns: f64) -> String {
     let per_second = |count: &Value| count.as_f64().map(|count| count * 1e9 / ns);
     let elements = |rate: f64| format!("{} op/s", scaled(rate, ""));

@@ -1,8 +1,8 @@
-//! The fuzz targets for as long as one likes: each in a process of its own, several at a time.
+//! Runs the fuzz targets for a given duration, each in its own process, several at a time.
 //!
 //! A target is a test in a module `fuzz` (see `cribwork-fuzz`). The tests are built as `make test` builds
 //! them, so nothing is compiled twice; then each one runs with its duration and a seed in the
-//! environment. A target that takes its process down with it is a finding like any other.
+//! environment. A target that crashes its process is a finding too.
 
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};
@@ -14,11 +14,11 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use cargo_metadata::Message;
 
-/// What the arguments may be.
+/// The accepted arguments.
 pub const USAGE: &str =
     "--duration 10m (each target)  --target NAME  --input HEX  --seed N  --jobs N (at a time)";
 
-/// How long each target runs unless it is said.
+/// How long each target runs by default.
 const DURATION: Duration = Duration::from_secs(60);
 
 /// What to run.
@@ -32,10 +32,10 @@ pub struct Options {
 }
 
 impl Options {
-    /// Reads arguments: pairs of a name and a value.
+    /// Parses the arguments, which are pairs of a name and a value.
     ///
     /// # Errors
-    /// When one is unknown or has no value that fits.
+    /// When an argument is unknown, or its value is missing or invalid.
     pub fn parse(arguments: &[String]) -> anyhow::Result<Self> {
         let mut options = Self {
             duration: DURATION,
@@ -61,7 +61,7 @@ impl Options {
     }
 }
 
-/// `90s`, `10m` or `8h`.
+/// Parses `90s`, `10m` or `8h`.
 fn duration(text: &str) -> anyhow::Result<Duration> {
     let units = [("s", 1), ("m", 60), ("h", 3600)];
     let found = units.iter().find_map(|(unit, seconds)| {
@@ -75,9 +75,9 @@ fn duration(text: &str) -> anyhow::Result<Duration> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Target {
     executable: PathBuf,
-    /// Where cargo would run it.
+    /// The directory in which cargo would run it.
     directory: PathBuf,
-    /// With its modules.
+    /// The test's full path.
     path: String,
 }
 
@@ -86,7 +86,7 @@ impl Target {
         self.path.rsplit("::").next().unwrap_or(&self.path)
     }
 
-    /// Runs it; gives what is wrong, if anything.
+    /// Runs the target, and returns its failure, if any.
     fn run(&self, options: &Options) -> anyhow::Result<Option<String>> {
         let mut command = Command::new(&self.executable);
         command.args(["--exact", &self.path, "--nocapture"]).current_dir(&self.directory);
@@ -98,7 +98,7 @@ impl Target {
         };
         let output = command.stdin(Stdio::null()).output().context("cannot run a target")?;
         let said = String::from_utf8_lossy(&output.stdout);
-        // Tests run beside each other print into each other's lines.
+        // The output of concurrent tests may interleave within a line.
         let lines = said.lines().filter_map(|line| line.find("fuzz: ").map(|at| &line[at + 6..]));
         lines.for_each(|line| println!("{line}"));
         if output.status.success() {
@@ -112,7 +112,7 @@ impl Target {
     }
 }
 
-/// Runs the targets of the workspace at `root`; one message a finding.
+/// Runs the targets of the workspace at `root`, and returns one message per finding.
 ///
 /// # Errors
 /// When the tests cannot be built or run, or no target has the name.
@@ -156,7 +156,8 @@ fn list(root: &Path) -> anyhow::Result<Vec<Target>> {
             continue;
         };
         let manifest = PathBuf::from(artifact.manifest_path);
-        let directory = manifest.parent().context("a manifest lies in a directory")?.to_owned();
+        let directory =
+            manifest.parent().context("the manifest has no parent directory")?.to_owned();
         let listed = Command::new(&executable)
             .args(["fuzz::", "--list"])
             .output()
@@ -172,7 +173,7 @@ fn list(root: &Path) -> anyhow::Result<Vec<Target>> {
     Ok(targets)
 }
 
-/// Tests in a module `fuzz`, out of what a test binary lists.
+/// Picks the tests in a module `fuzz` from a test binary's list.
 fn paths(listed: &str) -> impl Iterator<Item = String> {
     listed.lines().filter_map(|line| {
         let path = line.strip_suffix(": test")?;

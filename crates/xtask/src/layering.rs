@@ -1,4 +1,5 @@
-//! Which workspace crate may use which, and who may name RocksDB and openraft.
+//! Checks which workspace crate may use which, and which may depend on RocksDB and openraft.
+//! `folders` checks the imports inside each crate.
 //!
 //! An *arrow* is a normal or build dependency from one workspace crate to another. Dev-dependencies
 //! may point anywhere: a test is not part of what is shipped. "May use" is transitive: a crate may
@@ -7,11 +8,15 @@
 //! Invariants: every workspace crate has a row in [`LAYERS`]; rows alone decide; external crates are
 //! free except those in [`OWNED`].
 
+mod folders;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::Context;
-use cargo_metadata::{DependencyKind, MetadataCommand};
+use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
+
+use crate::files;
 
 /// What a crate may use.
 #[derive(Clone, Copy, Debug)]
@@ -85,21 +90,30 @@ pub struct Crate {
     pub dependencies: Vec<(String, Kind)>,
 }
 
-/// Checks the workspace at `root`; one message a violation.
+/// Checks the workspace at `root`, and returns one message per violation.
 ///
 /// # Errors
-/// When `cargo metadata` cannot be run there.
+/// When `cargo metadata` fails, or a source file cannot be read or parsed.
 pub fn check_repository(root: &Path) -> anyhow::Result<Vec<String>> {
-    Ok(check(&read(root)?))
-}
-
-/// Reads the workspace members. Works offline: nothing is resolved.
-fn read(root: &Path) -> anyhow::Result<Vec<Crate>> {
+    // This works offline, because nothing is resolved.
     let metadata = MetadataCommand::new()
         .manifest_path(root.join("Cargo.toml"))
         .no_deps()
         .exec()
         .context("cargo metadata failed")?;
+    let mut findings = check(&members(&metadata));
+    let sources = files::read(root, &files::list(root)?)?;
+    for package in &metadata.packages {
+        let targets = package.targets.iter().filter(|target| target.is_lib() || target.is_bin());
+        let roots =
+            targets.filter_map(|it| it.src_path.strip_prefix(&metadata.workspace_root).ok());
+        let roots: Vec<String> = roots.map(ToString::to_string).collect();
+        findings.extend(folders::check(&package.name, &roots, &sources, folders::CYCLES_ALLOWED)?);
+    }
+    Ok(findings)
+}
+
+fn members(metadata: &Metadata) -> Vec<Crate> {
     let crates = metadata.packages.iter().map(|package| Crate {
         name: package.name.to_string(),
         dependencies: package
@@ -115,10 +129,10 @@ fn read(root: &Path) -> anyhow::Result<Vec<Crate>> {
             })
             .collect(),
     });
-    Ok(crates.collect())
+    crates.collect()
 }
 
-/// Checks the given crates; one message a violation, in the order of the crates.
+/// Checks the dependencies of `crates`, and returns one message per violation, in their order.
 pub fn check(crates: &[Crate]) -> Vec<String> {
     let members: BTreeSet<&str> = crates.iter().map(|member| member.name.as_str()).collect();
     let mut findings = Vec::new();
@@ -153,7 +167,7 @@ fn arrows(member: &Crate, members: &BTreeSet<&str>, findings: &mut Vec<String>) 
     }
 }
 
-/// All that `name` may use, following rows transitively.
+/// Returns all crates that `name` may use, following rows transitively.
 fn closure(name: &str) -> BTreeSet<&'static str> {
     let row = |name: &str| LAYERS.iter().find(|(row, _)| *row == name).map(|(_, uses)| *uses);
     let mut reached = BTreeSet::new();
@@ -183,8 +197,8 @@ fn owners(member: &Crate, findings: &mut Vec<String>) {
     }
 }
 
-/// The first cycle of arrows, written `a -> b -> a`. Cargo refuses one too, but later and less
-/// plainly, and only for dependencies that are not optional.
+/// Returns the first cycle of arrows, as `a -> b -> a`. Cargo rejects a cycle too, but later, less
+/// clearly, and only for dependencies that are not optional.
 fn cycle(crates: &[Crate], members: &BTreeSet<&str>) -> Option<String> {
     let graph: BTreeMap<&str, Vec<&str>> = crates
         .iter()
@@ -311,7 +325,7 @@ mod tests {
             let lower: Vec<&str> = LAYERS[..position].iter().map(|(row, _)| *row).collect();
             assert!(!lower.contains(name), "{name} has two rows");
             if let Uses::Crates(uses) = uses {
-                assert!(uses.iter().all(|used| lower.contains(used)), "{name} looks upwards");
+                assert!(uses.iter().all(|used| lower.contains(used)), "{name} uses a higher layer");
             }
         }
     }

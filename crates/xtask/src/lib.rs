@@ -1,18 +1,21 @@
-//! Checks on the repository itself, and the chores that plain cargo has no command for.
+//! Checks on the repository itself, and tasks that cargo has no command for.
 //!
-//! - [`layering`]: which crate may use which, over `cargo metadata`.
-//! - [`seeded`]: bugs put in on purpose stay in the simulator.
-//! - [`tidy`]: sizes, words and forms of the source files.
-//! - [`fuzz`]: the fuzz targets of the workspace, for long.
+//! - [`layering`]: which crate may use which, and no import cycle between the folders of a crate.
+//! - [`seeded`]: mutants stay in the simulator.
+//! - [`tidy`]: sizes, words and forms of the source files; links and cited tests in the documents.
+//! - [`fuzz`]: long runs of the fuzz targets.
 //! - [`bench_table`]: the last benchmark run as one table.
 //!
-//! The first three also run as ordinary tests (`tests/repository.rs`), so that `cargo test` alone finds
-//! what `make verify` finds. Nothing here writes a file.
+//! The first three also run as ordinary tests (`tests/repository.rs`), so that `cargo test` finds what
+//! `make verify` finds. They share `files`, which reads the repository, and `source`, which parses a
+//! crate. Nothing here writes outside cargo's target directory.
 
 #![forbid(unsafe_code)]
 
 pub mod bench_table;
+mod files;
 pub mod fuzz;
 pub mod layering;
 pub mod seeded;
+mod source;
 pub mod tidy;

@@ -1,4 +1,4 @@
-//! Command line of the repository checks: `cargo run -p cribwork-xtask -- layering|seeded|tidy|bench-table|fuzz`.
+//! Command line of the repository checks: `cargo run -p cribwork-xtask -- COMMAND`.
 //!
 //! Findings go to stderr. Exit codes: 0 clean, 1 findings or failure, 64 wrong usage.
 
@@ -12,11 +12,11 @@ use cribwork_xtask::{bench_table, fuzz, layering, seeded, tidy};
 const USAGE: &str = "\
 usage: cargo run -p cribwork-xtask -- COMMAND
 
-  layering     crates use only what their layer may use
-  seeded       bugs put in on purpose stay in the simulator
-  tidy         sizes, banned forms and words, module documentation, tests that documents name
+  layering     check the dependencies between crates, and between the folders of each
+  seeded       check that only the simulator enables mutants
+  tidy         check sizes, banned forms and words, module documentation, links and cited tests
   bench-table  print the last benchmark run as a table
-  fuzz         run the fuzz targets for long:
+  fuzz         run the fuzz targets for longer than `make test` does:
                --duration 10m (each)  --target NAME  --input HEX  --seed N  --jobs N (at a time)";
 
 fn main() -> ExitCode {
@@ -29,11 +29,11 @@ fn main() -> ExitCode {
             return ExitCode::from(64);
         }
     };
-    // Not as it was when this was built: clones share a target directory, and cargo may run a binary
-    // that it built for another one.
+    // Read at run time, not at build time: clones share a target directory, so cargo may run a binary
+    // that it built for another clone.
     let Some(own) = std::env::var_os("CARGO_MANIFEST_DIR") else {
         eprintln!(
-            "run it by cargo, which says where the repository is: cargo run -p cribwork-xtask"
+            "CARGO_MANIFEST_DIR is not set; run this through cargo: cargo run -p cribwork-xtask"
         );
         return ExitCode::from(64);
     };

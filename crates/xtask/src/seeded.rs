@@ -1,6 +1,6 @@
-//! Bugs that are put in on purpose stay in the simulator: no other package may turn their feature on, none
-//! may use the simulator, and a plain `cargo build` must not build it, because cargo unites the features of
-//! what it builds together.
+//! Keeps mutants (deliberate bugs) in the simulator. No other package may enable their feature or depend
+//! on the simulator. A plain `cargo build` must not build it, because cargo unifies the features of
+//! everything that it builds together.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use cargo_metadata::{Metadata, MetadataCommand};
 const SIMULATOR: &str = "cribwork-sim";
 const FEATURE: &str = "seeded-bugs";
 
-/// Checks the workspace at `root`; one message a violation.
+/// Checks the workspace at `root`, and returns one message per violation.
 ///
 /// # Errors
 /// When `cargo metadata` cannot be run there.
@@ -29,7 +29,7 @@ fn check(metadata: &Metadata) -> Vec<String> {
         let name = &package.name;
         for dependency in &package.dependencies {
             if dependency.name == SIMULATOR {
-                findings.push(format!("{name}: uses {SIMULATOR}, which puts bugs in"));
+                findings.push(format!("{name}: uses {SIMULATOR}, which enables mutants"));
             }
             if dependency.features.iter().any(|feature| feature == FEATURE) {
                 findings.push(format!("{name}: turns {FEATURE} on in {}", dependency.name));
@@ -43,7 +43,8 @@ fn check(metadata: &Metadata) -> Vec<String> {
     let defaults = metadata.workspace_default_members.iter();
     let mut built = defaults.filter(|id| metadata[*id].name.as_str() == SIMULATOR);
     if built.next().is_some() {
-        findings.push(format!("{SIMULATOR} is a default member: a plain build would put bugs in"));
+        findings
+            .push(format!("{SIMULATOR} is a default member: a plain build would enable mutants"));
     }
     findings
 }

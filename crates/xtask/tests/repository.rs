@@ -1,12 +1,12 @@
-//! The checks on this repository, as tests: `cargo test` alone finds what `make verify` finds.
+//! Runs the repository checks as tests, so that `cargo test` finds what `make verify` finds.
 
 use std::path::PathBuf;
 
 use cribwork_xtask::{layering, seeded, tidy};
 
-/// Asked for when the test runs: it may have been built for another clone.
+/// Reads the location at run time, because the test may have been built for another clone.
 fn root() -> PathBuf {
-    PathBuf::from(std::env::var("CARGO_MANIFEST_DIR").expect("cargo says where")).join("../..")
+    PathBuf::from(std::env::var("CARGO_MANIFEST_DIR").expect("cargo sets it")).join("../..")
 }
 
 #[test]

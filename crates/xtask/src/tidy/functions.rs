@@ -1,4 +1,8 @@
-//! Finds functions and their lengths in masked Rust source (see `mask`).
+//! Finds functions and their lengths. It works on tokens, so that it also sees functions inside macros.
+
+use proc_macro2::{Delimiter, TokenStream, TokenTree};
+
+use crate::source::{each_level, group, is_punct, is_word};
 
 /// A function with a body.
 #[derive(Debug, PartialEq, Eq)]
@@ -10,97 +14,44 @@ pub(super) struct Function {
     pub(super) lines: usize,
 }
 
-/// All functions, nested ones and those in macros included. A nested function also counts towards the
-/// one around it.
-pub(super) fn functions(masked: &str) -> Vec<Function> {
+/// Returns all functions in order. A nested function also counts towards the one around it.
+pub(super) fn functions(stream: TokenStream) -> Vec<Function> {
     let mut found = Vec::new();
-    for (at, word) in words(masked) {
-        if word != "fn" || masked[..at].ends_with('#') {
-            continue;
-        }
-        let after = &masked[at + 2..];
-        let name_at = at + 2 + (after.len() - after.trim_start().len());
-        let name = leading_name(&masked[name_at..]);
-        if name.is_empty() {
-            continue; // `fn(u8)`: a type.
-        }
-        let Some(open) = body_start(masked, name_at + name.len()) else {
-            continue;
-        };
-        let close = closing_brace(masked, open);
-        let lines = newlines(&masked[at..close]) + 1;
-        found.push(Function { name: name.to_owned(), line: newlines(&masked[..at]) + 1, lines });
-    }
+    each_level(stream, &mut |tokens| {
+        found.extend((0..tokens.len()).filter_map(|at| function(&tokens[at..])));
+    });
+    found.sort_by_key(|function| function.line);
     found
 }
 
-/// Every word of the masked text with its offset.
-pub(super) fn words(masked: &str) -> impl Iterator<Item = (usize, &str)> {
-    let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    let mut at = 0;
-    std::iter::from_fn(move || {
-        at += masked[at..].find(is_word)?;
-        let start = at;
-        at += masked[start..].find(|c| !is_word(c)).unwrap_or(masked.len() - start);
-        Some((start, &masked[start..at]))
-    })
-}
-
-/// A name, a raw name, or a macro's `$name`.
-fn leading_name(text: &str) -> &str {
-    let is_part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '$' | '#');
-    &text[..text.find(|c| !is_part(c)).unwrap_or(text.len())]
-}
-
-/// Offset of the brace that opens the body; none for a declaration without one. Braces inside the
-/// signature's own brackets (`[u8; { N }]`, `Set<{ N }>`) are not it.
-fn body_start(masked: &str, from: usize) -> Option<usize> {
-    let mut open = Vec::new();
-    let mut previous = ' ';
-    for (offset, c) in masked[from..].char_indices() {
-        let in_types = matches!(open.last(), None | Some('<'));
-        match c {
-            '{' if open.is_empty() => return Some(from + offset),
-            ';' if open.is_empty() => return None,
-            '(' | '[' | '{' => open.push(c),
-            // Only between types does `<` open anything; in an array's length it is a comparison.
-            '<' if in_types => open.push(c),
-            '>' if open.last() == Some(&'<') && previous != '-' => drop(open.pop()),
-            ')' | ']' | '}' => drop(open.pop()?),
-            _ => {}
-        }
-        previous = c;
+/// Returns the function that starts at the first token, if any.
+fn function(tokens: &[TokenTree]) -> Option<Function> {
+    if !is_word(tokens.first(), "fn") {
+        return None;
     }
-    None
-}
-
-/// Offset just after the brace that closes the one at `open`, or the end of the text.
-fn closing_brace(masked: &str, open: usize) -> usize {
-    let mut depth = 0_usize;
-    for (offset, c) in masked[open..].char_indices() {
-        match c {
-            '{' => depth += 1,
-            '}' => depth -= 1,
-            _ => {}
-        }
-        if depth == 0 {
-            return open + offset + 1;
-        }
-    }
-    masked.len()
-}
-
-fn newlines(text: &str) -> usize {
-    text.bytes().filter(|byte| *byte == b'\n').count()
+    let name = match tokens.get(1)? {
+        TokenTree::Ident(name) => name.to_string(),
+        dollar if is_punct(Some(dollar), '$') => format!("${}", tokens.get(2)?),
+        _ => return None, // `fn(u8)` is a type.
+    };
+    let body = (0..tokens.len()).take_while(|at| !is_punct(tokens.get(*at), ';')).find(|at| {
+        // The braces of `Set<{ N }>` are not the body.
+        let is_argument = is_punct(tokens.get(at + 1), '>') || is_punct(tokens.get(at + 1), ',');
+        !is_argument && group(tokens.get(*at), Delimiter::Brace).is_some()
+    })?;
+    let line = tokens[0].span().start().line;
+    Some(Function { name, line, lines: tokens[body].span().end().line - line + 1 })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::mask::mask;
     use super::*;
 
     fn found(source: &str) -> Vec<(String, usize, usize)> {
-        functions(&mask(source)).into_iter().map(|f| (f.name, f.line, f.lines)).collect()
+        functions(source.parse().expect("valid tokens"))
+            .into_iter()
+            .map(|f| (f.name, f.line, f.lines))
+            .collect()
     }
 
     #[test]

@@ -1,11 +1,14 @@
-//! Limits and exceptions of the tidy check. An exception is a path prefix with the reason beside it;
-//! to add one, add a row.
+//! Limits and exceptions of the tidy check. An exception is a row with a path prefix and a reason.
+//! A row that matches no file is a finding.
 
 /// Longest Rust file, in lines.
 pub const FILE_LINES_MAX: usize = 800;
 
 /// Longest function, from `fn` to its closing brace, in lines.
 pub const FUNCTION_LINES_MAX: usize = 70;
+
+/// ARCHITECTURE.md must be smaller than this.
+pub const ARCHITECTURE_BYTES_LIMIT: usize = 20_000;
 
 /// Macros that no committed code calls, and what to do instead.
 pub const BANNED_MACROS: &[(&str, &str)] = &[
@@ -18,10 +21,10 @@ pub const BANNED_MACROS: &[(&str, &str)] = &[
 /// of a wire message (`metapb.Region…`) may be written.
 pub const REGION_ALLOWED: &[(&str, &str)] = &[
     ("crates/proto/", "generated from and converting the wire format"),
-    ("crates/server/src/wire", "converts between the wire format and our types"),
-    ("crates/server/src/kv", "implements the wire format's key-value service"),
+    ("crates/rpc/src/", "converts errors to and from the wire format"),
+    ("crates/kv/src/", "implements the wire format's key-value service"),
+    ("crates/pd/src/api/", "implements the wire format's placement service"),
     ("crates/server/src/finisher.rs", "speaks the wire format to the leaders of other ranges"),
-    ("crates/server/src/pd", "implements the wire format's placement service"),
     ("crates/client/src/", "speaks the wire format to nodes"),
     ("crates/embedded/src/connector.rs", "speaks the wire format to nodes in the same process"),
     ("crates/sim/src/client_go", "models a foreign client that speaks the wire format"),
@@ -33,7 +36,7 @@ pub const REGION_ALLOWED: &[(&str, &str)] = &[
     ("crates/xtask/", "states this rule"),
 ];
 
-/// Test code that may sleep: only what pauses between two looks at a condition.
+/// Test code that may sleep: only test clocks, and loops that poll a condition.
 pub const SLEEP_ALLOWED: &[(&str, &str)] = &[
     ("tests/src/poll.rs", "the one loop that waits, with a deadline, for a condition to hold"),
     ("crates/multiraft/tests/cluster/harness.rs", "the test clock, and the loop that waits"),
@@ -50,8 +53,8 @@ pub fn covers(exceptions: &[(&str, &str)], path: &str) -> bool {
     exceptions.iter().any(|(prefix, _)| path.starts_with(prefix))
 }
 
-/// Whether `path` is of a text format whose white space we keep clean. Lock files and recorded test
-/// data belong to the tools that write them.
+/// Whether `path` is of a text format whose white space is checked. Lock files and recorded test
+/// data are not checked, because tools write them.
 pub fn is_text(path: &str) -> bool {
     const EXTENSIONS: &[&str] = &[
         "rs",

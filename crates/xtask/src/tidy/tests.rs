@@ -1,4 +1,4 @@
-//! Each rule on a sample that must fail beside one that must not.
+//! Tests each rule on a sample that must fail and on one that must pass.
 
 use super::*;
 
@@ -106,8 +106,7 @@ fn region_is_said_only_where_the_wire_format_says_it() {
     }
     assert!(module("// `metapb.RegionEpoch` on the wire\n").is_empty());
     let wire = "//! A region.\n";
-    assert!(findings("crates/server/src/wire/range.rs", wire).is_empty());
-    assert!(findings("crates/server/src/kv.rs", wire).is_empty());
+    assert!(findings("crates/kv/src/api/service.rs", wire).is_empty());
     assert_one(&findings("crates/server/src/admission.rs", wire), 1, "say range");
     assert!(findings("docs/a.md", "region\n").is_empty());
 }
@@ -118,14 +117,97 @@ fn tests_do_not_sleep() {
     assert_one(&test("tokio::time::sleep(x).await;\n"), 2, "sleep in a test");
     assert_one(&test("a();\nstd::thread::sleep(x);\n"), 3, "sleep in a test");
     assert_one(&test("use tokio::time::{Duration, sleep};\n"), 2, "sleep in a test");
+    assert_one(&test("use tokio::{sync, time::{self, sleep}};\n"), 2, "sleep in a test");
     assert_one(&test("use std::thread::sleep;\n"), 2, "sleep in a test");
     assert!(test("// thread::sleep\nlet time = 1;\nruntime.sleep(time).await;\n").is_empty());
     assert_eq!(findings("crates/a/src/b/tests.rs", "//! T.\nthread::sleep(x);\n").len(), 1);
-    assert!(module("thread::sleep(x);\n").is_empty(), "clippy watches code that is not a test");
+    assert!(module("thread::sleep(x);\n").is_empty(), "clippy checks code outside tests");
     assert!(findings("tests/src/poll.rs", "//! T.\nthread::sleep(x);\n").is_empty());
 }
 
 #[test]
 fn findings_read_as_clickable_places() {
     assert_eq!(check_file("a.md", "x \n")[0].to_string(), "a.md:1: trailing white space");
+}
+
+#[test]
+fn a_file_that_is_not_rust_is_a_finding() {
+    assert_one(&module("fn a() {\n"), 2, "not valid Rust");
+}
+
+#[test]
+fn the_architecture_stays_short() {
+    let page = |bytes: usize| findings("ARCHITECTURE.md", &("x".repeat(bytes - 1) + "\n"));
+    assert!(page(policy::ARCHITECTURE_BYTES_LIMIT - 1).is_empty());
+    assert_one(&page(policy::ARCHITECTURE_BYTES_LIMIT), 1, "20000 bytes");
+}
+
+#[test]
+fn an_exception_must_match_a_file() {
+    let sources = crate::source::sources(&[("a/b.rs", ""), (POLICY, "\"a/\"\n\"c/\"\n")]);
+    let found = unused_exceptions(&[("a/", "used"), ("c/", "unused")], &sources);
+    assert_eq!(found.iter().map(|finding| finding.line).collect::<Vec<_>>(), [2]);
+}
+
+/// Returns the findings about references when a file is added to a small repository.
+fn references(path: &str, text: &str) -> Vec<String> {
+    let log =
+        "fn append() {} mod tests { #[tokio::test(start_paused = true)] async fn syncs() {} }";
+    let sources = crate::source::sources(&[
+        ("crates/a/src/lib.rs", "mod raft { mod log; } mod plain;"),
+        ("crates/a/src/raft/log.rs", log),
+        ("crates/a/src/plain.rs", "// #[test] fn gone() {}"),
+        ("crates/a/tests/it/main.rs", "proptest! { #[test] fn holds(a in b()) {} fn b() {} }"),
+        (
+            "docs/decisions/0001-a.md",
+            "# The `Raft` log: why?\n## Again\n## Again\n```\n# Code\n```",
+        ),
+        (path, text),
+    ]);
+    let paths: Vec<String> = sources.keys().cloned().collect();
+    let found = check_references(&sources, &paths).expect("the samples parse");
+    found.iter().map(|found| format!("{}: {}", found.line, found.message)).collect()
+}
+
+#[test]
+fn a_guard_is_a_test_under_its_whole_path() {
+    let guard = |name: &str| references("docs/a.md", &format!("- A. Guarded\n  by `{name}`.\n"));
+    for good in ["raft::log::tests::syncs", "raft::log::syncs", "raft", "it::holds", "it"] {
+        assert_eq!(guard(&format!("cribwork-a::{good}")), [""; 0], "{good}");
+    }
+    for missing in ["log::raft::syncs", "holds", "plain::syncs", "plain::gone", "it::b"] {
+        assert_one(&guard(&format!("cribwork-a::{missing}")), 2, "no such path");
+    }
+    assert_one(&guard("cribwork-b::raft"), 2, "no such path");
+    assert_one(&guard("cribwork-a::log::syncs"), 2, "mean cribwork-a::raft::log::tests::syncs?");
+    assert_one(&guard("cribwork-a::raft::log::append"), 2, "is not a test");
+    assert_one(&guard("cribwork-a::plain"), 2, "is not a test");
+    assert_eq!(guard("crates/a/src/raft/log.rs"), [""; 0]);
+    assert_one(&guard("crates/a/src/plain.rs"), 2, "contains no test");
+    assert_one(&guard("tests/gone.sh"), 2, "no such file");
+    assert_eq!(references("a.md", "- Guarded by x.\n- See `cribwork-a::plain`.\n"), [""; 0]);
+}
+
+#[test]
+fn links_and_anchors_resolve() {
+    let link = |to: &str| references("docs/a.md", &format!("# Own\n[a]({to}) `[b](gone.md)`\n"));
+    for good in ["#own", "../crates/a", "https://example.com/a.md", "decisions/0001-a.md#again-1"] {
+        assert_eq!(link(good), [""; 0], "{good}");
+    }
+    assert_eq!(link("decisions/0001-a.md#the-raft-log-why"), [""; 0]);
+    for missing in ["b.md", "decisions/0001", "../../docs/a.md"] {
+        assert_one(&link(missing), 2, "does not exist");
+    }
+    for anchor in ["#other", "decisions/0001-a.md#code", "decisions/0001-a.md#again-2"] {
+        assert_one(&link(anchor), 2, "no such heading");
+    }
+}
+
+#[test]
+fn documents_cited_in_code_exist() {
+    let cite = |text: &str| references("a.sh", &format!("\n# See {text}.\n"));
+    assert_eq!(cite("`docs/decisions/0001`, docs/decisions/0001-a.md, x/docs/a.md"), [""; 0]);
+    for missing in ["docs/gone.md", "(../docs/gone.md#a)", "docs/decisions/0002"] {
+        assert_one(&cite(missing), 2, "does not exist");
+    }
 }

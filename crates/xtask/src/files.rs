@@ -1,4 +1,4 @@
-//! Which files the repository consists of: what git tracks, and what it would if asked to add all.
+//! Lists and reads the repository's files: those that git tracks, and new ones that it does not ignore.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -7,16 +7,27 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 
-/// Paths from `root`, with `/`, sorted, without duplicates.
-pub(super) fn list(root: &Path) -> anyhow::Result<Vec<String>> {
+use crate::source::Sources;
+
+/// Returns paths from `root`, with `/`, sorted, without duplicates.
+pub(crate) fn list(root: &Path) -> anyhow::Result<Vec<String>> {
     let mut paths = if root.join(".git").exists() { tracked(root)? } else { unpacked(root)? };
     paths.sort();
     paths.dedup();
     Ok(paths)
 }
 
-/// The text of a file; none when it is not UTF-8, not a plain file, or deleted and not yet committed.
-pub(super) fn read_text(root: &Path, path: &str) -> anyhow::Result<Option<String>> {
+/// Reads those of `paths` that are text files.
+pub(crate) fn read(root: &Path, paths: &[String]) -> anyhow::Result<Sources> {
+    let mut sources = Sources::new();
+    for path in paths {
+        sources.extend(read_text(root, path)?.map(|text| (path.clone(), text)));
+    }
+    Ok(sources)
+}
+
+/// Returns `None` for a file that is not UTF-8, not a regular file, or deleted but still tracked.
+fn read_text(root: &Path, path: &str) -> anyhow::Result<Option<String>> {
     let full = root.join(path);
     match fs::symlink_metadata(&full) {
         Ok(metadata) if metadata.is_file() => {
@@ -30,7 +41,7 @@ pub(super) fn read_text(root: &Path, path: &str) -> anyhow::Result<Option<String
 }
 
 fn tracked(root: &Path) -> anyhow::Result<Vec<String>> {
-    // A checkout that another user owns (a mounted volume in CI) is as good to read as our own.
+    // `safe.directory` lets git read a checkout that another user owns, such as a volume in CI.
     let output = Command::new("git")
         .args(["-c", "safe.directory=*", "ls-files", "-z", "-co", "--exclude-standard"])
         .current_dir(root)
@@ -42,7 +53,7 @@ fn tracked(root: &Path) -> anyhow::Result<Vec<String>> {
     Ok(names.split_terminator('\0').map(str::to_owned).collect())
 }
 
-/// A source archive has no git data: everything but build output belongs to it.
+/// Lists a source archive, which has no git data: everything except build output.
 fn unpacked(root: &Path) -> anyhow::Result<Vec<String>> {
     let mut paths = Vec::new();
     let mut pending = vec![root.to_owned()];
