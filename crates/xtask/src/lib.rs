@@ -3,6 +3,7 @@
 //! - [`layering`]: which crate may use which, and no import cycle between the folders of a crate.
 //! - [`seeded`]: mutants stay in the simulator.
 //! - [`tidy`]: sizes, words and forms of the source files; links and cited tests in the documents.
+//! - [`api`]: code written against a release's library crates still compiles.
 //! - [`fuzz`]: long runs of the fuzz targets.
 //! - [`bench_table`]: the last benchmark run as one table.
 //!
@@ -12,6 +13,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod api;
 pub mod bench_table;
 mod files;
 pub mod fuzz;

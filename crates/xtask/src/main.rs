@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use cribwork_xtask::{bench_table, fuzz, layering, seeded, tidy};
+use cribwork_xtask::{api, bench_table, fuzz, layering, seeded, tidy};
 
 const USAGE: &str = "\
 usage: cargo run -p cribwork-xtask -- COMMAND
@@ -15,6 +15,7 @@ usage: cargo run -p cribwork-xtask -- COMMAND
   layering     check the dependencies between crates, and between the folders of each
   seeded       check that only the simulator enables mutants
   tidy         check sizes, banned forms and words, module documentation, links and cited tests
+  api          check that code written against a release still compiles: api COMMIT [PACKAGE...]
   bench-table  print the last benchmark run as a table
   fuzz         run the fuzz targets for longer than `make test` does:
                --duration 10m (each)  --target NAME  --input HEX  --seed N  --jobs N (at a time)";
@@ -23,6 +24,7 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let (command, rest) = match arguments.as_slice() {
         [command] => (command, &[][..]),
+        [command, rest @ ..] if command == "api" => (command, rest),
         [command, rest @ ..] if command == "fuzz" => (command, rest),
         _ => {
             eprintln!("{USAGE}");
@@ -43,6 +45,13 @@ fn main() -> ExitCode {
         "seeded" => seeded::check_repository(&root),
         "tidy" => tidy::check_repository(&root)
             .map(|findings| findings.iter().map(ToString::to_string).collect()),
+        "api" => {
+            let Some((commit, packages)) = rest.split_first() else {
+                eprintln!("api needs a commit\n\n{USAGE}");
+                return ExitCode::from(64);
+            };
+            api::check_repository(&root, commit, packages)
+        }
         "bench-table" => bench_table::render_repository(&root).map(|table| {
             print!("{table}");
             Vec::new()

@@ -31,7 +31,7 @@ pub(super) fn check_links(
     }
 }
 
-/// Checks each `docs/NAME.md` and `docs/decisions/NUMBER` in a file that is not Markdown.
+/// Checks the pages below `docs/`, and the decisions by number, that a file other than Markdown cites.
 pub(super) fn check_citations(text: &str, paths: &[String], report: &mut Report<'_>) {
     let is_path = |c: char| c.is_ascii_alphanumeric() || matches!(c, '/' | '.' | '-' | '_');
     for (index, line) in text.lines().enumerate().filter(|(_, line)| line.contains("docs/")) {
