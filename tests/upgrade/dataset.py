@@ -92,6 +92,12 @@ class Dataset:
         self._call("KvPessimisticLock", key, mutations=[{"op": "PessimisticLock", "key": key.encode()}], **fields)
         self.expected.locks.append((start, 1))
 
+    def hold_lock(self, key: str) -> None:
+        """Lock a key for an hour, so that other transactions fail on it. `expected` does not record this."""
+        start = self._timestamp()
+        fields = {"primary_lock": key.encode(), "start_version": start, "lock_ttl": 3_600_000}
+        self._call("KvPrewrite", key, mutations=[{"op": "Put", "key": key.encode(), "value": b"held"}], **fields)
+
     def check_locks(self) -> None:
         for start, count in self.expected.locks:
             expect(f"locks of transaction {start}", self.cluster.ask("txn", "show", start)["locked"], count)

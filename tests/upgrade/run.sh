@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # Tests against the released commits in releases.txt (see docs/upgrades.md).
-#   run.sh gate BINARY [OPTION...]    upgrades a cluster of each release to BINARY; options: gate.py --help
+#   run.sh gate BINARY [OPTION...]    runs `interface`, then a rolling upgrade from each release to BINARY, then `api`;
+#                                     options: gate.py --help
+#   run.sh interface BINARY           checks that BINARY has every flag, field, metric and RPC of each release
+#   run.sh api [PACKAGE...]           checks that Rust code written against each release compiles
+#   run.sh record COMMIT              writes interfaces/COMMIT.txt from a release
 #   run.sh store COMMIT               has a release write stores/COMMIT again
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -12,7 +16,7 @@ mapfile -t releases < <(grep --only-matching '^[0-9a-f]\{40\}' "$here/releases.t
 
 usage() {
   echo "run.sh: $1" >&2
-  echo "usage: $0 gate BINARY [OPTION...] | store COMMIT" >&2
+  echo "usage: $0 gate BINARY [OPTION...] | interface BINARY | api [PACKAGE...] | record COMMIT | store COMMIT" >&2
   exit 64
 }
 
@@ -33,22 +37,57 @@ build() {
   rm -rf "$work"
 }
 
+# check_interface BINARY
+check_interface() {
+  local commit
+  [[ -f $1 && -x $1 ]] || usage "'$1' is not an executable file"
+  "$clients/install.sh"
+  for commit in "${releases[@]}"; do
+    echo "== interface of ${commit:0:7}"
+    python -u "$here/interface.py" check "$(realpath "$1")" "$here/../.." "$here/interfaces/${commit:0:7}.txt"
+  done
+}
+
+# check_api [PACKAGE...]
+check_api() {
+  local commit
+  for commit in "${releases[@]}"; do
+    echo "== Rust API of ${commit:0:7}"
+    (cd "$here" && cargo run --locked --quiet -p cribwork-xtask -- api "$commit" "$@")
+  done
+}
+
+# select_release COMMIT: sets $commit to the full hash of a release, and builds it.
+select_release() {
+  commit=$(git -C "$here" rev-parse --quiet --verify "$1^{commit}") || usage "'$1' is not a commit"
+  [[ " ${releases[*]} " == *" $commit "* ]] || usage "$commit is not in releases.txt"
+  "$clients/install.sh"
+  build "$commit"
+}
+
 ((${#releases[@]})) || usage "releases.txt names no commit"
 case ${1:-} in
   gate)
-    [[ -f ${2:-} && -x $2 ]] || usage "'${2:-}' is not an executable file"
-    "$clients/install.sh"
+    check_interface "${2:-}"
     for commit in "${releases[@]}"; do
       build "$commit"
       echo "== upgrade from ${commit:0:7}"
       python -u "$here/gate.py" "$cache/$commit/cribwork" "$(realpath "$2")" "${@:3}"
     done
+    check_api
+    ;;
+  interface) check_interface "${2:-}" ;;
+  api) check_api "${@:2}" ;;
+  record)
+    select_release "${2:-}"
+    sources=$(mktemp -d)
+    trap 'rm -rf "$sources"' EXIT
+    git -C "$here/../.." archive "$commit" crates | tar -x -C "$sources"
+    python -u "$here/interface.py" record "$cache/$commit/cribwork" "$sources" "$here/interfaces/${commit:0:7}.txt"
+    touch "$here/interfaces/${commit:0:7}.deviations"
     ;;
   store)
-    commit=$(git -C "$here" rev-parse --quiet --verify "${2:-}^{commit}") || usage "'${2:-}' is not a commit"
-    [[ " ${releases[*]} " == *" $commit "* ]] || usage "$commit is not in releases.txt"
-    "$clients/install.sh"
-    build "$commit"
+    select_release "${2:-}"
     # RocksDB records the host name in its table files, so the node gets a neutral one in a namespace of its own.
     unshare --map-root-user --uts bash -c 'hostname cribwork && exec python "$@"' _ \
       "$here/store.py" "$cache/$commit/cribwork" "$here/stores/${commit:0:7}"
