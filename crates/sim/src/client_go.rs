@@ -61,7 +61,7 @@ pub(crate) struct GoClient {
     routes: Mutex<Routes>,
     /// Transactions whose outcome the resolver knows, by start timestamp.
     resolved: Mutex<BTreeMap<u64, Status>>,
-    /// The newest timestamp received, and when it came.
+    /// The newest timestamp received, and when it arrived.
     newest: Mutex<Option<(u64, Instant)>>,
     random: Mutex<Random>,
     findings: Arc<Findings>,
@@ -100,7 +100,7 @@ impl GoClient {
         }
     }
 
-    /// A timestamp of a moment ago. The client judges the expiry of locks by it, not by its own clock.
+    /// A recent timestamp. The client checks lock expiry against it, not against its own clock.
     async fn recent_timestamp(&self, call: &mut Call) -> Result<u64, GoError> {
         let newest = *self.newest.lock();
         match newest {

@@ -1,4 +1,4 @@
-//! Clocks and tasks of one host: simulated time, run fast or slow, and a wall clock that jumps.
+//! The clocks and tasks of one host: a monotonic clock that drifts, and a wall clock that jumps.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,32 +16,32 @@ const EPOCH_MS: i64 = 1_800_000_000_000;
 
 const MILLION: u64 = 1_000_000;
 
-/// The one clock that everything else follows: time since the simulation began.
+/// The reference clock: nanoseconds since the simulation began.
 pub(crate) type SimTime = Arc<AtomicU64>;
 
-/// What a wall clock shows that is right, `since` the simulation began: Unix milliseconds.
+/// The true wall time `since` after the simulation began, Unix milliseconds.
 pub(crate) fn right_ms(since: Duration) -> u64 {
     EPOCH_MS as u64 + since.as_millis() as u64
 }
 
-/// What the simulator can do to the time of one host.
+/// One host's clock, which faults can skew and pause.
 pub(crate) struct HostClock {
     /// Nanoseconds since the simulation began, as of the last step.
     stepped: SimTime,
-    /// How the host's wall clock is wrong for good, milliseconds.
+    /// Permanent offset of the host's wall clock, milliseconds.
     wall_base_ms: i64,
-    /// And for now, on top.
+    /// Additional temporary offset, milliseconds.
     wall_off_ms: AtomicI64,
-    /// Its seconds, in millionths of real ones.
+    /// Clock rate in parts per million; one million is exact.
     rate: u64,
     paused: AtomicBool,
-    /// Tasks that wanted to run while the host was paused.
+    /// Tasks that were polled while the host was paused.
     stopped: Mutex<Vec<Waker>>,
 }
 
 impl HostClock {
-    /// `drift` is by how many millionths the clock runs fast (or, negative, slow); `wall_base_ms` by how
-    /// much its wall clock is wrong.
+    /// `drift` is how fast (if negative, how slow) the clock runs, in parts per million. `wall_base_ms` is the
+    /// permanent offset of the wall clock.
     pub(crate) fn new(stepped: SimTime, drift: i64, wall_base_ms: i64) -> Arc<Self> {
         Arc::new(Self {
             stepped,
@@ -53,12 +53,12 @@ impl HostClock {
         })
     }
 
-    /// Sets the wall clock wrong by `off_ms` more than it is anyway.
+    /// Offsets the wall clock by `off_ms`, on top of its permanent offset.
     pub(crate) fn set_wall(&self, off_ms: i64) {
         self.wall_off_ms.store(off_ms, Ordering::Relaxed);
     }
 
-    /// No task of the host makes a step until [`Self::resume`].
+    /// Suspends all tasks of the host until [`Self::resume`].
     pub(crate) fn pause(&self) {
         self.paused.store(true, Ordering::Relaxed);
     }
@@ -69,7 +69,7 @@ impl HostClock {
         stopped.into_iter().for_each(Waker::wake);
     }
 
-    /// Within a host's own step its runtime knows the time best; outside, the last step's end counts.
+    /// The host's runtime time during its own step; otherwise the time at the end of the last step.
     fn sim_now(&self) -> Duration {
         let inside = turmoil::in_simulation().then(turmoil::sim_elapsed).flatten();
         inside.unwrap_or_else(|| Duration::from_nanos(self.stepped.load(Ordering::Relaxed)))
@@ -89,14 +89,14 @@ fn scaled(duration: Duration, by: u64, of: u64) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
-/// The runtime of one life of one host. Everything runs on the host's only thread.
+/// The runtime of one incarnation of a host. Everything runs on the host's only thread.
 pub(crate) struct SimRuntime {
     clock: Arc<HostClock>,
     random: Mutex<Random>,
 }
 
 impl SimRuntime {
-    /// `seed` decides every random choice of this life.
+    /// `seed` determines every random choice of this incarnation.
     pub(crate) fn new(clock: Arc<HostClock>, seed: Random) -> Arc<Self> {
         Arc::new(Self { clock, random: Mutex::new(seed) })
     }
@@ -132,7 +132,7 @@ impl Runtime for SimRuntime {
     }
 }
 
-/// A task that stands still while its host is paused.
+/// A task that makes no progress while its host is paused.
 struct Pausable {
     task: BoxFuture<()>,
     clock: Arc<HostClock>,

@@ -1,4 +1,7 @@
-//! The simulated cluster: hosts, network, one clock.
+//! The simulated cluster: its hosts, the network between them, and the reference clock.
+//!
+//! - `conf_change`: random conf changes, proposed directly on a range's leader.
+//! - `host`: one machine and the node that runs on it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,27 +14,27 @@ use crate::plan::{FaultKind, Plan};
 use crate::random::Random;
 use crate::store::Store;
 
-/// Time that one step simulates. Hosts see each other's packets at its bounds.
+/// Simulated time per step. Packets are delivered between steps.
 const TICK: Duration = Duration::from_millis(2);
-/// Packets under way on one TCP connection; a simulated sender that exceeds it panics.
+/// Most packets in flight on one TCP connection. A simulated sender that exceeds it panics.
 const TCP_CAPACITY: usize = 64 * 1024;
 
-/// Hosts of clients.
+/// The names of the client hosts.
 pub(crate) const CLIENTS: [&str; 2] = ["client1", "client2"];
 
 pub(crate) struct Cluster<'s> {
     pub(crate) sim: turmoil::Sim<'s>,
     pub(crate) hosts: Vec<Arc<Host>>,
-    /// One that is not there yet.
+    /// The host that [`Self::join`] adds.
     newcomer: Option<Arc<Host>>,
-    /// The machine on which duplicates of stores are started, if the plan has such.
+    /// The host that runs duplicates of stores, if the plan has that fault.
     pub(crate) twin: Option<Arc<Host>>,
     stepped: SimTime,
 }
 
 impl Cluster<'_> {
     /// # Errors
-    /// If there is no room for the disks.
+    /// If a disk cannot be created.
     pub(crate) fn new(plan: &Plan, limit: Duration) -> anyhow::Result<Self> {
         let mut random = Random::new(plan.seed, 2);
         let sim = turmoil::Builder::new()
@@ -66,14 +69,14 @@ impl Cluster<'_> {
         self.hosts.push(host);
     }
 
-    /// One more node than at the beginning starts, if it has not yet. It finds the cluster by itself.
+    /// Starts one additional node, unless it has started already. The node joins the cluster by itself.
     pub(crate) fn join(&mut self) {
         if let Some(newcomer) = self.newcomer.take() {
             self.add(newcomer);
         }
     }
 
-    /// Starts the twin on a copy of another node's disk.
+    /// Starts the duplicate host on a copy of another node's disk.
     pub(crate) fn start_twin(&mut self, copy: Store) {
         self.stop_twin();
         if let Some(twin) = &self.twin {
@@ -89,7 +92,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// One step; true once every client is done.
+    /// Advances by one step. Returns true once every client has finished.
     pub(crate) fn step(&mut self) -> turmoil::Result<bool> {
         let done = self.sim.step()?;
         self.stepped.store(self.sim.elapsed().as_nanos() as u64, Ordering::Relaxed);
@@ -104,7 +107,7 @@ impl Cluster<'_> {
         self.sim.is_host_running(self.hosts[host].name.as_str())
     }
 
-    /// The process of a node ends at once; with `power` its machine does, too.
+    /// Kills a node's process. With `power`, the machine also loses power.
     pub(crate) fn crash(&mut self, host: usize, power: Option<&mut Random>) {
         let host = self.hosts[host].clone();
         self.sim.crash(host.name.as_str());
@@ -113,7 +116,7 @@ impl Cluster<'_> {
         host.disk.crash(power);
     }
 
-    /// A node ends, and will find an empty disk when it starts again.
+    /// Kills a node and replaces its disk with an empty one.
     pub(crate) fn lose_disk(&mut self, host: usize) {
         self.crash(host, None);
         self.hosts[host].disk.exchange();
@@ -126,7 +129,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// Every link works as at the start.
+    /// Ends all partitions and releases all held packets.
     pub(crate) fn mend_network(&mut self) {
         let names: Vec<String> = self.hosts.iter().map(|host| host.name.clone()).collect();
         let all = names.iter().map(String::as_str).chain(CLIENTS);

@@ -1,5 +1,6 @@
-//! A simulated disk: what was not synced can be lost, it can fail or fill up, and bits on it can flip.
-//! Nothing that is written takes room; how much is left is told by faults.
+//! A simulated disk: it can lose unsynced writes, fail, fill up, and corrupt blocks.
+//!
+//! Writes consume no space: only faults change the free space that it reports.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -12,48 +13,48 @@ use parking_lot::Mutex;
 use crate::random::Random;
 use crate::store::{Store, StoreKind};
 
-/// How the disk misbehaves.
+/// The I/O fault that is active on a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum DiskFault {
-    /// It does not.
+    /// No fault.
     None,
     /// Writes fail.
     WriteFails,
-    /// Syncs fail, and what they should have made durable is gone with the next crash.
+    /// Syncs fail, and the writes that they covered are lost at the next crash.
     SyncFails,
-    /// There is no room, and was enough a moment ago.
+    /// Writes and syncs fail for lack of space, although the disk reported enough.
     Full,
 }
 
 /// The disk of one host. It outlives the node.
 pub(crate) struct SimDisk {
     kind: StoreKind,
-    /// What the node of this life writes to; another object after a crash.
+    /// The store that the current incarnation writes to. A crash may replace it.
     store: Mutex<Store>,
-    /// It has taken the place of one that was lost, and nobody has asked since.
+    /// Whether the store was replaced since the last [`Self::take_new`].
     is_new: AtomicBool,
     is_copy: AtomicBool,
     fault: AtomicU8,
     syncs: AtomicU64,
-    /// A sync failed: what it should have made durable is gone, and with it whatever comes later, whether
-    /// later syncs succeed or not, until the machine starts again.
+    /// Whether a sync has failed. Until the machine restarts, no later write becomes durable, even if later syncs
+    /// succeed.
     lost: AtomicBool,
-    /// What it says is left, bytes.
+    /// The free space that the disk reports, bytes.
     available_bytes: AtomicU64,
-    /// Which part of all keys lies in a damaged block: those whose hash is this, of [`BLOCKS`]; beyond
-    /// it, none does. A checksum finds the damage whenever the block is read.
+    /// The corrupt block, or [`BLOCKS`] if there is none. A key's hash determines its block. Every read of the block
+    /// fails its checksum.
     damaged: AtomicU64,
 }
 
-/// Blocks that a disk is taken to have.
+/// Number of blocks on a disk.
 const BLOCKS: u64 = 64;
-/// What it says its size is: nodes leave 1 GiB of it free.
+/// The capacity that the disk reports. Nodes keep 1 GiB of it free.
 const CAPACITY_BYTES: u64 = 100 << 30;
 
 impl SimDisk {
     /// # Errors
-    /// If there is no room for a RocksDB.
+    /// If RocksDB cannot be created.
     pub(crate) fn new(kind: StoreKind) -> anyhow::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             kind,
@@ -68,8 +69,8 @@ impl SimDisk {
         }))
     }
 
-    /// The process ended; with `power` the machine did, too: of what was written since the last sync,
-    /// only a prefix is there.
+    /// Simulates a process crash. With `power`, the machine also loses power, and only a prefix of the unsynced writes
+    /// survives.
     pub(crate) fn crash(&self, power: Option<&mut Random>) {
         let mut store = self.store.lock();
         let crashed = match self.lost.swap(false, Ordering::Relaxed) {
@@ -81,17 +82,17 @@ impl SimDisk {
         }
     }
 
-    /// An empty one takes its place. The process that wrote to it is dead.
+    /// Replaces the contents with an empty store. The node must be down.
     pub(crate) fn exchange(&self) {
         self.replace(Store::new(self.kind).unwrap_or_else(no_room), false);
     }
 
-    /// A copy of what it holds now.
+    /// A copy of the current contents.
     pub(crate) fn copy(&self) -> Store {
         self.store.lock().copy().unwrap_or_else(no_room)
     }
 
-    /// A copy takes its place, which no node may run on. The process that wrote to it is dead.
+    /// Replaces the contents with a copy that the cluster must reject. The node must be down.
     pub(crate) fn restore(&self, copy: Store) {
         self.replace(copy, true);
     }
@@ -107,7 +108,7 @@ impl SimDisk {
         self.is_copy.load(Ordering::Relaxed)
     }
 
-    /// Whether it was exchanged since this was asked last.
+    /// Whether the contents were replaced since the last call.
     pub(crate) fn take_new(&self) -> bool {
         self.is_new.swap(false, Ordering::Relaxed)
     }
@@ -116,17 +117,17 @@ impl SimDisk {
         self.fault.store(fault as u8, Ordering::Relaxed);
     }
 
-    /// So many bytes are left.
+    /// Sets the free space that the disk reports.
     pub(crate) fn leave(&self, available_bytes: u64) {
         self.available_bytes.store(available_bytes, Ordering::Relaxed);
     }
 
-    /// A bit flips in a block drawn from `number`.
+    /// Corrupts the block that `number` selects.
     pub(crate) fn flip_a_bit(&self, number: u64) {
         self.damaged.store(number % BLOCKS, Ordering::Relaxed);
     }
 
-    /// Fails no more, and what it holds is readable again.
+    /// Clears all faults, including corruption.
     pub(crate) fn mend(&self) {
         self.set_fault(DiskFault::None);
         self.leave(CAPACITY_BYTES / 2);
@@ -150,7 +151,7 @@ impl SimDisk {
         }
     }
 
-    /// How often something was made durable: part of the trace.
+    /// Number of successful syncs. It is part of the trace hash.
     pub(crate) fn syncs(&self) -> u64 {
         self.syncs.load(Ordering::Relaxed)
     }
@@ -171,10 +172,10 @@ impl SimDisk {
 }
 
 fn no_room(error: anyhow::Error) -> Store {
-    panic!("there is no room for another disk: {error:#}")
+    panic!("cannot create another disk: {error:#}")
 }
 
-/// The disk as one life of the node sees it.
+/// The disk as the engine of one incarnation of the node.
 pub(crate) struct Mounted {
     disk: Arc<SimDisk>,
     engine: Arc<dyn Engine>,
@@ -233,7 +234,7 @@ impl Engine for Mounted {
     }
 }
 
-/// A snapshot that is read from the disk.
+/// A snapshot whose reads detect corrupt blocks.
 struct View {
     disk: Arc<SimDisk>,
     snapshot: Arc<dyn EngineSnapshot>,
@@ -250,7 +251,7 @@ impl EngineSnapshot for View {
     }
 }
 
-/// A cursor that reads from the disk.
+/// A cursor whose reads detect corrupt blocks.
 struct Head<'a> {
     disk: &'a SimDisk,
     cf: Cf,

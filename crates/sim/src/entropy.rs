@@ -1,8 +1,8 @@
-//! The operating system's randomness, replaced: what hash maps and libraries draw comes from the seed.
+//! Replaces the operating system's randomness with a seeded stream, for hash maps and libraries.
 //!
-//! `std` seeds every `HashMap` from the C library's `getrandom`. This crate defines that symbol, so that
-//! the linker takes it instead, in its own binary and tests only. Without it, the order in which hash maps
-//! of third parties are walked would differ from run to run. madsim does the same.
+//! `std` seeds every `HashMap` from the C library's `getrandom`. This crate defines that symbol, so the linker uses it
+//! instead, in this crate's binary and tests only. Without it, the iteration order of hash maps in third-party code
+//! would differ from run to run. madsim does the same.
 
 #![allow(unsafe_code)]
 
@@ -10,8 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 static STATE: AtomicU64 = AtomicU64::new(0);
 
-/// From here on, the system's randomness follows `seed`. Call it first of all, before any hash map is
-/// made on this thread.
+/// Seeds the system's randomness. Call it before any hash map is created on this thread.
 pub fn seed(seed: u64) {
     STATE.store(seed, Ordering::Relaxed);
 }
@@ -32,7 +31,7 @@ pub unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: u32) 
     while filled < length {
         let bytes = draw().to_ne_bytes();
         let count = bytes.len().min(length - filled);
-        // SAFETY: `filled + count <= length`, and the caller vouches for `length` bytes.
+        // SAFETY: `filled + count <= length`, and the caller guarantees `length` writable bytes.
         unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), buffer.add(filled), count) };
         filled += count;
     }

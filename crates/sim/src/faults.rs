@@ -1,4 +1,7 @@
-//! What breaks when, and how it is mended.
+//! Fault injection: chooses faults, injects them, and heals them on schedule.
+//!
+//! - `disk_loss`: finds the disks that can be lost without losing a quorum.
+//! - `operator_errors`: restored and duplicated disks, and starts with a wrong clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,17 +17,17 @@ use crate::spare::dispensable;
 /// A scheduled step of a fault, usually its end.
 #[derive(Clone, Debug)]
 enum Action {
-    /// Not the end of a fault but one more, planned with the others.
+    /// Crashes a host, as part of a fault with several restarts.
     Stop(usize),
     Restart(usize),
-    /// These links deliver again.
+    /// Heals these links.
     Links(Vec<(String, String)>),
-    /// The next link of a list is cut, after that of another order mended.
+    /// Cuts the next link of `cut`. Once all are cut, heals the next link of `heal`.
     Swizzle {
         cut: Vec<(String, String)>,
         mend: Vec<(String, String)>,
     },
-    /// The link changes between cut and whole, so many times more.
+    /// Cuts or heals the link, and repeats `left` more times.
     Flap {
         link: (String, String),
         left: u32,
@@ -35,34 +38,34 @@ enum Action {
     Disk(usize),
 }
 
-/// An order to the cluster's administrator, carried out by a client.
+/// An admin operation that the fault injector requests and a client executes. The number seeds its choices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// Split at a few keys drawn from this number.
+    /// Split at a few keys.
     Split(u64),
-    /// Merge a few ranges drawn from this number with their neighbours, or have the cluster do so by itself.
+    /// Merge a few ranges with their neighbours, or change the setting for automatic merges.
     Merge(u64),
-    /// Hand a few ranges drawn from this number to stores drawn from it.
+    /// Transfer the leadership of a few ranges.
     TransferLeader(u64),
-    /// Put a store drawn from this number out of service, or the one that is back into it.
+    /// Drain a store, or return the drained store to service.
     Drain(u64),
-    /// Have a few ranges drawn from this number go apart.
+    /// Scatter a few ranges.
     Scatter(u64),
-    /// Have a store drawn from this number leave for good.
+    /// Decommission a store.
     Leave(u64),
 }
 
-/// The next machine that takes in a snapshot loses power.
+/// A pending power loss for the next machine that installs a snapshot.
 struct Trap {
     until: Duration,
-    /// Snapshots that each node has taken in, when it was looked at last.
+    /// The number of snapshots that each node had installed at the last check.
     installed: Vec<Option<u64>>,
 }
 
-/// How long a trap waits for a snapshot, and a disk that is to die for the others to do without it.
+/// How long a pending power loss waits for a snapshot, and a pending disk loss for a dispensable disk.
 const TRAP_MAX: Duration = Duration::from_secs(10);
 
-/// The saboteur.
+/// The fault injector.
 pub(crate) struct Faults {
     random: Random,
     kinds: Vec<(FaultKind, u64)>,
@@ -70,10 +73,10 @@ pub(crate) struct Faults {
     next: Duration,
     scheduled: Vec<(Duration, Action)>,
     trap: Option<Trap>,
-    /// Until then, a disk dies as soon as one can be spared.
+    /// The deadline of a pending disk loss, which happens as soon as a disk is dispensable.
     disk_dies: Option<Duration>,
     mishaps: Mishaps,
-    /// How many of each kind came.
+    /// Injected faults, by kind.
     pub(crate) counts: BTreeMap<FaultKind, u64>,
     recorder: Recorder,
 }
@@ -94,7 +97,7 @@ impl Faults {
         }
     }
 
-    /// Mends what is due, and breaks something if it is time; what the administrator has to do.
+    /// Runs the actions that are due, and injects a fault if one is due. Returns it if it is an admin operation.
     pub(crate) fn step(&mut self, cluster: &mut Cluster<'_>) -> Option<Order> {
         let now = cluster.now();
         self.mend_due(cluster, now);
@@ -114,7 +117,7 @@ impl Faults {
         let spread = self.pause.as_millis() as u64;
         self.next = now + self.random.millis(spread / 2..spread * 3 / 2 + 1);
         let kind = self.choose();
-        // These are counted when they come about.
+        // These are counted when they take effect.
         use FaultKind::{BootWrongClock, DuplicateStore, LoseDisk, RestoreCopy};
         if !matches!(kind, LoseDisk | RestoreCopy | DuplicateStore | BootWrongClock) {
             self.count(kind);
@@ -153,21 +156,21 @@ impl Faults {
         self.quick(cluster, &all_links(cluster));
     }
 
-    /// A node whose store failed is dead; somebody repairs its disk and starts it again.
+    /// Stops each node that has had a fatal error, and restarts it later with a repaired disk.
     pub(crate) fn bury(&mut self, cluster: &mut Cluster<'_>, now: Duration) {
         for host in 0..cluster.hosts.len() {
             let Some(why) = cluster.hosts[host].fatal().filter(|_| cluster.is_up(host)) else {
                 continue;
             };
             self.recorder.note(&format!("{now:?} fatal {host} {why}"));
-            tracing::info!(?now, host, why, "a node stopped by itself");
+            tracing::info!(?now, host, why, "a node had a fatal error");
             if cluster.hosts[host].is_refused() {
                 // As under `--rebuild-damaged`.
                 cluster.lose_disk(host);
                 cluster.restart(host);
                 continue;
             }
-            // After a failed sync nobody knows what the disk holds: the kernel may have dropped it.
+            // After a failed sync the disk's contents are unknown: the kernel may have dropped the dirty pages.
             cluster.crash(host, Some(&mut self.random));
             let after = now + self.random.millis(200..3000);
             self.scheduled.push((after, Action::Restart(host)));
@@ -186,7 +189,7 @@ impl Faults {
         self.kinds[0].0
     }
 
-    /// Mostly about as long as a lease or an election, sometimes much longer.
+    /// A fault duration: usually about as long as a lease or an election, sometimes much longer.
     fn a_while(&mut self) -> Duration {
         match self.random.chance(70) {
             true => self.random.millis(100..1500),
@@ -198,7 +201,7 @@ impl Faults {
         self.random.below(cluster.hosts.len() as u64) as usize
     }
 
-    /// What somebody has to tell the cluster, if that is all there is to it.
+    /// The admin operation for `kind`, if it is one.
     fn order(&mut self, kind: FaultKind) -> Option<Order> {
         let order: fn(u64) -> Order = match kind {
             FaultKind::Split => Order::Split,
@@ -220,7 +223,7 @@ impl Faults {
                 self.begin_mishap(kind, cluster, now);
             }
             FaultKind::ChangeMembers => {
-                // One a node at most: which of them leads what is theirs to know.
+                // At most one for each node, which picks among the ranges that it leads.
                 for host in &cluster.hosts {
                     if self.random.chance(60) {
                         host.changes.lock().push(self.random.next());
@@ -281,7 +284,7 @@ impl Faults {
         self.restart_later(restarts.unwrap_or_default(), now);
     }
 
-    /// The disk of one node fails or fills up, mostly slowly enough for the node to notice.
+    /// Fails or fills one node's disk. A full disk usually shows as low free space rather than as a write error.
     fn fail_disk(&mut self, kind: FaultKind, cluster: &Cluster<'_>, now: Duration) {
         let host = self.host(cluster);
         let disk = &cluster.hosts[host].disk;
@@ -302,7 +305,7 @@ impl Faults {
         self.scheduled.push((now + self.random.millis(lasts), Action::Disk(host)));
     }
 
-    /// Ends lives.
+    /// Crashes one or more hosts, and schedules their restarts.
     fn stop(&mut self, kind: FaultKind, cluster: &mut Cluster<'_>, now: Duration) {
         let count = cluster.hosts.len();
         let first = match kind {
@@ -318,7 +321,7 @@ impl Faults {
         for host in (0..victims).map(|next| (first + next) % count) {
             if cluster.is_up(host) {
                 cluster.crash(host, power.then_some(&mut self.random));
-                // The disk of a machine that is started again is in order.
+                // The machine restarts with a healthy disk.
                 cluster.hosts[host].disk.mend();
             }
             let after = match self.random.chance(50) {
@@ -329,7 +332,7 @@ impl Faults {
         }
     }
 
-    /// The power goes at once: what is synced a moment later is not.
+    /// Cuts the power of a host that has just installed a snapshot, before its next sync.
     fn spring(&mut self, cluster: &mut Cluster<'_>, now: Duration) {
         let Some(trap) = self.trap.take().filter(|trap| now < trap.until) else { return };
         let seen = installed(cluster);
@@ -347,7 +350,7 @@ impl Faults {
         self.scheduled.push((now + after, Action::Restart(host)));
     }
 
-    /// The machine comes back with an empty disk, and joins as a new store.
+    /// Executes a pending disk loss. The machine restarts with an empty disk, and joins as a new store.
     fn lose_disk(&mut self, cluster: &mut Cluster<'_>, now: Duration) {
         let Some(until) = self.disk_dies.take() else { return };
         let spare = dispensable(cluster);
@@ -364,7 +367,7 @@ impl Faults {
         self.scheduled.push((now + after, Action::Restart(host)));
     }
 
-    /// Each node is on one of two sides, each client on one of them or between them.
+    /// Partitions the nodes into two sides. Each client is on one side or reaches both.
     fn halve(&mut self, cluster: &Cluster<'_>, now: Duration) {
         let hosts: Vec<(String, bool)> =
             cluster.hosts.iter().map(|host| (host.name.clone(), self.random.chance(50))).collect();
@@ -382,7 +385,7 @@ impl Faults {
         self.cut(cluster, links, end);
     }
 
-    /// All machines restart a few times, close together: in the middle of elections.
+    /// Restarts all machines a few times in quick succession, so that they crash during elections.
     fn restart_all(&mut self, cluster: &Cluster<'_>, now: Duration) {
         for host in 0..cluster.hosts.len() {
             let mut at = now;
@@ -395,7 +398,7 @@ impl Faults {
         }
     }
 
-    /// What the others have promised to a node that is cut off, they may have forgotten.
+    /// Isolates one node and restarts the others, which must still honour the leases that they granted to it.
     fn cut_off_and_restart(&mut self, cluster: &Cluster<'_>, now: Duration) {
         let alone = self.host(cluster);
         let mut links = links_of(cluster, alone);
@@ -409,7 +412,7 @@ impl Faults {
         }
     }
 
-    /// One node gets no packet from the others until it has given up on its open proposals.
+    /// Drops all packets from other nodes to one node, until its pending proposals have timed out.
     fn deafen(&mut self, cluster: &Cluster<'_>, now: Duration) {
         let mut links = links_of(cluster, self.host(cluster));
         links.retain(|(_, other)| !CLIENTS.contains(&other.as_str()));
@@ -419,7 +422,7 @@ impl Faults {
         self.scheduled.push((now + self.random.millis(3500..4000), Action::Links(links)));
     }
 
-    /// The old leader of placement goes on answering one client while the other one finds a new leader.
+    /// Isolates the placement leader. It keeps serving one client while the other client finds a new leader.
     fn cut_off_placement(&mut self, cluster: &Cluster<'_>, now: Duration) {
         let Some(leader) = placement_leader(cluster) else { return };
         let spared = *self.random.pick(&CLIENTS);
@@ -429,12 +432,12 @@ impl Faults {
         self.cut(cluster, links, end);
     }
 
-    /// Makes the network worse.
+    /// Injects a network fault.
     fn disturb(&mut self, kind: FaultKind, cluster: &mut Cluster<'_>, now: Duration) {
         let host = self.host(cluster);
         let end = now + self.a_while();
         let mut links = links_of(cluster, host);
-        // Clients that still reach a node which nobody else reaches are what is dangerous.
+        // The dangerous case is a node that clients can reach but other nodes cannot.
         if kind != FaultKind::CutClient && self.random.chance(60) {
             links.retain(|(_, other)| !CLIENTS.contains(&other.as_str()));
         }
@@ -487,8 +490,8 @@ impl Faults {
         order
     }
 
-    /// Packets are lost, which ends the connections they belong to, or only late, as when TCP sends
-    /// them again.
+    /// Cuts `links` until `end`. Packets are either dropped, which breaks their connections, or delayed, as by TCP
+    /// retransmission.
     fn cut(&mut self, cluster: &Cluster<'_>, links: Vec<(String, String)>, end: Duration) {
         let lost = self.random.chance(50);
         for (a, b) in &links {
@@ -573,7 +576,7 @@ fn all_links(cluster: &Cluster<'_>) -> Vec<(String, String)> {
     (0..cluster.hosts.len()).flat_map(|host| links_of(cluster, host)).collect()
 }
 
-/// Links between nodes that are no neighbours in a ring; of three nodes, one link.
+/// Links between nodes that are not neighbours in a ring. With three nodes, one link.
 fn chords(cluster: &Cluster<'_>) -> Vec<(String, String)> {
     let count = cluster.hosts.len();
     let name = |host: usize| cluster.hosts[host].name.clone();
@@ -589,7 +592,7 @@ fn chords(cluster: &Cluster<'_>) -> Vec<(String, String)> {
     links
 }
 
-/// Snapshots that each node has taken in, in its present life.
+/// The number of snapshots that each node has installed in its current incarnation.
 fn installed(cluster: &Cluster<'_>) -> Vec<Option<u64>> {
     cluster.hosts.iter().map(|host| Some(host.multi()?.snapshots_installed())).collect()
 }

@@ -1,4 +1,4 @@
-//! A simulated machine and the node that runs on it, life after life.
+//! A simulated machine, and the successive incarnations of the node that runs on it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::random::Random;
 /// Port of the gRPC services on every host.
 const PORT: u16 = 20160;
 
-/// Pause between two looks for changes of members to make.
+/// Interval at which a host polls for requested conf changes.
 const CHANGES_PERIOD: std::time::Duration = std::time::Duration::from_millis(50);
 
 /// The name of node `number`, counted from 1.
@@ -37,38 +37,38 @@ pub(crate) struct Host {
     pub(crate) name: String,
     pub(crate) clock: Arc<HostClock>,
     pub(crate) disk: Arc<SimDisk>,
-    /// Of the whole cluster at its beginning.
+    /// Initial size of the cluster.
     nodes: usize,
     log_entries_max: u64,
     seed: u64,
     life: Mutex<Life>,
-    /// Changes of members that this node is to make, if it lives: numbers to draw from.
+    /// Conf changes for this node to propose while it is up. Each number seeds one change.
     pub(crate) changes: Mutex<Vec<u64>>,
-    /// Of the whole cluster.
+    /// Shared by all hosts.
     leaving: Leaving,
-    /// Counters of lives that are over.
+    /// Counters of past incarnations.
     counters: Mutex<BTreeMap<String, u64>>,
 }
 
 #[derive(Default)]
 struct Life {
-    /// Lives so far.
+    /// Incarnations so far.
     number: u64,
     node: Option<RunningNode>,
-    /// Why this life has to end: its store failed.
+    /// The fatal error that ends this incarnation, such as a storage failure.
     fatal: Option<String>,
 }
 
 impl Host {
     /// # Errors
-    /// If there is no room for its disk.
+    /// If its disk cannot be created.
     pub(crate) fn new(
         number: usize,
         plan: &Plan,
         stepped: SimTime,
         leaving: Leaving,
     ) -> anyhow::Result<Arc<Self>> {
-        // The clocks of one that joins later are right.
+        // A host that joins later has exact clocks.
         let of = |all: &[i64]| all.get(number - 1).copied().unwrap_or_default();
         Ok(Arc::new(Self {
             number,
@@ -85,7 +85,7 @@ impl Host {
         }))
     }
 
-    /// One life of the node; it ends with the host.
+    /// Runs one incarnation of the node, until the host crashes.
     pub(crate) async fn live(self: Arc<Self>) -> turmoil::Result {
         let life = {
             let mut life = self.life.lock();
@@ -117,7 +117,7 @@ impl Host {
         };
         match Node::start(options).await {
             Ok(node) => self.life.lock().node = Some(node),
-            // A disk that fails at start ends the life like one that fails later.
+            // A disk failure at startup is handled like a later one.
             Err(error) => self.life.lock().fatal = Some(error.to_string()),
         }
         loop {
@@ -133,7 +133,7 @@ impl Host {
         }
     }
 
-    /// The machine stopped. What the node held goes with it.
+    /// Drops the node after its machine has stopped, and keeps its counters.
     pub(crate) fn forget(&self) {
         let node = self.life.lock().node.take();
         if let Some(node) = node {
@@ -141,7 +141,7 @@ impl Host {
         }
     }
 
-    /// What the node's own counters came to, all lives together: by name, labels summed up.
+    /// The node's counters by name, summed over all labels and incarnations.
     pub(crate) fn counters(&self) -> BTreeMap<String, u64> {
         let mut counters = self.counters.lock().clone();
         if let Some(node) = &self.life.lock().node {
@@ -150,38 +150,38 @@ impl Host {
         counters
     }
 
-    /// Why the life has to end, if it has.
+    /// The fatal error of this incarnation, if any.
     pub(crate) fn fatal(&self) -> Option<String> {
         self.life.lock().fatal.clone()
     }
 
-    /// Whether this life has ended because the node's disk is an outdated copy or a duplicate.
+    /// Whether this incarnation has ended because the node's disk is an outdated copy or a duplicate.
     pub(crate) fn is_refused(&self) -> bool {
         self.fatal().is_some_and(|why| why.contains("this data directory cannot run as store"))
     }
 
-    /// The groups, once the node is a member.
+    /// The node's Raft groups, once it has joined the cluster.
     pub(crate) fn multi(&self) -> Option<MultiRaft> {
         self.life.lock().node.as_ref()?.multi()
     }
 
-    /// Which store of the cluster the node is, once it is a member.
+    /// The node's store id, once it has joined the cluster.
     pub(crate) fn store(&self) -> Option<StoreId> {
         self.life.lock().node.as_ref()?.identity().map(|(_, store)| store)
     }
 
-    /// Whether all that the node holds has a leader, and placement answers it.
+    /// Whether all of the node's replicas have a leader, and the placement driver responds.
     pub(crate) fn is_ready(&self) -> bool {
         self.life.lock().node.as_ref().is_some_and(|node| node.readiness().is_ok())
     }
 
-    /// Number of the life, from 1; 0 before the first.
+    /// The incarnation number, from 1; 0 before the first start.
     pub(crate) fn life(&self) -> u64 {
         self.life.lock().number
     }
 }
 
-/// Families of counters that say which paths a run took.
+/// Prefixes of the counters that show which code paths a run covered.
 const FAMILIES: [&str; 5] = [
     "cribwork_raft_",
     "cribwork_kv_",

@@ -1,4 +1,5 @@
-//! What must hold at the end: equal replicas, no locks, whole key space, and what the checkers say.
+//! Checks at the end of a run: replicas are equal, no lock is left, ranges cover the keyspace, and the history passes
+//! the checkers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,25 +16,26 @@ use crate::recorder::Recorder;
 use crate::report::Found;
 use crate::traffic::BANK_TOTAL;
 
-/// First of the process numbers under which the simulator records what it sees at the end.
+/// First process number under which the simulator records its final observations.
 const PROCESS: u64 = 2_000_000;
 
-/// Whether all replicas of each range have applied the same, and no lock is left; why not.
+/// Why the cluster has not settled. `None` if the replicas of each range are at the same applied index and no lock is
+/// left.
 pub(crate) fn unsettled(cluster: &Cluster<'_>) -> anyhow::Result<Option<String>> {
     let mut applied: BTreeMap<RangeId, Vec<u64>> = BTreeMap::new();
     let mut members: BTreeMap<RangeId, usize> = BTreeMap::new();
     for host in &cluster.hosts {
         let Some(multi) = host.multi() else {
-            return Ok(Some(format!("{} is no member", host.name)));
+            return Ok(Some(format!("{} has not joined the cluster", host.name)));
         };
         for replica in multi.replicas().iter() {
             if replica.descriptor().is_joint() {
                 let (range, name) = (replica.range_id(), &host.name);
-                return Ok(Some(format!("range {range} is between two memberships on {name}")));
+                return Ok(Some(format!("range {range} is in a joint configuration on {name}")));
             }
             if replica.is_merging() {
                 let (range, name) = (replica.range_id(), &host.name);
-                return Ok(Some(format!("range {range} takes part in a merge on {name}")));
+                return Ok(Some(format!("range {range} is merging on {name}")));
             }
             applied.entry(replica.range_id()).or_default().push(replica.applied_index());
             members.insert(replica.range_id(), replica.descriptor().replicas.len());
@@ -47,7 +49,7 @@ pub(crate) fn unsettled(cluster: &Cluster<'_>) -> anyhow::Result<Option<String>>
             return Ok(Some(format!("{count} locks on {name}, the first {key}: {whose}; {range}")));
         }
     }
-    // Group 0 goes on writing its window.
+    // The placement group keeps writing its timestamp window.
     applied.remove(&RangeId::PLACEMENT);
     for (range, indexes) in applied {
         if indexes.len() != members[&range] {
@@ -60,7 +62,7 @@ pub(crate) fn unsettled(cluster: &Cluster<'_>) -> anyhow::Result<Option<String>>
     Ok(None)
 }
 
-/// The epochs of all ranges, as far as any node knows.
+/// The newest epoch of each range on any node.
 pub(crate) fn shape(cluster: &Cluster<'_>) -> BTreeMap<RangeId, RangeEpoch> {
     let mut shape: BTreeMap<RangeId, RangeEpoch> = BTreeMap::new();
     for multi in cluster.hosts.iter().filter_map(|host| host.multi()) {
@@ -74,7 +76,7 @@ pub(crate) fn shape(cluster: &Cluster<'_>) -> BTreeMap<RangeId, RangeEpoch> {
     shape
 }
 
-/// How far the replicas have come of the range that holds `key`.
+/// Describes the replicas of the range that holds `key`.
 fn ranges_with(cluster: &Cluster<'_>, key: &[u8]) -> String {
     let replicas =
         cluster.hosts.iter().filter_map(|host| host.multi()).flat_map(|it| it.replicas().to_vec());
@@ -89,7 +91,7 @@ fn ranges_with(cluster: &Cluster<'_>, key: &[u8]) -> String {
     told.collect::<Vec<_>>().join("; ")
 }
 
-/// How far each replica of a range has come, and whom it follows.
+/// Describes each replica of a range: its applied index, state and leader.
 fn whereabouts(cluster: &Cluster<'_>, range: RangeId) -> String {
     let hosts = cluster.hosts.iter();
     let replicas = hosts.filter_map(|host| Some((host, host.multi()?.replica(range)?)));
@@ -101,7 +103,8 @@ fn whereabouts(cluster: &Cluster<'_>, range: RangeId) -> String {
     told.collect::<Vec<_>>().join("; ")
 }
 
-/// Records what every replica holds; the number of ranges, which must tile the key space.
+/// Records the checksum of every replica, and checks that the ranges cover the keyspace. Returns the number of ranges
+/// and the violations.
 pub(crate) fn inspect(
     cluster: &Cluster<'_>,
     recorder: &Recorder,
@@ -140,7 +143,7 @@ pub(crate) fn inspect(
     Ok((ranges.len() as u64, found))
 }
 
-/// Data on a store that belongs to none of its replicas, if there is any.
+/// Describes a key on a store that belongs to none of its replicas, if there is one.
 fn orphan(snapshot: &dyn EngineSnapshot, held: &[&KeyRange]) -> anyhow::Result<Option<String>> {
     for cf in Cf::DATA {
         for (key, _) in entries(snapshot, cf)? {
@@ -152,7 +155,7 @@ fn orphan(snapshot: &dyn EngineSnapshot, held: &[&KeyRange]) -> anyhow::Result<O
     Ok(None)
 }
 
-/// What is wrong with spans that should cover every key once.
+/// Describes the first gap or overlap in spans that should cover every key once.
 fn gap(mut spans: Vec<&KeyRange>) -> Option<String> {
     spans.sort_by(|a, b| a.start.cmp(&b.start));
     let mut at = Bytes::new();
@@ -162,14 +165,14 @@ fn gap(mut spans: Vec<&KeyRange>) -> Option<String> {
         }
         if span.end.is_empty() {
             let left = spans.len() - number - 1;
-            return (left > 0).then(|| format!("{left} ranges lie behind the last key"));
+            return (left > 0).then(|| format!("{left} ranges start after the end of the keyspace"));
         }
         at = span.end.clone();
     }
-    Some(format!("nothing from {} on", at.escape_ascii()))
+    Some(format!("no range covers the keys from {}", at.escape_ascii()))
 }
 
-/// Below this, versions may have been collected as garbage.
+/// The highest GC safe point of any replica.
 pub(crate) fn safe_point(cluster: &Cluster<'_>) -> u64 {
     let replicas = cluster.hosts.iter().filter_map(|host| host.multi());
     let points = replicas.flat_map(|multi| {
@@ -178,7 +181,7 @@ pub(crate) fn safe_point(cluster: &Cluster<'_>) -> u64 {
     points.max().unwrap_or_default()
 }
 
-/// What the checkers find in the history, and how much each looked at.
+/// Runs all checkers on the history. Returns how much each one checked, and the violations.
 pub(crate) fn judge(
     history: &History,
     dump: Option<&Dump>,
@@ -190,7 +193,7 @@ pub(crate) fn judge(
     for verdict in &report.verdicts {
         let checker = verdict.checker.to_owned();
         let violations = verdict.violations.iter().take(3).map(|violation| violation.what.clone());
-        let gave_up = verdict.exhausted.then(|| "gave up for lack of budget".to_owned());
+        let gave_up = verdict.exhausted.then(|| "the search budget is exhausted".to_owned());
         let whats = violations.chain(gave_up);
         found.extend(whats.map(|what| Found { checker: checker.clone(), what }));
     }
@@ -198,8 +201,7 @@ pub(crate) fn judge(
     (checked.map(|verdict| (verdict.checker.to_owned(), verdict.checked)).collect(), found)
 }
 
-/// All committed versions of all transactional keys on all nodes. Where replicas differ, both sides'
-/// versions are there.
+/// All committed versions of all transactional keys on all nodes. If replicas differ, this is their union.
 pub(crate) fn dump(cluster: &Cluster<'_>) -> anyhow::Result<Dump> {
     let mut keys: BTreeMap<Blob, BTreeSet<Version>> = BTreeMap::new();
     for host in &cluster.hosts {
@@ -228,7 +230,7 @@ fn versions(
                 None => {
                     let at = key::encode_versioned(&plain, record.start_ts);
                     let value = snapshot.get(Cf::Default, &at)?;
-                    Some(Blob::from(value.context("a commit record without its value")?))
+                    Some(Blob::from(value.context("a commit record has no value")?))
                 }
             },
         };

@@ -1,21 +1,31 @@
-//! A whole cluster in one process and one thread, with a seed: nodes, clients, network, clocks and disks.
+//! Deterministic simulation of a whole cluster in one thread: nodes, clients, network, clocks and disks.
 //!
-//! Nodes are the real ones, with their gRPC over simulated TCP (turmoil), on tokio runtimes whose clock
-//! stands still until every task waits. The seed decides everything else: how the cluster looks, what
-//! clients do, which faults come when, how long each packet takes, what a power cut leaves of a disk, and
-//! every hash map's order ([`entropy`]). The same seed gives the same run, to the last operation; its trace
-//! hash says so. FoundationDB and TigerBeetle are built on the same idea.
+//! The nodes are the real ones. Their gRPC runs over simulated TCP (turmoil), on tokio runtimes whose clock advances
+//! only when every task waits. The seed determines everything else: the cluster's shape, the workload, the faults, each
+//! packet's latency, the writes that survive a power loss, and every hash map's order ([`entropy`]). The same seed
+//! gives the same run, which the trace hash confirms. FoundationDB and TigerBeetle are tested the same way.
 //!
 //! ```text
 //!  Plan (seed) --> Cluster: hosts, disks, clocks --+
-//!              --> Traffic: clients, recorder  ----+--> run(): step, break, look, heal, judge --> Report
-//!              --> Faults: what breaks when    ----+
+//!              --> Traffic: clients, recorder  ----+--> run(): inject faults, heal, check --> Report
+//!              --> Faults: what fails when     ----+
 //! ```
+//!
+//! The folders, lowest first:
+//!
+//! | folder | role |
+//! | --- | --- |
+//! | `env` | simulated clocks, disks and network |
+//! | `client_go` | a model of TiKV's Go client |
+//! | `traffic` | the workloads and admin operations that clients run |
+//! | `cluster` | hosts and the nodes on them |
+//! | `faults` | fault injection |
+//! | `checks` | invariants during a run, and checks of the final state |
 
 #![deny(unsafe_code)]
 #![allow(
     clippy::disallowed_methods,
-    reason = "the clock, the tasks and the timers that it reaches for are the simulated ones"
+    reason = "the clock, tasks and timers that it uses are the simulated ones"
 )]
 
 mod client_go;

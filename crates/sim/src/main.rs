@@ -1,4 +1,4 @@
-//! `cribwork-sim`: runs of the simulated cluster, by seed.
+//! `cribwork-sim`: runs the simulated cluster from a seed.
 
 #![allow(clippy::disallowed_methods, reason = "one process waits for the others")]
 
@@ -20,9 +20,9 @@ use cribwork_types::seeded::Bug;
 /// Exit code of a run that found a violation.
 const VIOLATION: u8 = 2;
 
-/// Runs a whole cluster in one process, with faults, from a seed, and judges what its clients saw.
+/// Runs a whole cluster in one process, injects faults from a seed, and checks what its clients observed.
 ///
-/// The same seed and the same build give the same run. Exits with 2 if anything is wrong.
+/// The same seed and the same build give the same run. Exits with 2 if there is a violation.
 #[derive(Parser)]
 #[command(name = "cribwork-sim", version)]
 struct Cli {
@@ -34,49 +34,48 @@ struct Cli {
 enum What {
     /// Run one seed, or many.
     Run(RunArgs),
-    /// Look for fewer faults and a shorter run that still show a seed's violation.
+    /// Search for fewer faults and a shorter run that still reproduce a seed's violation.
     Minimize(OneArgs),
-    /// Put each bug in and count the seeds that it takes to find it.
+    /// Enable each mutant in turn, and count the seeds that it takes to catch it.
     Mutants(MutantsArgs),
-    /// Many seeds, then every bug: what a machine does at night. Prints how far it is, and one line for
-    /// each failure.
+    /// Run many seeds, then every mutant. Prints progress, and one line for each failure.
     Nightly(NightlyArgs),
-    /// List the bugs that can be put in.
+    /// List the mutants (deliberate bugs) that --bug can enable.
     Bugs,
 }
 
 #[derive(Args, Clone)]
 struct Common {
-    /// Simulated time of load with faults.
+    /// Simulated duration of the load with faults.
     #[arg(long, value_parser = duration, default_value = "60s")]
     duration: Duration,
-    /// Put this bug in (see `bugs`).
+    /// Enable this mutant (see `bugs`).
     #[arg(long, value_parser = bug)]
     bug: Option<Bug>,
-    /// Leave these kinds of faults out.
+    /// Do not inject these kinds of faults.
     #[arg(long, value_delimiter = ',', value_parser = fault)]
     without: Vec<FaultKind>,
-    /// What nodes store their data in.
+    /// The storage engine of the nodes.
     #[arg(long, value_enum, default_value = "memory")]
     store: StoreArg,
-    /// How to print.
+    /// The output format.
     #[arg(long, value_enum, default_value = "human")]
     output: Output,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Output {
-    /// For people.
+    /// Human-readable text.
     Human,
-    /// One JSON value a line.
+    /// One JSON value per line.
     Json,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum StoreArg {
-    /// In memory, exact about what a loss of power leaves.
+    /// In memory; a power loss drops unsynced writes.
     Memory,
-    /// RocksDB; power is never lost, processes are.
+    /// RocksDB; simulates process crashes but not power loss.
     Rocks,
 }
 
@@ -85,10 +84,10 @@ struct RunArgs {
     /// The seed.
     #[arg(long, conflicts_with = "seeds", required_unless_present = "seeds")]
     seed: Option<u64>,
-    /// Seeds from A up to, not including, B; each in a process of its own.
+    /// Run the seeds from A (inclusive) to B (exclusive), each in its own process.
     #[arg(long, value_name = "A..B", value_parser = span)]
     seeds: Option<(u64, u64)>,
-    /// Processes at once, with --seeds.
+    /// Number of parallel processes, with --seeds.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
     #[command(flatten)]
@@ -106,19 +105,19 @@ struct OneArgs {
 
 #[derive(Args)]
 struct MutantsArgs {
-    /// Seeds after which a bug counts as not found.
+    /// Seeds to try before a mutant counts as not caught.
     #[arg(long, default_value_t = 50)]
     max_seeds: u64,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     first_seed: u64,
-    /// Only these bugs.
+    /// Test only these mutants.
     #[arg(long, value_delimiter = ',', value_parser = bug)]
     bugs: Vec<Bug>,
-    /// A page like docs/mutants.md. Its seeds are tried first, and it is updated with the seeds that were found.
+    /// A page like docs/mutants.md. Its seeds are tried first, and it is updated with the seeds that catch each mutant.
     #[arg(long, value_name = "FILE")]
     table: Option<PathBuf>,
-    /// Bugs at once.
+    /// Number of mutants to test in parallel.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
     #[command(flatten)]
@@ -127,16 +126,16 @@ struct MutantsArgs {
 
 #[derive(Args)]
 struct NightlyArgs {
-    /// Seeds from A up to, not including, B, without a bug.
+    /// Run the seeds from A (inclusive) to B (exclusive) without a mutant.
     #[arg(long, value_name = "A..B", value_parser = span, default_value = "1..3001")]
     seeds: (u64, u64),
-    /// Seeds after which a bug counts as not found.
+    /// Seeds to try before a mutant counts as not caught.
     #[arg(long, default_value_t = 200)]
     max_seeds: u64,
-    /// Processes at once.
+    /// Number of parallel processes.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// Simulated time of load with faults.
+    /// Simulated duration of the load with faults.
     #[arg(long, value_parser = duration, default_value = "30s")]
     duration: Duration,
 }
@@ -147,7 +146,7 @@ fn duration(text: &str) -> Result<Duration, String> {
 
 fn bug(text: &str) -> Result<Bug, String> {
     let found = Bug::ALL.iter().find(|bug| bug.name() == text);
-    found.copied().ok_or_else(|| "no such bug: `cribwork-sim bugs` lists them".to_owned())
+    found.copied().ok_or_else(|| "no such mutant: `cribwork-sim bugs` lists them".to_owned())
 }
 
 fn fault(text: &str) -> Result<FaultKind, String> {
@@ -157,12 +156,12 @@ fn fault(text: &str) -> Result<FaultKind, String> {
         all.map(|name| name.to_string()).collect::<Vec<_>>().join(", ")
     };
     let found = FaultKind::ALL.into_iter().find(named);
-    found.ok_or_else(|| format!("no such kind of fault: {}", names()))
+    found.ok_or_else(|| format!("unknown fault kind; expected one of {}", names()))
 }
 
 fn span(text: &str) -> Result<(u64, u64), String> {
     let parse = |part: &str| part.parse::<u64>().map_err(|error| format!("{part}: {error}"));
-    let (from, to) = text.split_once("..").ok_or("two numbers with .. between them")?;
+    let (from, to) = text.split_once("..").ok_or("expected A..B, such as 1..100")?;
     match (parse(from)?, parse(to)?) {
         (from, to) if from < to => Ok((from, to)),
         _ => Err("the second number must be larger".to_owned()),
@@ -200,7 +199,7 @@ fn run_command(args: &RunArgs) -> anyhow::Result<bool> {
     match (args.seed, args.seeds) {
         (Some(seed), _) => run_one(seed, &args.common),
         (None, Some(seeds)) => run_many(seeds, args.jobs, &args.common),
-        (None, None) => bail!("--seed or --seeds"),
+        (None, None) => bail!("--seed or --seeds is required"),
     }
 }
 
@@ -217,7 +216,7 @@ fn run_one(seed: u64, common: &Common) -> anyhow::Result<bool> {
     Ok(report.ok)
 }
 
-/// Everything that says what a run of `seed` is.
+/// The arguments that reproduce the run of `seed`.
 fn run_args(seed: u64, common: &Common) -> anyhow::Result<Vec<String>> {
     let millis = common.duration.as_millis();
     let duration = match millis % 1000 {
@@ -238,20 +237,19 @@ fn run_args(seed: u64, common: &Common) -> anyhow::Result<Vec<String>> {
     Ok(args)
 }
 
-/// The command that shows the same again.
+/// The command that reproduces the run of `seed`.
 fn replay(seed: u64, common: &Common) -> anyhow::Result<String> {
     Ok(format!("replay: cribwork-sim run {}", run_args(seed, common)?.join(" ")))
 }
 
-/// What nodes log, if `RUST_LOG` asks for it.
+/// Prints the nodes' logs, as filtered by `RUST_LOG`.
 fn log_to_stderr() {
     let filter = tracing_subscriber::EnvFilter::from_default_env();
     let logs = tracing_subscriber::fmt().with_writer(std::io::stderr).with_env_filter(filter);
     logs.without_time().init();
 }
 
-/// One run in a process of its own. One that ends without a report has met something worse than a
-/// violation, and has found it all the same.
+/// Runs one seed in a child process. A child that exits without a report counts as a violation.
 fn child(seed: u64, common: &Common) -> anyhow::Result<Report> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["run", "--output", "json"]).args(run_args(seed, common)?);
@@ -280,7 +278,7 @@ fn run_many(seeds: (u64, u64), jobs: usize, common: &Common) -> anyhow::Result<b
     }))
 }
 
-/// Runs seeds, each in a process of its own, and hands on what each found; whether none found anything.
+/// Runs each seed in its own process and passes its report to `done`. Returns whether all were clean.
 fn for_each_seed(
     seeds: (u64, u64),
     jobs: usize,
@@ -370,7 +368,7 @@ fn mutants_command(args: &MutantsArgs) -> anyhow::Result<bool> {
     Ok(caught == all.len())
 }
 
-/// What became of each bug, in their order; `done` hears of each at once.
+/// Tests each mutant and returns the results in order. Calls `done` as soon as each result is known.
 fn score(
     bugs: &[Bug],
     args: &MutantsArgs,
@@ -418,7 +416,7 @@ impl TableFile {
     }
 }
 
-/// Runs seeds with `bug` until one finds it.
+/// Runs seeds with `bug` until one catches it.
 fn find(bug: Bug, args: &MutantsArgs, file: Option<&TableFile>) -> anyhow::Result<Mutant> {
     let common = Common { bug: Some(bug), ..args.common.clone() };
     let Some(file) = file else {
@@ -461,11 +459,11 @@ fn nightly_command(args: &NightlyArgs) -> anyhow::Result<bool> {
             println!("not caught: {} within {} seeds", mutant.bug, mutant.seeds);
         }
         if scored.is_multiple_of(10) {
-            println!("{scored} of {} bugs", Bug::ALL.len());
+            println!("{scored} of {} mutants", Bug::ALL.len());
         }
     })?;
     let caught = all.iter().filter(|mutant| mutant.caught).count();
-    println!("{} of {} bugs caught", caught, all.len());
+    println!("{} of {} mutants caught", caught, all.len());
     Ok(clean && caught == all.len())
 }
 

@@ -1,4 +1,4 @@
-//! Fewer faults that still show the violation.
+//! Reduces a failing plan to fewer faults and a shorter run.
 
 use serde::Serialize;
 
@@ -10,16 +10,16 @@ use crate::report::Report;
 pub struct Minimized {
     /// The seed.
     pub seed: u64,
-    /// Faults without any of which the violation is not seen.
+    /// The fault kinds that remain: removing any of them made the violation disappear.
     pub faults: Vec<FaultKind>,
-    /// Simulated seconds of load that suffice.
+    /// Simulated seconds of load that reproduce the violation.
     pub duration_s: f64,
-    /// What remains to be seen.
+    /// The report of the minimized run.
     pub report: Report,
 }
 
-/// Leaves out one kind of fault after another, then half of the time, as long as some violation is
-/// still found; `None` if there is none to begin with. `run` runs a plan in a process of its own.
+/// Removes one kind of fault at a time, then halves the duration, as long as the run still finds a violation. Returns
+/// `None` if `plan` finds none. `run` must run a plan in its own process.
 ///
 /// # Errors
 /// Those of `run`.

@@ -1,7 +1,7 @@
-//! Mistakes of operators: a disk restored from an older copy, a disk that runs twice, and a start with a wrong clock.
+//! Operator errors: a disk restored from an older copy, a disk that runs twice, and a start with a wrong clock.
 //!
-//! Only what the cluster promises to detect is injected. A copy is used after every other node has seen the original get
-//! further, or while the original can be asked; and only one node's clock is ever wrong against the others.
+//! Only errors that the cluster guarantees to detect are injected. A copy is used after every other node has seen the
+//! original advance, or while the original is reachable. At most one node's clock disagrees with the others.
 
 use std::time::Duration;
 
@@ -11,30 +11,30 @@ use crate::random::Random;
 use crate::spare::dispensable;
 use crate::store::Store;
 
-/// How long the cluster runs undisturbed before a copy is used: several steps of the original, saved by all peers.
+/// How long the cluster runs without faults before a copy is used, so that all peers persist the original's progress.
 const AGE_MIN: Duration = Duration::from_secs(3);
-/// How long other faults are held back for a copy, at most.
+/// Longest time that a pending copy delays other faults.
 const PREPARATION_MAX: Duration = Duration::from_secs(15);
-/// How long a duplicate is given to find its running original.
+/// Time allowed for a duplicate to detect its running original.
 const SEARCH_TIME: Duration = Duration::from_secs(1);
-/// By how much all clocks are ahead together, milliseconds: less than long-lived values live.
+/// Offset when all clocks are ahead together, milliseconds. It is less than the workload's long TTL.
 const ALL_AHEAD_MS: i64 = 2 * 3_600_000;
 
-/// Hosts that are down, and after how long each is to start.
+/// Hosts that are down, each with the delay until its restart.
 pub(crate) type Restarts = Vec<(usize, Duration)>;
 
-/// A copy that waits for its use.
+/// A disk copy that has not been used yet.
 struct Pending {
     kind: FaultKind,
     host: usize,
     /// Absent for a duplicate that is copied at the moment of its start.
     copy: Option<Store>,
-    /// Since when nothing has been wrong.
+    /// The start of the current fault-free period.
     calm_since: Duration,
     deadline: Duration,
 }
 
-/// The mishaps that are under way.
+/// The operator errors in progress.
 pub(crate) struct Mishaps {
     random: Random,
     pending: Option<Pending>,
@@ -42,7 +42,7 @@ pub(crate) struct Mishaps {
     quiet_until: Duration,
     /// The one host that starts with a wrong clock.
     clock_host: u64,
-    /// When the clocks that are wrong are corrected.
+    /// When the wrong clocks are corrected.
     clocks_right_at: Option<Duration>,
 }
 
@@ -64,7 +64,7 @@ impl Mishaps {
         self.pending.is_some() || now < self.quiet_until
     }
 
-    /// Copies the disk of a running node, or of one that is stopped for it.
+    /// Copies the disk of a random node, which may be stopped first.
     pub(crate) fn take_copy(&mut self, kind: FaultKind, cluster: &mut Cluster<'_>) -> Restarts {
         let (host, now) = (self.random.below(cluster.hosts.len() as u64) as usize, cluster.now());
         if cluster.hosts[host].disk.is_copy() || cluster.hosts[host].store().is_none() {
@@ -81,7 +81,7 @@ impl Mishaps {
         is_stopped.then(|| (host, self.random.millis(20..400))).into_iter().collect()
     }
 
-    /// Uses the pending copy if its time has come. `is_calm`: no other fault is at work.
+    /// Uses the pending copy if it is ready. `is_calm` means that no other fault is active.
     pub(crate) fn use_copy(
         &mut self,
         cluster: &mut Cluster<'_>,
@@ -105,7 +105,7 @@ impl Mishaps {
             self.quiet_until = now + SEARCH_TIME;
             return Some((kind, Vec::new()));
         };
-        // With all others down, the copy starts unchecked, and only what they saved can stop it.
+        // With all other nodes down, the copy passes its startup check, and only their persisted state can stop it.
         let mut restarts = Restarts::new();
         if self.random.chance(60) {
             let outage = *self.random.pick(&[300, 7_000]);
@@ -124,7 +124,7 @@ impl Mishaps {
         Some((kind, restarts))
     }
 
-    /// Stops one node, or all, to start with a wrong wall clock. Nothing happens while a clock is wrong already.
+    /// Stops one node, or all, to restart with a wrong wall clock. Does nothing while a clock is already wrong.
     pub(crate) fn set_clocks_wrong(&mut self, cluster: &mut Cluster<'_>) -> Option<Restarts> {
         if self.clocks_right_at.is_some() {
             return None;
@@ -145,7 +145,7 @@ impl Mishaps {
         Some(hosts.map(stop).collect())
     }
 
-    /// Corrects the clocks when that is due, and stops a duplicate that was refused.
+    /// Corrects the clocks when that is due, and stops a duplicate that was rejected.
     pub(crate) fn clean_up(&mut self, cluster: &mut Cluster<'_>) {
         if self.clocks_right_at.take_if(|at| *at <= cluster.now()).is_some() {
             cluster.hosts.iter().for_each(|host| host.clock.set_wall(0));
@@ -160,7 +160,7 @@ impl Mishaps {
     }
 }
 
-/// Whether every node is up and gets the messages of `host`.
+/// Whether every node is up and considers the store of `host` live.
 fn is_heard_by_all(cluster: &Cluster<'_>, host: usize) -> bool {
     let Some(store) = cluster.hosts[host].store() else { return false };
     let hears = |multi: cribwork_multiraft::MultiRaft| multi.store_is_live(store);

@@ -1,5 +1,7 @@
-//! Changes of members: replicas come, go and change places, asked of the leader on its own machine. A leader
-//! that goes hands over first, and whoever leads next removes it. Some ranges are split meanwhile.
+//! Random conf changes that add, remove and replace replicas, proposed directly on the leader.
+//!
+//! A leader that is to be removed transfers leadership first, and the next leader removes it. Some ranges are split
+//! concurrently.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,21 +15,21 @@ use parking_lot::Mutex;
 
 use crate::traffic::split_key;
 
-/// Replicas of a range that somebody has an eye on.
+/// The target number of voters.
 const VOTERS: usize = 3;
-/// Times that one step is tried: leaders move meanwhile, and newcomers need time.
+/// Attempts for each step: leadership may move, and a new replica needs time to catch up.
 const ATTEMPTS: u32 = 4;
-/// Pause between two of them.
+/// Pause between attempts.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// How long a split waits for its range to be between two memberships, and how often it looks.
+/// How long a split waits for its range to enter a joint configuration, and how often it checks.
 const JOINT_PATIENCE: Duration = Duration::from_secs(3);
 const JOINT_PAUSE: Duration = Duration::from_millis(2);
 
-/// Replicas that led and have handed over: whoever leads their range is to remove them.
+/// Former leaders that have transferred leadership. The next leader of each range removes them.
 pub(crate) type Leaving = Arc<Mutex<Vec<(RangeId, ReplicaId)>>>;
 
-/// Removes those that are leaving ranges that this node leads.
+/// Removes the former leaders of ranges that this node leads.
 pub(crate) fn see_off(multi: &MultiRaft, leaving: &Leaving) {
     leaving.lock().retain(|(range, id)| {
         let leads = |it: &Arc<Replica>| it.leader().is_self && it.replica_id() != *id;
@@ -43,8 +45,8 @@ pub(crate) fn see_off(multi: &MultiRaft, leaving: &Leaving) {
     });
 }
 
-/// Changes the members of one range that this node leads, or of the placement group; `number` says of
-/// which, and how.
+/// Makes a conf change in one range that this node leads, possibly the placement group. `number` selects the range and
+/// the change.
 pub(crate) async fn change_one(
     multi: MultiRaft,
     place: Place,
@@ -64,7 +66,7 @@ pub(crate) async fn change_one(
     }
     let learner = descriptor.replicas.iter().find(|it| it.role == ReplicaRole::Learner);
     if let Some(learner) = learner {
-        // Left by a change that did not get to its end.
+        // An incomplete change left this learner behind.
         let (promote, remove) = match number % 3 {
             0 => (vec![], vec![learner.id]),
             _ => (vec![learner.id], surplus(replica, &descriptor, number)),
@@ -90,8 +92,7 @@ pub(crate) async fn change_one(
     change_and_split(replica, vec![id], remove, &place, number, nodes).await;
 }
 
-/// Changes voters, and mostly splits the range as soon as it is between two memberships. Nothing may come
-/// of either.
+/// Changes the voters, and usually tries to split the range while it is in the joint configuration. Either may fail.
 async fn change_and_split(
     replica: &Arc<Replica>,
     promote: Vec<ReplicaId>,
@@ -114,7 +115,7 @@ async fn change_and_split(
     }
 }
 
-/// The leader itself goes.
+/// Transfers leadership, and queues this replica for removal.
 async fn leave(
     replica: &Arc<Replica>,
     descriptor: &RangeDescriptor,
@@ -130,7 +131,7 @@ async fn leave(
     let to = others[number as usize / 3 % others.len()];
     match replica.transfer_leader(to).await {
         Ok(()) => leaving.lock().push((replica.range_id(), own)),
-        Err(error) => tracing::info!(range = %replica.range_id(), %error, "the leader stays"),
+        Err(error) => tracing::info!(range = %replica.range_id(), %error, "leadership transfer failed"),
     }
 }
 
@@ -147,7 +148,7 @@ async fn split_meanwhile(replica: &Arc<Replica>, id: RangeId, first: ReplicaId, 
                 replica.descriptor().replicas.iter().map(|it| it.store).collect::<Vec<_>>();
             let replicas = stores.into_iter().zip((first.get()..).map(ReplicaId)).collect();
             let split = replica.split(&token, bound.clone(), NewRange { id, replicas }).await;
-            tracing::info!(range = %replica.range_id(), ?split, "split meanwhile");
+            tracing::info!(range = %replica.range_id(), ?split, "split during a conf change");
             left = if split.is_ok() { 0 } else { left - 1 };
         }
         patience = patience.saturating_sub(JOINT_PAUSE);
@@ -155,7 +156,7 @@ async fn split_meanwhile(replica: &Arc<Replica>, id: RangeId, first: ReplicaId, 
     }
 }
 
-/// A follower, unless there are no two voters beside the leader.
+/// A follower to remove; none if the range has fewer than two voting followers.
 fn surplus(leader: &Replica, descriptor: &RangeDescriptor, number: u64) -> Vec<ReplicaId> {
     let followers: Vec<ReplicaId> =
         descriptor.voters().map(|it| it.id).filter(|id| *id != leader.replica_id()).collect();
@@ -170,7 +171,7 @@ async fn insist(replica: &Arc<Replica>, change: ReplicaChange) {
         match replica.change_replicas(change.clone()).await {
             Ok(_) => return,
             Err(error) => {
-                tracing::info!(range = %replica.range_id(), ?change, %error, "members stay");
+                tracing::info!(range = %replica.range_id(), ?change, %error, "conf change failed");
             }
         }
         tokio::time::sleep(PAUSE).await;

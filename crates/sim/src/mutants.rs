@@ -1,22 +1,22 @@
-//! The mutation score: would each of the bugs be found?
+//! Mutation testing: checks that the simulator catches each mutant.
 
 use cribwork_types::seeded::Bug;
 use serde::Serialize;
 
 use crate::report::Report;
 
-/// What became of one bug.
+/// The result for one mutant.
 #[derive(Clone, Debug, Serialize)]
 pub struct Mutant {
     /// Its name.
     pub bug: &'static str,
     /// Whether some run found a violation.
     pub caught: bool,
-    /// Seeds that it took, the one that caught it included.
+    /// Seeds tried, including the one that caught it.
     pub seeds: u64,
-    /// The first checker that found something; empty if none did.
+    /// The first checker that reported a violation; empty if none did.
     pub checker: String,
-    /// What it found.
+    /// The text of that violation.
     pub what: String,
 }
 

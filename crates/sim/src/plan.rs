@@ -1,7 +1,7 @@
-//! What one seed stands for: the cluster, the load, and which faults may come.
+//! The plan that a seed determines: the cluster, the load, and the enabled faults.
 //!
-//! Each run gets its own choice of faults, not a bit of everything: some bugs hide while others keep the
-//! system busy. Swarm testing (Groce and others, ISSTA 2012).
+//! Each run enables only a subset of the faults, because some bugs stay hidden while other faults keep the system busy.
+//! This is swarm testing (Groce and others, ISSTA 2012).
 
 use std::time::Duration;
 
@@ -12,41 +12,41 @@ use serde::{Deserialize, Serialize};
 use crate::random::Random;
 use crate::store::StoreKind;
 
-/// What can go wrong, and what operators do meanwhile.
+/// A fault, or an admin operation that runs concurrently with faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FaultKind {
-    /// The process of one node dies; what it wrote stays.
+    /// One node's process crashes. All its writes survive.
     Crash,
-    /// One machine loses power, and with it what was not synced.
+    /// One machine loses power, and may lose unsynced writes.
     PowerLoss,
-    /// A majority of the machines does, at once.
+    /// A majority of the machines lose power at once.
     PowerLossMajority,
-    /// All machines do, at once.
+    /// All machines lose power at once.
     PowerLossAll,
-    /// A machine does right after it has taken in a snapshot.
+    /// A machine loses power right after it has installed a snapshot.
     PowerLossSnapshot,
-    /// All machines restart again and again within a second or two.
+    /// All machines restart repeatedly within a second or two.
     RestartStorm,
-    /// One node is cut off from the others, which all restart at once.
+    /// One node is isolated from the others, which all restart at once.
     Amnesia,
-    /// One node hears nobody and is heard by nobody.
+    /// One node is isolated in both directions.
     Isolate,
-    /// One node is heard but hears nobody, or the other way round.
+    /// One node can send but not receive, or the reverse.
     OneWay,
-    /// Two groups of nodes that do not see each other, each with some of the clients.
+    /// The nodes are partitioned into two groups, each with some of the clients.
     Halves,
-    /// Each node sees only its neighbours.
+    /// Each node reaches only its neighbours in a ring.
     Ring,
-    /// The links of some nodes are cut one by one and mended in another order.
+    /// One node's links are cut one by one, and healed in another order.
     Swizzle,
-    /// One link comes and goes.
+    /// One link fails and recovers repeatedly.
     Flap,
-    /// The packets of one link are kept and come late, all at once.
+    /// The packets of one link are held, then delivered all at once.
     Hold,
-    /// The packets of one node take long.
+    /// One node's links have high latency.
     Slow,
-    /// One node stands still for longer than leases and locks live.
+    /// One node is paused, possibly for longer than leases and lock TTLs.
     Pause,
     /// The wall clock of one node jumps.
     ClockJump,
@@ -54,47 +54,46 @@ pub enum FaultKind {
     WriteFails,
     /// The disk of one node fails to sync.
     SyncFails,
-    /// The disk of one node is full: to the last byte, or but for a reserve.
+    /// One node's disk is full, or almost full.
     DiskFull,
-    /// A bit flips on the disk of one node: a block cannot be read for a while.
+    /// A bit flips on one node's disk: one block is unreadable for a while.
     BitFlip,
     /// A client loses its links to one node.
     CutClient,
     /// A range is split.
     Split,
-    /// A range absorbs its neighbour.
+    /// A range is merged with its neighbour.
     Merge,
-    /// Leadership of a range is handed over.
+    /// Leadership of a range is transferred.
     TransferLeader,
-    /// Replicas of a range come, go, or change places.
+    /// A conf change adds, removes or replaces replicas of a range.
     ChangeMembers,
-    /// The leader of placement, and so of timestamps, dies.
+    /// The placement leader, which also issues timestamps, crashes.
     CrashPlacement,
-    /// It is cut off from the other nodes and from one client; another client still reaches it.
+    /// The placement leader is isolated from the other nodes and from one client. The other client still reaches it.
     IsolatePlacement,
-    /// A store is put out of service, or the one that is back into it.
+    /// A store is drained, or the drained store returns to service.
     Drain,
-    /// A few ranges are to go apart.
+    /// A few ranges are scattered.
     Scatter,
     /// One more node joins the cluster.
     JoinStore,
-    /// A store leaves for good, as soon as others hold what it has.
+    /// A store is decommissioned.
     LeaveStore,
-    /// A machine loses its disk for good, at a moment when the others can do without it, and comes back with
-    /// an empty one.
+    /// A machine loses its disk while every range has a quorum elsewhere, and restarts with an empty one.
     LoseDisk,
-    /// One node is heard but hears no other node, for longer than it waits for the outcome of a proposal. Clients still
+    /// One node can send to other nodes but not receive from them, for longer than the proposal timeout. Clients still
     /// reach it, so its last writes commit without its knowledge.
     Deaf,
-    /// A node's disk is replaced by an older copy of it. Once the copy is refused, the node joins with an empty disk.
+    /// A node's disk is replaced by an older copy. Once the copy is rejected, the node joins with an empty disk.
     RestoreCopy,
-    /// A copy of a node's disk is started on another machine, beside the original.
+    /// A copy of a node's disk is started on another machine while the original still exists.
     DuplicateStore,
     /// One node starts with a wall clock that is wrong by days, or all start with clocks that are hours ahead.
     BootWrongClock,
 }
 
-/// What few runs have, or little of. It is drawn apart from the others.
+/// Faults that are left out of the main draw. Only a theme or `Plan::add_rare` enables them.
 const RARE: [FaultKind; 9] = [
     FaultKind::Drain,
     FaultKind::Scatter,
@@ -108,7 +107,7 @@ const RARE: [FaultKind; 9] = [
 ];
 
 impl FaultKind {
-    /// All of them.
+    /// All fault kinds.
     pub const ALL: [FaultKind; 37] = [
         FaultKind::Crash,
         FaultKind::PowerLoss,
@@ -150,41 +149,41 @@ impl FaultKind {
     ];
 }
 
-/// How much of what else a seed draws there is in a run with a theme.
+/// In a run with a theme, the chance that each of the other drawn faults is kept, percent.
 const OTHERS_PERCENT: u64 = 50;
 const OTHERS_WEIGHT_MAX: u64 = 4;
 
-/// What a run is mostly about.
+/// The focus of a run.
 ///
-/// A sequence of events that needs several rare ones in a row hardly ever comes about while everything
-/// goes wrong at once. So most seeds have a theme, by their number: some faults and quirks come for
-/// certain and often, beside a part of what the seed draws anyway.
+/// A sequence of several rare events hardly ever occurs while all faults are active. So most seeds have a theme,
+/// selected by the seed's number. It enables certain faults and buggify sites at a high rate, in addition to some of
+/// those that the seed draws.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Theme {
-    /// None: seeds 8n.
+    /// No focus: seeds 8n.
     Everything,
-    /// Members come and go, on five nodes whose halves lose each other: seeds 8n + 1.
+    /// Conf changes and partitions on five nodes: seeds 8n + 1.
     Members,
-    /// Logs are cut at once, and snapshots are lost in parts or with the power: seeds 8n + 3.
+    /// Aggressive log compaction, with lost snapshot chunks and power losses: seeds 8n + 3.
     Snapshots,
-    /// Ranges are split and merged, over slow disks, while leaders are cut off: seeds 8n + 5.
+    /// Splits and merges, with slow disks and isolated leaders: seeds 8n + 5.
     Splits,
-    /// Nodes hear some of what others say, some of it late: seeds 16n + 6.
+    /// Dropped and delayed messages between nodes: seeds 16n + 6.
     Leases,
-    /// Stores join, leave, and lose their disks: seeds 16n + 14. Only placement changes members then: it
-    /// never leaves a range with two voters, of which one may be gone for good a moment later.
+    /// Stores join, leave, and lose their disks: seeds 16n + 14. Only the placement driver makes conf changes, because
+    /// it never leaves a range with two voters, one of which could then be lost.
     Stores,
-    /// Leaderships are handed over, and the request for it is late: seeds 8n + 7.
+    /// Leadership transfers with delayed transfer messages: seeds 8n + 7.
     Transfers,
-    /// Coordinators are slow, or die, and others take them for dead: seeds 16n + 2.
+    /// Transaction coordinators are slow or crash, and other clients resolve their locks: seeds 16n + 2.
     Coordinators,
-    /// Garbage collection is on the heels of slow transactions, and of locks that are left: seeds 16n + 10.
+    /// GC closely follows slow transactions and abandoned locks: seeds 16n + 10.
     Garbage,
-    /// Most transactions are client-go's, and leaders are cut off while they commit: seeds 16n + 4.
+    /// Most transactions use the client-go model, and leaders are isolated while they commit: seeds 16n + 4.
     ClientGo,
-    /// Disks are restored from copies or duplicated, and nodes start with wrong clocks: seeds 16n + 12. Only placement
-    /// changes members then, as in [`Theme::Stores`].
+    /// Disks are restored from copies or duplicated, and nodes start with wrong clocks: seeds 16n + 12. Only the
+    /// placement driver makes conf changes, as in [`Theme::Stores`].
     Mishaps,
 }
 
@@ -206,7 +205,7 @@ impl Theme {
         }
     }
 
-    /// Faults that come for certain, with their weights.
+    /// The faults that the theme always enables, with their weights.
     fn faults(self) -> &'static [(FaultKind, u64)] {
         match self {
             Theme::Everything => &[],
@@ -252,7 +251,7 @@ impl Theme {
         }
     }
 
-    /// Quirks that are at work for certain.
+    /// The buggify sites that the theme always enables.
     fn quirks(self) -> &'static [Quirk] {
         match self {
             Theme::Everything | Theme::Stores | Theme::ClientGo => &[],
@@ -267,12 +266,12 @@ impl Theme {
         }
     }
 
-    /// Shapes what a seed has drawn.
+    /// Adjusts the plan that a seed has drawn.
     fn shape(self, plan: &mut Plan, random: &mut Random) {
         if self == Theme::Everything {
             return;
         }
-        // Else nothing gets as far as it should before the next thing happens to it.
+        // Fewer other faults, so that operations can progress before the next fault interrupts them.
         plan.faults.retain(|_| random.chance(OTHERS_PERCENT));
         plan.faults.iter_mut().for_each(|(_, weight)| *weight = (*weight).min(OTHERS_WEIGHT_MAX));
         for (kind, weight) in self.faults() {
@@ -290,14 +289,14 @@ impl Theme {
             Theme::ClientGo => {
                 (plan.workers.bank, plan.workers.append, plan.workers.register) = (1, 1, 1);
                 plan.workers.client_go = 10;
-                // Commits have to be under way when the next node goes deaf.
+                // Commits must be in flight when the next `Deaf` fault begins.
                 plan.pause = random.millis(1500..2500);
             }
             Theme::Transfers => plan.workers.straggler = 1,
             Theme::Mishaps => plan.faults.retain(|(kind, _)| *kind != FaultKind::ChangeMembers),
             Theme::Stores => {
                 plan.faults.retain(|(kind, _)| *kind != FaultKind::ChangeMembers);
-                // To make a whole store anew takes a while.
+                // Re-replicating a whole store takes a while.
                 plan.pause = random.millis(1000..2500);
             }
             _ => {}
@@ -305,46 +304,46 @@ impl Theme {
     }
 }
 
-/// Everything that one run follows.
+/// The parameters of one run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Plan {
-    /// What everything else comes from.
+    /// The seed that determines everything else.
     pub seed: u64,
-    /// What the run is mostly about.
+    /// The focus of the run.
     pub theme: Theme,
-    /// Simulated time of load with faults; set-up, calm and final reads come on top.
+    /// Simulated duration of the load with faults. Set-up, recovery and final reads take additional time.
     #[serde(skip)]
     pub duration: Duration,
-    /// Nodes; ranges begin with replicas on three of them.
+    /// Number of nodes. Ranges start with replicas on three of them.
     pub nodes: usize,
-    /// Ranges at the start.
+    /// Initial number of ranges.
     pub ranges: u32,
-    /// Workers of each kind of traffic.
+    /// Number of workers for each workload.
     pub workers: Workers,
-    /// How transactions run.
+    /// The mix of transaction modes.
     pub modes: Modes,
-    /// Faults that may come, each with its weight.
+    /// The enabled faults, each with its weight.
     pub faults: Vec<(FaultKind, u64)>,
     /// Mean time between two faults.
     #[serde(skip)]
     pub pause: Duration,
-    /// By how many millionths the clock of each node runs fast or slow.
+    /// Clock drift of each node, parts per million.
     pub drift: Vec<i64>,
-    /// By how many milliseconds the wall clock of each node is wrong.
+    /// Wall clock offset of each node, milliseconds.
     pub wall_off_ms: Vec<i64>,
-    /// Entries after which a log is cut; few, so that replicas that fall behind need snapshots.
+    /// Log length that triggers log compaction. It is usually small, so that lagging replicas need snapshots.
     pub log_entries_max: u64,
-    /// What goes worse than it would by itself, during load.
+    /// The buggify sites that are enabled during the load.
     #[serde(skip)]
     pub quirks: Vec<Quirk>,
-    /// What the nodes store their data in.
+    /// The storage engine of the nodes.
     pub store: StoreKind,
-    /// The bug that is put in.
+    /// The enabled mutant.
     #[serde(skip)]
     pub bug: Option<Bug>,
 }
 
-/// How many workers do what.
+/// Number of workers for each workload.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Workers {
     /// Raw gets, puts, deletes and swaps.
@@ -353,29 +352,29 @@ pub struct Workers {
     pub append: u64,
     /// Transactions on registers.
     pub register: u64,
-    /// Transfers of money.
+    /// Bank transfers.
     pub bank: u64,
-    /// Raw writes of single keys, and deletions of intervals.
+    /// Raw writes of single keys, and range deletions.
     pub sweep: u64,
-    /// Raw values with an end.
+    /// Raw values with a TTL.
     pub mortal: u64,
-    /// Transactions that take their time.
+    /// Long-running transactions.
     pub straggler: u64,
     /// Transactions of every kind, through the model of client-go.
     pub client_go: u64,
 }
 
-/// How many of 100 transactions are what.
+/// The mix of transaction modes.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Modes {
-    /// Those that may lock what they read.
+    /// Percentage of pessimistic transactions.
     pub pessimistic: u64,
-    /// Those that are serializable; the others get snapshot isolation.
+    /// Percentage of serializable transactions. The others use snapshot isolation.
     pub serializable: u64,
 }
 
 impl Modes {
-    /// Often all are of one kind: what one kind does wrong, others may hide.
+    /// Many runs use a single mode, because one mode can mask the bugs of another.
     fn of(seed: u64) -> Self {
         let mut random = Random::new(seed, 4);
         let mut percent = || *random.pick(&[0, 30, 70, 100]);
@@ -383,16 +382,16 @@ impl Modes {
     }
 }
 
-/// Clocks differ by at most twice this, millionths: within the drift that leases allow for.
+/// Largest clock drift, parts per million. Twice this is within the drift that leases tolerate.
 const DRIFT_MAX: u64 = 20_000;
 
-/// Wall clocks are wrong by at most this, milliseconds: more than a window of timestamps.
+/// Largest permanent wall clock offset, milliseconds. It exceeds the timestamp window.
 const WALL_OFF_MAX_MS: u64 = 5_000;
 
-/// And by at most so much more after a jump.
+/// Largest additional offset after a clock jump, milliseconds.
 pub(crate) const CLOCK_JUMP_MAX_MS: u64 = 10_000;
 
-/// How wrong the wall clock is that one node starts with, milliseconds: more than any value lives.
+/// Offset of a node that starts with a wrong wall clock, milliseconds. It exceeds every TTL in the workload.
 pub(crate) const BOOT_CLOCK_OFF_MS: u64 = 2 * 86_400_000;
 
 impl Plan {
@@ -406,7 +405,7 @@ impl Plan {
         };
         let mut faults = Vec::new();
         for kind in FaultKind::ALL.into_iter().filter(|kind| !RARE.contains(kind)) {
-            // What operators do goes on beside all faults.
+            // Admin operations are more frequent than faults.
             let (chance, weight_max) = match kind {
                 FaultKind::Split
                 | FaultKind::Merge
@@ -453,7 +452,8 @@ impl Plan {
         plan
     }
 
-    /// Adds what only some runs have, and little of it. The rest of the plan is the same with it and without.
+    /// Adds the rare workloads and faults. They use a separate random stream, so they do not change the rest of the
+    /// plan.
     fn add_rare(&mut self) {
         let mut random = Random::new(self.seed, 5);
         self.workers.sweep = if random.chance(40) { 2 } else { 0 };
@@ -463,7 +463,7 @@ impl Plan {
         }
         for kind in [FaultKind::Drain, FaultKind::Scatter] {
             let (comes, weight) = (random.chance(50), random.within(1..4));
-            // A store that is drained takes nothing from those that leave.
+            // A drained store accepts no replicas from stores that leave.
             if comes && !matches!(self.theme, Theme::Stores | Theme::Mishaps) {
                 self.faults.push((kind, weight));
             }
@@ -473,12 +473,12 @@ impl Plan {
         }
     }
 
-    /// Whether `kind` may come.
+    /// Whether `kind` is enabled.
     pub(crate) fn has(&self, kind: FaultKind) -> bool {
         self.faults.iter().any(|(other, _)| *other == kind)
     }
 
-    /// By how many milliseconds the wall clock of a node may be wrong at any time.
+    /// Upper bound on any node's wall clock offset, milliseconds.
     pub(crate) fn wall_off_max_ms(&self) -> u64 {
         let always = self.wall_off_ms.iter().map(|off| off.unsigned_abs()).max();
         let jumps = if self.has(FaultKind::ClockJump) { CLOCK_JUMP_MAX_MS } else { 0 };
@@ -487,17 +487,17 @@ impl Plan {
         always.unwrap_or_default() + jumps + boots
     }
 
-    /// The same with a bug in it.
+    /// This plan with the mutant `bug` enabled.
     pub fn with_bug(self, bug: Option<Bug>) -> Self {
         Self { bug, ..self }
     }
 
-    /// The same over another store.
+    /// This plan with another storage engine.
     pub fn with_store(self, store: StoreKind) -> Self {
         Self { store, ..self }
     }
 
-    /// The same without one kind of fault.
+    /// This plan without one kind of fault.
     pub fn without(&self, kind: FaultKind) -> Self {
         let mut plan = self.clone();
         plan.faults.retain(|(other, _)| *other != kind);

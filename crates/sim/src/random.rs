@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-/// What the state grows by.
+/// The increment of the state.
 pub(crate) const STEP: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// The output function.
@@ -13,12 +13,12 @@ pub(crate) fn mix(state: u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// A stream of choices.
+/// A stream of random numbers.
 #[derive(Clone, Debug)]
 pub(crate) struct Random(u64);
 
 impl Random {
-    /// Streams of different purposes under one seed do not follow each other.
+    /// Each `purpose` gives an independent stream for the same seed.
     pub(crate) fn new(seed: u64, purpose: u64) -> Self {
         Self(mix(seed.wrapping_add(purpose.wrapping_mul(STEP))))
     }
@@ -28,7 +28,7 @@ impl Random {
         mix(self.0)
     }
 
-    /// Below `bound`, which is not zero. The bias of the remainder does not matter here.
+    /// A number below `bound`, which must not be zero. The modulo bias does not matter here.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
@@ -41,12 +41,12 @@ impl Random {
         Duration::from_millis(self.within(range))
     }
 
-    /// True in `percent` of a hundred cases.
+    /// True with a probability of `percent`.
     pub(crate) fn chance(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
 
-    /// One of `items`, which is not empty.
+    /// One of `items`, which must not be empty.
     pub(crate) fn pick<'i, T>(&mut self, items: &'i [T]) -> &'i T {
         &items[self.below(items.len() as u64) as usize]
     }

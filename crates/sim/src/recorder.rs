@@ -1,4 +1,4 @@
-//! What happened: the history that the checkers judge, and the trace hash.
+//! Records the history for the checkers, and the trace hash.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use cribwork_checker::{History, Op, Operation, Outcome};
 use parking_lot::Mutex;
 
-/// FNV-1a over everything that was noted (Fowler, Noll, Vo): equal for equal runs.
+/// FNV-1a (Fowler, Noll, Vo) over all recorded events. Identical runs have the same hash.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Trace(u64);
 
@@ -32,7 +32,7 @@ impl Trace {
 struct State {
     history: History,
     trace: Trace,
-    /// What could not be recorded: the simulator itself is wrong then.
+    /// Recording errors, which indicate a bug in the simulator itself.
     flaws: Vec<String>,
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn now() -> Duration {
     turmoil::sim_elapsed().unwrap_or_default()
 }
 
-/// An operation that has begun.
+/// An operation in flight.
 pub(crate) struct Begun {
     process: u64,
     invoke: u64,
@@ -59,14 +59,14 @@ impl Begun {
 }
 
 impl Recorder {
-    /// An operation has ended.
+    /// Records a completed operation.
     pub(crate) fn ended(&self, begun: Begun, outcome: Outcome, op: Op) {
         let Begun { process, invoke, is_final } = begun;
         let complete = Some(now().as_nanos() as u64);
         self.push(Operation { process, invoke, complete, outcome, is_final, op });
     }
 
-    /// An observation of the simulator itself.
+    /// Records an observation made by the simulator itself.
     pub(crate) fn observed(&self, at: Duration, process: u64, op: Op) {
         let at = at.as_nanos() as u64;
         let outcome = Outcome::Ok;
@@ -85,7 +85,7 @@ impl Recorder {
         }
     }
 
-    /// Something that is no operation, for the trace hash.
+    /// Adds an event to the trace hash only.
     pub(crate) fn note(&self, what: &str) {
         self.0.lock().trace.note(what.as_bytes());
     }
@@ -95,7 +95,7 @@ impl Recorder {
         self.0.lock().history.len()
     }
 
-    /// Everything, and what could not be recorded.
+    /// Takes the history, the trace and the recording errors.
     pub(crate) fn take(&self) -> (History, Trace, Vec<String>) {
         let state = std::mem::take(&mut *self.0.lock());
         (state.history, state.trace, state.flaws)

@@ -1,4 +1,4 @@
-//! What one run found.
+//! The result of one run.
 
 use std::collections::BTreeMap;
 
@@ -6,17 +6,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::plan::FaultKind;
 
-/// Something that must not be.
+/// A violation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
     /// Which checker found it.
     pub checker: String,
-    /// What it is.
+    /// Its description.
     pub what: String,
 }
 
 impl Report {
-    /// The first thing that is wrong, in one line.
+    /// The first violation, on one line.
     pub fn worst(&self) -> Option<String> {
         let Found { checker, what } = self.violations.first()?;
         Some(format!("{checker}: {}", what.replace('\n', " ")))
@@ -26,32 +26,32 @@ impl Report {
 /// The result of one run: one line of JSON.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Report {
-    /// What everything came from.
+    /// The seed of the run.
     pub seed: u64,
-    /// The bug that was put in.
+    /// The enabled mutant.
     pub bug: Option<String>,
-    /// Equal for equal runs; hexadecimal.
+    /// The trace hash in hexadecimal. Identical runs have the same hash.
     pub trace_hash: String,
     /// Simulated time, seconds.
     pub simulated_s: f64,
-    /// Time that it took, seconds.
+    /// Real time, seconds.
     pub wall_s: f64,
-    /// Operations of clients.
+    /// Recorded operations.
     pub ops: u64,
     /// Operations whose outcome their client could not learn.
     pub unknown: u64,
-    /// Faults that came, by kind.
+    /// Injected faults, by kind.
     pub faults: BTreeMap<FaultKind, u64>,
     /// Times that a replica became leader of a range.
     pub elections: u64,
     /// Ranges at the end.
     pub ranges: u64,
-    /// Which paths the nodes and the model of client-go took: their own counters, summed up.
+    /// Covered code paths: the summed counters of the nodes and of the client-go model.
     pub coverage: BTreeMap<String, u64>,
-    /// What each checker looked at.
+    /// The number of items that each checker checked.
     pub checked: BTreeMap<String, u64>,
-    /// What is wrong.
+    /// The violations found.
     pub violations: Vec<Found>,
-    /// Whether nothing is.
+    /// Whether there is no violation.
     pub ok: bool,
 }

@@ -17,24 +17,24 @@ use crate::traffic::{self, Judged, Phase, Shared};
 use crate::watch::Watch;
 use crate::{entropy, judge};
 
-/// Simulated time within which an undisturbed cluster is made and filled.
+/// Simulated time limit for bootstrapping the cluster and loading the initial data.
 const SETUP_MAX: Duration = Duration::from_secs(60);
-/// Simulated time within which every worker gets on once everything is whole again.
+/// Simulated time limit for every worker to make progress after all faults are healed.
 const CALM_MAX: Duration = Duration::from_secs(60);
-/// The same for what people have told stores to be done, and for reading everything.
+/// Simulated time limit for drains and decommissions to finish, and for the final reads.
 const FINAL_MAX: Duration = Duration::from_secs(120);
-/// The same for replicas to become equal and locks to vanish.
+/// Simulated time limit for replicas to converge and locks to be resolved.
 const SETTLE_MAX: Duration = Duration::from_secs(120);
-/// For so long, no range may change its shape or members any more.
+/// How long all range epochs must stay unchanged for the cluster to count as settled.
 const REST: Duration = Duration::from_secs(4);
-/// Pause between two looks whether the cluster has settled.
+/// Interval between checks of whether the cluster has settled.
 const SETTLE_PERIOD: Duration = Duration::from_millis(200);
 
-/// Carries `plan` out. A process runs one plan at a time, and best one only: a panic in a node ends
-/// the simulation, and is a violation.
+/// Runs `plan`. A process can run only one plan at a time, and should run only one in all. A panic in a node ends the
+/// simulation and counts as a violation.
 ///
 /// # Errors
-/// If there is no room for the disks.
+/// If a disk cannot be created.
 pub fn run(plan: &Plan) -> anyhow::Result<Report> {
     let begun = Instant::now();
     entropy::seed(plan.seed);
@@ -104,7 +104,7 @@ impl Run<'_> {
         true
     }
 
-    /// Steps until `reached`; false if that takes too long.
+    /// Steps until `reached` returns true. Returns false on a timeout or a simulator error.
     fn until(&mut self, what: &str, limit: Duration, reached: impl Fn() -> bool) -> bool {
         let deadline = self.cluster.now() + limit;
         while !reached() {
@@ -113,7 +113,7 @@ impl Run<'_> {
             }
             if self.cluster.now() > deadline {
                 let why = self.shared.last_error.lock().clone();
-                self.watch.found(what, format!("not within {limit:?}; last error: {why}"));
+                self.watch.found(what, format!("timed out after {limit:?}; last error: {why}"));
                 return false;
             }
         }
@@ -133,8 +133,8 @@ impl Run<'_> {
         self.faults.mend_all(&mut self.cluster);
     }
 
-    /// Waits until all replicas are equal, no lock is left and placement moves nothing any more, and looks at
-    /// what the replicas hold.
+    /// Waits until all replicas are equal, no lock is left and the placement driver has stopped moving replicas. Then
+    /// checks the replicas' data.
     fn settle(&mut self) {
         let deadline = self.cluster.now() + SETTLE_MAX;
         let mut next = Duration::ZERO;
@@ -148,12 +148,12 @@ impl Run<'_> {
                 }
                 let unsettled = judge::unsettled(&self.cluster).map(|why| {
                     let moving = self.cluster.now() < since + REST;
-                    why.or(moving.then(|| "ranges go on changing".to_owned()))
+                    why.or(moving.then(|| "ranges keep changing".to_owned()))
                 });
                 match unsettled {
                     Ok(None) => break,
                     Ok(Some(why)) if self.cluster.now() > deadline => {
-                        self.watch.found("settle", format!("not within {SETTLE_MAX:?}: {why}"));
+                        self.watch.found("settle", format!("timed out after {SETTLE_MAX:?}: {why}"));
                         break;
                     }
                     Ok(Some(_)) => {}
@@ -173,7 +173,7 @@ impl Run<'_> {
         }
     }
 
-    /// What the counters of all nodes add up to, and those of the model of client-go.
+    /// The summed counters of all nodes and of the client-go model.
     fn coverage(&self) -> BTreeMap<String, u64> {
         let mut coverage = BTreeMap::new();
         for (name, count) in self.cluster.hosts.iter().flat_map(|host| host.counters()) {
@@ -214,12 +214,12 @@ impl Run<'_> {
         let simulated_s = self.cluster.now().as_secs_f64();
         let (elections, faults) = (self.watch.elections(), self.faults.counts.clone());
         let (ranges, coverage) = (self.ranges, self.coverage());
-        // Nodes compare replicas, too, and have to come to the same judgement.
+        // The nodes' own consistency checks must not find an inconsistent replica either.
         if coverage.contains_key("cribwork_verify_differing") {
-            let what = "a leader found replicas that differ".to_owned();
+            let what = "a consistency check found inconsistent replicas".to_owned();
             violations.push(Found { checker: "verify".into(), what });
         }
-        // A simulation that panicked must not be taken apart: that would panic again.
+        // Dropping a simulation that has panicked would panic again.
         if self.panicked {
             std::mem::forget(self.cluster);
         }

@@ -1,7 +1,7 @@
-//! The table of `docs/mutants.md`: for each mutant, a seed that finds it.
+//! The table of `docs/mutants.md`: for each mutant, a seed that catches it.
 //!
-//! Any change to a node can change what a seed does, so a recorded seed is only the first guess. The search goes on
-//! with seeds of the same theme, which inject the same kinds of faults, in turn with all others.
+//! Any change to a node can change what a seed does, so a recorded seed is only the first guess. The search then
+//! alternates between seeds of the same theme, which inject the same kinds of faults, and all other seeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 

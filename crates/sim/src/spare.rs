@@ -1,4 +1,4 @@
-//! Whose disk could be lost for good at this moment?
+//! Finds the disks that can be lost permanently without losing a quorum.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,12 +7,11 @@ use cribwork_types::{RangeDescriptor, ReplicaRole, StoreId};
 
 use crate::cluster::Cluster;
 
-/// Hosts whose data the others can do without: all nodes are well, and each range, the placement group too, has a
-/// majority of its voters elsewhere, by the word of each of its replicas. Stores that were lost before count for
-/// nothing.
+/// Hosts whose disk is dispensable. All nodes must be ready, and each range, including the placement group, must have a
+/// quorum elsewhere according to each of its replicas. Stores that were lost earlier do not count.
 ///
-/// Members that are about to change are seen by the leader alone. That does no harm as long as placement changes
-/// them: it replaces one voter of three at a time.
+/// Only the leader knows about a pending conf change. That is safe as long as the placement driver makes the changes:
+/// it replaces one voter of three at a time.
 pub(crate) fn dispensable(cluster: &Cluster<'_>) -> Vec<usize> {
     let hosts = &cluster.hosts;
     if !hosts.iter().all(|host| host.is_ready()) {
@@ -29,7 +28,7 @@ pub(crate) fn dispensable(cluster: &Cluster<'_>) -> Vec<usize> {
     (0..hosts.len()).filter(is_spare).collect()
 }
 
-/// Whether the voters on `stores` are a majority, of either set if the membership is joint.
+/// Whether the voters on `stores` form a quorum, in both voter sets of a joint configuration.
 fn keeps_majority(range: &RangeDescriptor, stores: &BTreeSet<StoreId>) -> bool {
     [ReplicaRole::Incoming, ReplicaRole::Outgoing].into_iter().all(|other_set| {
         let voters: Vec<_> = range.voters().filter(|voter| voter.role != other_set).collect();
@@ -66,7 +65,7 @@ mod tests {
         let joint = [Voter, Voter, Outgoing, Incoming];
         assert!(keeps(&joint, &[1, 2]));
         assert!(keeps(&joint, &[1, 3, 4]));
-        assert!(!keeps(&joint, &[1, 3]), "of those that stay, only one");
-        assert!(!keeps(&[], &[1]), "nobody knows who they are");
+        assert!(!keeps(&joint, &[1, 3]), "only one voter of the incoming set is left");
+        assert!(!keeps(&[], &[1]), "the voters are unknown");
     }
 }

@@ -1,4 +1,4 @@
-//! What a simulated disk holds: a store in memory that knows what was synced, or a real RocksDB.
+//! The contents of a simulated disk: an in-memory engine that tracks unsynced writes, or a real RocksDB.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,16 +10,16 @@ use tempfile::TempDir;
 
 use crate::random::Random;
 
-/// Copies of a directory that is being written to, before one must be whole.
+/// Attempts to get a consistent copy of a directory that RocksDB is writing to.
 const COPIES_MAX: u32 = 20;
 
-/// Which store the nodes run on.
+/// The storage engine of the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StoreKind {
-    /// The in-memory twin: exact about what a loss of power leaves.
+    /// The in-memory engine. It models exactly which writes a power loss can drop.
     Memory,
-    /// RocksDB, in a temporary directory. A crash leaves what its files hold; power is never lost.
+    /// RocksDB in a temporary directory. It simulates process crashes but not power loss.
     Rocks,
 }
 
@@ -29,7 +29,7 @@ pub(crate) enum Store {
     Rocks(Rocks),
 }
 
-/// A RocksDB, and where its lives lie: `0`, `1` and so on.
+/// A RocksDB. Each incarnation uses its own subdirectory of `base`: `0`, `1` and so on.
 pub(crate) struct Rocks {
     base: TempDir,
     life: u32,
@@ -37,15 +37,15 @@ pub(crate) struct Rocks {
 }
 
 impl Store {
-    /// An empty one.
+    /// An empty store.
     ///
     /// # Errors
-    /// If there is no room for a RocksDB.
+    /// If RocksDB cannot be created.
     pub(crate) fn new(kind: StoreKind) -> anyhow::Result<Self> {
         Ok(match kind {
             StoreKind::Memory => Store::Memory(MemoryEngine::new()),
             StoreKind::Rocks => {
-                let base = TempDir::new().context("no directory for a store")?;
+                let base = TempDir::new().context("cannot create a store directory")?;
                 let engine = RocksEngine::open(&base.path().join("0"), EngineOptions::small())?;
                 Store::Rocks(Rocks { base, life: 0, engine })
             }
@@ -59,25 +59,25 @@ impl Store {
         }
     }
 
-    /// What a snapshot of the disk would hold now.
+    /// A copy of the current contents, like a disk snapshot.
     ///
     /// # Errors
-    /// If there is no room for another RocksDB.
+    /// If another RocksDB cannot be created.
     pub(crate) fn copy(&self) -> anyhow::Result<Self> {
         Ok(match self {
             Store::Memory(engine) => Store::Memory(engine.crash_keeping(usize::MAX)),
             Store::Rocks(rocks) => {
-                let base = TempDir::new().context("no directory for a store")?;
+                let base = TempDir::new().context("cannot create a store directory")?;
                 let (life, engine) = open_copy(&rocks.directory(), base.path(), 0)?;
                 Store::Rocks(Rocks { base, life, engine })
             }
         })
     }
 
-    /// Of what was not synced, nothing is there.
+    /// Drops all unsynced writes.
     ///
     /// # Errors
-    /// If RocksDB cannot be opened again.
+    /// If RocksDB cannot be reopened.
     pub(crate) fn lose_unsynced(&mut self) -> anyhow::Result<()> {
         match self {
             Store::Memory(engine) => *engine = engine.crash_keeping(0),
@@ -86,15 +86,15 @@ impl Store {
         Ok(())
     }
 
-    /// The process ended; with `power` its machine did, too. What the next life finds.
+    /// Simulates a process crash, and with `power` a power loss. Leaves the state that the next incarnation finds.
     ///
     /// # Errors
-    /// If RocksDB cannot be opened again.
+    /// If RocksDB cannot be reopened.
     pub(crate) fn crash(&mut self, power: Option<&mut Random>) -> anyhow::Result<()> {
         match self {
             Store::Memory(engine) => {
                 let Some(random) = power else { return Ok(()) };
-                // Mostly little survives; sometimes all had been written back.
+                // Usually few unsynced writes survive; sometimes the kernel has written all of them back.
                 let kept = match random.below(4) {
                     0 => usize::MAX,
                     1 => 0,
@@ -110,8 +110,8 @@ impl Store {
 }
 
 impl Rocks {
-    /// The old life may still hold its directory, so the next one gets a copy: what a killed process
-    /// would have left.
+    /// The old incarnation may still hold its directory open, so the next one gets a copy. The copy has the files that
+    /// a killed process would leave.
     fn crash(&mut self) -> anyhow::Result<()> {
         (self.life, self.engine) = open_copy(&self.directory(), self.base.path(), self.life + 1)?;
         Ok(())
@@ -122,7 +122,8 @@ impl Rocks {
     }
 }
 
-/// Opens a copy of the store at `from` in a numbered directory of `base`, from `first` on; which one.
+/// Opens a copy of the store at `from` in a subdirectory of `base`, numbered `first` or higher. Returns the number and
+/// the engine.
 fn open_copy(from: &Path, base: &Path, first: u32) -> anyhow::Result<(u32, Arc<RocksEngine>)> {
     let mut life = first;
     loop {
@@ -130,7 +131,7 @@ fn open_copy(from: &Path, base: &Path, first: u32) -> anyhow::Result<(u32, Arc<R
         match copy(from, &to).and_then(|()| Ok(RocksEngine::open(&to, EngineOptions::small())?)) {
             Ok(engine) => return Ok((life, engine)),
             Err(error) if life + 1 >= first + COPIES_MAX => return Err(error),
-            // A file that RocksDB removed or renamed in between.
+            // RocksDB removed or renamed a file during the copy.
             Err(_) => life += 1,
         }
     }

@@ -1,4 +1,10 @@
-//! What clients do: the real client library and a model of client-go, over the simulated network.
+//! The workloads: the real client library and a model of client-go, over the simulated network.
+//!
+//! - `raw`, `delete_range`, `ttl`: raw keys.
+//! - `append`, `register`, `scan`, `bank`, `slow_txn`: transactions, in the modes that `txn_mode` draws.
+//! - `go`: the same transactions through the client-go model.
+//! - `stores`: drain, scatter and decommission.
+//! - `final_reads`: reads of every key after the faults are healed.
 
 mod append;
 mod bank;
@@ -43,22 +49,22 @@ use terms::Terms;
 
 /// Longest pause of a worker between two operations.
 const THINK_MAX: Duration = Duration::from_millis(160);
-/// Successes in a row that a worker needs once everything is whole again.
+/// Consecutive successes that a worker needs after all faults are healed.
 const CALM_SUCCESSES: u32 = 3;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How far the run is.
+/// The phase of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum Phase {
-    /// The cluster is made.
+    /// The cluster is being bootstrapped.
     Setup,
     /// Load, with faults.
     Load,
-    /// Everything is whole: every worker must get on.
+    /// All faults are healed, and every worker must make progress.
     Calm,
-    /// All is read.
+    /// The final reads.
     Final,
     /// Clients are done.
     Done,
@@ -66,21 +72,21 @@ pub(crate) enum Phase {
 
 const PHASES: [Phase; 5] = [Phase::Setup, Phase::Load, Phase::Calm, Phase::Final, Phase::Done];
 
-/// What clients and the simulator share.
+/// State shared by the clients and the simulator.
 pub(crate) struct Shared {
     phase: AtomicU8,
-    /// Workers that have not got on yet in [`Phase::Calm`].
+    /// Workers that have not yet made progress in [`Phase::Recovery`].
     pub(crate) struggling: AtomicU64,
     pub(crate) recorder: Recorder,
-    /// What the administrator has to do.
+    /// Admin operations that wait to be executed.
     pub(crate) orders: Mutex<Vec<Order>>,
-    /// What kept an operation from success last, for the report.
+    /// The most recent error of any operation, for the report.
     pub(crate) last_error: Mutex<String>,
-    /// What came of the raw values with an end.
+    /// The results of the TTL workload.
     pub(crate) judged: Mutex<Judged>,
-    /// What the model of client-go has counted and found.
+    /// The counters and violations of the client-go model.
     pub(crate) go_findings: Arc<Findings>,
-    /// The store that is out of service, or may be.
+    /// The store that is, or may be, drained.
     drained: Mutex<Option<StoreId>>,
     /// [`Plan::wall_off_max_ms`].
     wall_off_max_ms: u64,
@@ -119,13 +125,13 @@ impl Shared {
         self.phase.store(phase as u8, Ordering::Relaxed);
     }
 
-    /// A runtime for one client; its clock is right.
+    /// A runtime for one client, with an exact clock.
     fn runtime(&self, client: usize) -> Arc<SimRuntime> {
         let clock = HostClock::new(self.stepped.clone(), 0, 0);
         SimRuntime::new(clock, Random::new(self.seed, 1000 + client as u64))
     }
 
-    /// A client of the cluster, as soon as one can be had.
+    /// Connects a client, retrying until it succeeds.
     async fn connect(&self, client: usize) -> Client {
         let runtime = self.runtime(client);
         let mut options = ClientOptions::new((1..=self.nodes).map(address));
@@ -155,17 +161,17 @@ fn connector(runtime: Arc<SimRuntime>) -> GrpcConnector {
     GrpcConnector::new(runtime, CONNECT_TIMEOUT, ATTEMPT_TIMEOUT).with_dial(Arc::new(SimNetwork))
 }
 
-/// One worker: its client, its choices, its record.
+/// One sequential client process.
 struct Worker {
     process: u64,
     client: Client,
     random: Random,
     shared: Arc<Shared>,
-    /// Operations so far: makes values unique.
+    /// Counter that makes written values unique.
     count: u64,
-    /// What it last knew of keys that it swaps.
+    /// The last known value of each key, for compare-and-swap.
     known: BTreeMap<Bytes, Option<Bytes>>,
-    /// Keys that nobody else writes.
+    /// Keys with a TTL that only this worker writes.
     mortals: Vec<Mortal>,
     is_final: bool,
     /// The model of client-go, if the worker uses that.
@@ -187,7 +193,7 @@ impl Worker {
         }
     }
 
-    /// How its next transaction runs.
+    /// Draws the mode of the next transaction.
     fn terms(&mut self) -> Terms {
         Terms::draw(self.shared.modes, &mut self.random)
     }
@@ -202,7 +208,7 @@ impl Worker {
         self.process * 1_000_000 + self.count
     }
 
-    /// Records a call that ended; true if it succeeded.
+    /// Records a completed call. Returns true if it succeeded.
     fn record<T>(&self, begun: Begun, result: &Result<T, ClientError>, op: Op) -> bool {
         let outcome = match result {
             Ok(_) => Outcome::Ok,
@@ -216,7 +222,7 @@ impl Worker {
         outcome == Outcome::Ok
     }
 
-    /// Works until everything is calm and it has got on.
+    /// Repeats `once` until the faults are healed and it has succeeded [`RECOVERY_SUCCESSES`] times in a row.
     async fn run<F: AsyncFnMut(&mut Worker) -> bool>(mut self, mut once: F) {
         let mut successes = 0;
         loop {
@@ -233,7 +239,7 @@ impl Worker {
     }
 }
 
-/// Does `work` again until it succeeds.
+/// Retries `work` until it succeeds.
 async fn insist<T, Fut: Future<Output = Result<T, ClientError>>>(
     shared: &Shared,
     mut work: impl FnMut() -> Fut,
@@ -281,7 +287,7 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
     };
     let mut process = number as u64;
     let mut tasks = Vec::new();
-    // Every other worker of each kind runs here.
+    // The workers of each kind alternate between the client hosts.
     let mut here = |kind: u64, count: u64| {
         (0..count)
             .filter(|at| (at + kind) % CLIENTS.len() as u64 == number as u64)
@@ -352,14 +358,14 @@ async fn set_up(shared: &Arc<Shared>, workers: crate::plan::Workers) {
     .await;
     let client = shared.connect(101).await;
     let keys = raw::KEYS.step_by(5).map(raw::key).chain(append::KEYS.step_by(4).map(append::key));
-    // What is deleted at once lies in several ranges.
+    // Makes range deletions span several ranges.
     let swept = sweep::KEYS.step_by(3).filter(|_| workers.sweep > 0).map(sweep::key);
     let keys: Vec<_> = keys.chain(swept).collect();
     insist(shared, || client.split(keys.clone())).await;
     bank::open(&mut Worker::new(shared, &client, 1_001)).await;
 }
 
-/// Carries out the administrator's orders. What it is asked for may fail: faults are about.
+/// Executes the queued admin operations. They may fail, because faults are active.
 async fn administrate(shared: Arc<Shared>, client: Client, number: usize) {
     while number == 0 && shared.phase() < Phase::Calm {
         let order = shared.orders.lock().pop();
@@ -374,7 +380,7 @@ async fn administrate(shared: Arc<Shared>, client: Client, number: usize) {
     }
 }
 
-/// A key drawn from `number`, among those that are in use: writes are under way on both sides of it.
+/// A split key selected by `number`. It lies among the workloads' keys, so writes are in flight on both sides.
 pub(crate) fn split_key(number: u64) -> Vec<u8> {
     let near = match number % 5 {
         4 => raw::plain(number / 5 % raw::PLAIN.end),
@@ -394,7 +400,7 @@ async fn carry_out(shared: &Shared, client: &Client, order: Order) -> Result<(),
             client.split(keys).await.map(drop)
         }
         Order::Merge(number) if number.is_multiple_of(7) => {
-            // By themselves, soon or as if never.
+            // Makes automatic merges happen soon, or not within the run.
             let after = if number.is_multiple_of(2) { "10s" } else { "60m" };
             client.admin().config("merge_after", Some(after)).await.map(drop)
         }
@@ -402,7 +408,7 @@ async fn carry_out(shared: &Shared, client: &Client, order: Order) -> Result<(),
             let ranges = client.ranges(cribwork_types::KeyRange::all(), 0).await?;
             for at in 0..(number % 3 + 1).min(ranges.len() as u64) {
                 let range = ranges[(number / 5 + at * 2) as usize % ranges.len()].range.id;
-                // Many have no neighbour, or are busy.
+                // Many merges fail because the range has no neighbour or is busy.
                 let begun = client.admin().merge(range, None).await;
                 shared.recorder.note(&format!("merge {range} {begun:?}"));
             }

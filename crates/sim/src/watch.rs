@@ -1,4 +1,4 @@
-//! What must hold at every moment, seen from outside of the nodes.
+//! Invariants that must hold throughout a run, checked from outside the nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,50 +13,49 @@ use crate::host::Host;
 use crate::recorder::Recorder;
 use crate::report::Found;
 
-/// Time between two entries of a number into the history.
+/// Interval at which applied indexes are recorded in the history.
 const NOTE_PERIOD: Duration = Duration::from_secs(1);
-/// Time between two looks at the logs on the disks.
+/// Interval between checks of the Raft logs on disk.
 const LOG_PERIOD: Duration = Duration::from_millis(250);
-/// Time between two looks for splits that are not applied where their range is read.
+/// Interval between checks for lease reads during an unapplied split.
 const SPLIT_PERIOD: Duration = Duration::from_millis(20);
-/// Violations after which a run has shown enough.
+/// Most violations that are kept.
 const FOUND_MAX: usize = 20;
 
-/// What a replica showed when it was looked at last, in one life of its node.
+/// A replica's state at the last check.
 #[derive(Clone, Copy, Default)]
 struct Seen {
     life: u64,
     applied: u64,
     epoch: RangeEpoch,
     joint: bool,
-    /// It has the only vote.
+    /// Whether its range has a single voter.
     alone: bool,
     term: u64,
-    /// The last vote made durable, in any life.
+    /// The last durable vote, in any incarnation.
     vote: Option<SavedVote>,
-    /// Term and index up to which its leader was told that its log is durable.
+    /// The term and index up to which it has acknowledged its log to the leader as durable.
     acknowledged: Option<(u64, u64)>,
 }
 
-/// By how much one replica's term may lie above those of all the others. A candidate that asks first
-/// whether it would be elected gets ahead by one or two; one that does not, while it is cut off, by one
-/// with each attempt.
+/// How far one replica's term may exceed those of all the others. With pre-vote, a candidate gets ahead by one or two
+/// terms. Without it, an isolated candidate gains one term with each attempt.
 const TERMS_AHEAD_MAX: u64 = 5;
 
-/// Who would read which keys by a lease.
+/// The stores that would serve lease reads, each with the range and its keys.
 type Leases = Vec<(StoreId, RangeId, KeyRange)>;
 
-/// Looks at all replicas every now and then.
+/// Checks the invariants of all replicas after each step.
 #[derive(Default)]
 pub(crate) struct Watch {
     next_note: Duration,
     next_logs: Duration,
     next_splits: Duration,
-    /// Number of the life of each host whose end was looked at.
+    /// For each host, the last incarnation whose disk was checked after it stopped.
     buried: BTreeMap<usize, u64>,
-    /// What the entry of a range, a term and an index is, wherever it was seen first.
+    /// The store on which each entry (range, term, index) was first seen, and its checksum.
     entries: BTreeMap<(RangeId, u64, u64), (StoreId, u32)>,
-    /// Who led a range in a term.
+    /// The leader of each range in each term.
     leaders: BTreeMap<(RangeId, u64), StoreId>,
     /// The last term in which a range was served, and how far its leader had applied.
     served: BTreeMap<RangeId, (u64, u64)>,
@@ -96,7 +95,7 @@ impl Watch {
             }
             if host.is_refused() {
                 let why = host.fatal().unwrap_or_default();
-                self.found("copies", format!("{now:?}: {} is no copy: {why}", host.name));
+                self.found("copies", format!("{now:?}: {} was wrongly rejected as a copy: {why}", host.name));
             }
             self.look(number, &host, now, &mut leases, note.then_some(recorder));
             if logs {
@@ -120,13 +119,13 @@ impl Watch {
             let mut others = cluster.hosts.iter().filter_map(|host| host.store());
             if let Some(other) = others.find(|store| *store != own && multi.store_is_live(*store)) {
                 let what =
-                    format!("{:?}: a copy of store {own} hears store {other}", cluster.now());
+                    format!("{:?}: a copy of store {own} receives messages from store {other}", cluster.now());
                 self.found("copies", what);
             }
         }
     }
 
-    /// What a replica told its leader to be durable outlives its node.
+    /// Log entries that a replica acknowledged as durable survive a crash of its node.
     fn look_at_remains(&mut self, number: usize, host: &Arc<Host>, now: Duration) {
         if self.buried.insert(number, host.life()) == Some(host.life()) {
             return;
@@ -139,7 +138,7 @@ impl Watch {
             Err(error) => return self.found("log", format!("{now:?}: store {store}: {error}")),
         };
         let ends: BTreeMap<_, _> = logs.iter().map(|log| (log.range, log.end())).collect();
-        // What lay on a disk that was lost, the others have.
+        // A replaced disk is exempt: the other replicas have its data.
         let is_new = host.disk.take_new();
         let mut lost = Vec::new();
         for ((at, range, replica), seen) in &mut self.seen {
@@ -149,13 +148,13 @@ impl Watch {
             }
             let end = ends.get(range).copied().flatten();
             if end < Some(acknowledged) {
-                lost.push(format!("{now:?}: {range} on {store}: {acknowledged:?} became {end:?}"));
+                lost.push(format!("{now:?}: range {range} on store {store} acknowledged {acknowledged:?}, but its log ends at {end:?}"));
             }
         }
         lost.into_iter().for_each(|what| self.found("durability", what));
     }
 
-    /// Who is not elected does not raise terms.
+    /// A candidate that cannot win an election does not keep raising its term.
     fn terms_apart(&mut self, now: Duration) {
         let mut terms: BTreeMap<RangeId, Vec<(u64, bool)>> = BTreeMap::new();
         for ((_, range, _), seen) in &self.seen {
@@ -163,22 +162,22 @@ impl Watch {
         }
         for (range, mut terms) in terms {
             terms.sort_unstable();
-            // A sole voter elects itself whenever it starts; others may be gone, and are remembered.
+            // A sole voter elects itself at every start, while `seen` may still hold removed replicas.
             if let [.., (second, _), (first, false)] = terms[..]
                 && first > second + TERMS_AHEAD_MAX
             {
-                self.found("terms", format!("{now:?}: range {range}: {first} beside {second}"));
+                self.found("terms", format!("{now:?}: range {range}: one replica is at term {first}, the next at {second}"));
             }
         }
     }
 
-    /// No key may be read by lease on two stores, whatever ranges they take it to belong to.
+    /// No two stores hold a leader lease for the same key, even through different ranges.
     fn exclusive(&mut self, now: Duration, leases: &Leases) {
         for (at, (store, range, span)) in leases.iter().enumerate() {
             for (other, its_range, its_span) in &leases[at + 1..] {
                 if store != other && (range == its_range || span.overlaps(its_span)) {
                     let what = format!(
-                        "{now:?}: store {store} would read range {range}, and {other} {its_range}"
+                        "{now:?}: overlapping leases: store {store} for range {range}, store {other} for range {its_range}"
                     );
                     self.found("lease-exclusivity", what);
                 }
@@ -186,7 +185,7 @@ impl Watch {
         }
     }
 
-    /// What lies on a disk is a log, and agrees with those of the other replicas.
+    /// Each Raft log on disk is well-formed, and matches those of the other replicas.
     fn look_at_logs(&mut self, number: usize, host: &Arc<Host>, now: Duration) {
         let store = StoreId(number as u64 + 1);
         let logs = match stored_logs(&*host.disk.engine().snapshot()) {
@@ -214,7 +213,7 @@ impl Watch {
         }
     }
 
-    /// Nobody reads by a lease what a split may have taken away already.
+    /// No store serves lease reads for a range with a split that may be committed but is not applied.
     fn look_at_splits(&mut self, number: usize, host: &Host, now: Duration, leases: &Leases) {
         let here = StoreId(number as u64 + 1);
         let snapshot = host.disk.engine().snapshot();
@@ -222,7 +221,7 @@ impl Watch {
             match has_open_split(&*snapshot, *range) {
                 Ok(false) => {}
                 Ok(true) => {
-                    let what = format!("{now:?}: store {here} would read range {range} meanwhile");
+                    let what = format!("{now:?}: store {here} would serve lease reads of range {range} during a split");
                     self.found("split-fence", what);
                 }
                 Err(error) => self.found("log", format!("{now:?}: store {here}: {error}")),
@@ -247,7 +246,7 @@ impl Watch {
             }
             if replica.lease_term().is_some() {
                 let span = match range {
-                    // Of no part of the key space.
+                    // An empty span: the placement group holds no keys.
                     RangeId::PLACEMENT => KeyRange::new("a", "a"),
                     _ => replica.descriptor().span.clone(),
                 };
@@ -256,7 +255,7 @@ impl Watch {
             let next = self.see(number, host.life(), replica);
             let before =
                 self.seen.insert((number, range, replica.replica_id()), next).unwrap_or_default();
-            let whose = || format!("{now:?}: {range} on {store}");
+            let whose = || format!("{now:?}: range {range} on store {store}");
             if before.life == next.life {
                 self.compare(&whose(), before, next);
             }
@@ -271,18 +270,18 @@ impl Watch {
         }
     }
 
-    /// A term has one leader, which has applied all that earlier ones have when it serves.
+    /// Each term has one leader. A leader that serves has applied everything that earlier leaders applied.
     fn look_at_leader(&mut self, store: StoreId, leader: &Replica, term: u64, now: Duration) {
         let (range, applied) = (leader.range_id(), leader.applied_index());
         let first = *self.leaders.entry((range, term)).or_insert(store);
         if first != store {
-            let what = format!("{now:?}: stores {first} and {store}, {range}, term {term}");
+            let what = format!("{now:?}: stores {first} and {store} both lead range {range} in term {term}");
             self.found("one-leader-a-term", what);
         }
         let served = self.served.entry(range).or_default();
         let (earlier, reached) = std::mem::replace(served, (*served).max((term, applied)));
         if earlier < term && applied < reached {
-            let what = format!("{now:?}: {store} serves {range} at {applied}, not at {reached}");
+            let what = format!("{now:?}: store {store} serves range {range} at index {applied}, below {reached}");
             self.found("leader-completeness", what);
         }
     }
@@ -303,11 +302,11 @@ impl Watch {
         }
     }
 
-    /// A vote that was made durable is there in the next life, and nobody gets another one in its term.
+    /// A durable vote survives a restart, and a replica votes for only one candidate in a term.
     fn compare_votes(&mut self, whose: &str, before: Seen, next: Seen) {
         let Some(SavedVote { term, candidate, leads }) = before.vote else { return };
         if before.life != next.life && next.term < term {
-            self.found("votes", format!("{whose}: a vote of term {term} is forgotten"));
+            self.found("votes", format!("{whose}: its vote in term {term} was lost"));
         }
         let another = |vote: &SavedVote| vote.term == term && vote.candidate != candidate;
         if next.vote.is_some_and(|vote| another(&vote) && (leads || !vote.leads)) {
@@ -322,11 +321,11 @@ impl Watch {
             ("version", next.epoch.version < before.epoch.version),
         ];
         for (what, _) in falls.into_iter().filter(|(_, falls)| *falls) {
-            self.found("monotonic", format!("{whose}: the {what} fell"));
+            self.found("monotonic", format!("{whose}: the {what} decreased"));
         }
         let same_members = next.epoch.conf_ver == before.epoch.conf_ver;
         if next.epoch.version > before.epoch.version && same_members && next.joint {
-            let what = format!("{whose}: it was split between two memberships");
+            let what = format!("{whose}: it was split in a joint configuration");
             self.found("split-while-joint", what);
         }
     }

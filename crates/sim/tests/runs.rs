@@ -1,4 +1,4 @@
-//! Whole runs of the simulator, each in a process of its own, as its users start them.
+//! End-to-end runs of the simulator's binary, each in its own process.
 
 #![allow(
     clippy::disallowed_methods,
@@ -44,7 +44,7 @@ fn the_same_seed_is_the_same_run_in_another_process() {
 #[test]
 fn clean_seeds_are_clean_and_every_checker_had_something_to_judge() {
     let output = sim(&["run", "--seeds", "1..9", "--duration", "20s", "--output", "json"]);
-    // One line for each seed that failed, which runs it again.
+    // The replay command of each seed that failed.
     let failed = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(0), "\n{failed}");
     let text = String::from_utf8(output.stdout).unwrap();
@@ -64,13 +64,13 @@ fn clean_seeds_are_clean_and_every_checker_had_something_to_judge() {
         "expiry",
     ] {
         let checked = |report: &Value| report["checked"][checker].as_u64().unwrap_or(0);
-        assert!(reports.iter().map(checked).sum::<u64>() > 50, "{checker} judged next to nothing");
+        assert!(reports.iter().map(checked).sum::<u64>() > 50, "{checker} checked almost nothing");
     }
     let sum = |name: &str| -> u64 {
         reports.iter().map(|report| report["coverage"][name].as_u64().unwrap_or(0)).sum()
     };
     for path in ["snapshots_installed", "read_index", "log_cuts", "campaigns"] {
-        assert!(sum(&format!("cribwork_raft_{path}")) > 0, "no run came by {path}");
+        assert!(sum(&format!("cribwork_raft_{path}")) > 0, "no run covered {path}");
     }
     for path in [
         "two_phase_commits",
@@ -85,7 +85,7 @@ fn clean_seeds_are_clean_and_every_checker_had_something_to_judge() {
     }
 }
 
-/// Seeds whose theme this is.
+/// These seeds have the theme `Stores`.
 #[test]
 fn stores_join_and_leave_and_lose_their_disks() {
     let reports = ["14", "30", "46"].map(|seed| {
@@ -99,7 +99,7 @@ fn stores_join_and_leave_and_lose_their_disks() {
     }
 }
 
-/// Seeds whose theme this is.
+/// These seeds have the theme `OperatorErrors`.
 #[test]
 fn copies_of_disks_and_wrong_clocks_do_no_harm() {
     let reports = ["12", "28", "44", "60"].map(|seed| {
@@ -120,7 +120,7 @@ fn a_bug_is_found_and_the_exit_code_says_so() {
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!((output.status.code(), &report["ok"]), (Some(2), &Value::Bool(false)), "{report}");
     assert!(!report["violations"].as_array().unwrap().is_empty());
-    // What nodes complain of comes before it.
+    // The nodes' own error output precedes the replay line.
     let said = String::from_utf8(output.stderr).unwrap();
     let replay: Vec<&str> = said.lines().filter(|line| line.starts_with("replay: ")).collect();
     let wanted = format!("replay: cribwork-sim {} --without split  # ", args.join(" "));

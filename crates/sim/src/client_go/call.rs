@@ -1,4 +1,4 @@
-//! The retry state of one call: its time budget, its back-off, and the requests that got no answer.
+//! The retry state of one call: its time budget, its back-off, and the requests that got no response.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const PAUSE_MAX_MS: u64 = 500;
 /// The reason for a pause. Each has its own exponential back-off.
 #[derive(Clone, Copy)]
 pub(super) enum Backoff {
-    /// A request got no answer.
+    /// A request got no response.
     Rpc,
     /// A store refused a request with a region error.
     Region,
@@ -38,11 +38,11 @@ pub(super) struct Call {
     deadline: Instant,
     /// Pauses so far, by [`Backoff`].
     pauses: [u32; 3],
-    /// Of 100 requests, those that end in an injected RPC error.
+    /// Percentage of requests that end in an injected RPC error.
     pub(super) rpc_error_percent: u64,
     /// Requests that ended in an RPC error. Each may have taken effect.
     pub(super) rpc_errors: u32,
-    /// Whether a request was sent more than once; all later ones say so.
+    /// Whether a request was sent more than once. All later requests are marked as retries.
     pub(super) is_retry: bool,
 }
 
@@ -52,7 +52,7 @@ impl Call {
         Self { deadline, pauses: [0; 3], rpc_error_percent, rpc_errors: 0, is_retry: false }
     }
 
-    /// Fails if the budget is spent; `why` names the last obstacle.
+    /// Fails if the budget is spent. `why` names the last error.
     pub(super) fn check(&self, why: &str) -> Result<(), GoError> {
         match Instant::now() < self.deadline {
             true => Ok(()),

@@ -1,4 +1,4 @@
-//! The course of a commit: what the application is told, and what the client does afterwards.
+//! Commit: the result that the application gets, and the client's background work afterwards.
 
 use bytes::Bytes;
 use cribwork_proto::kvrpcpb::{BatchRollbackRequest, CommitRequest, Op};
@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use super::prewrite::{Prewrite, Progress};
 use super::{GoError, Transaction};
 
-/// The end of a commit.
+/// The outcome of a commit.
 pub(crate) struct Ending {
     /// The commit timestamp; `None` if the transaction locked nothing.
     pub(crate) result: Result<Option<u64>, GoError>,
@@ -53,8 +53,8 @@ impl Transaction {
         match self.commit_primary(&primary, &mut rest).await {
             Ok((asked, answered)) => {
                 findings.count("two_phase_commits");
-                // A one-phase prewrite whose answer was lost may have committed before the range was split. client-go
-                // then reports a timestamp that no key has, on TiKV too; the history gets the true one.
+                // A 1PC prewrite whose response was lost may have committed before the range was split. client-go then
+                // reports a timestamp that no key has, on TiKV too. The history records the true one.
                 let commit_ts = if progress.one_phase_unanswered { answered } else { asked };
                 self.succeed(commit_ts, asked, rest)
             }
@@ -95,7 +95,7 @@ impl Transaction {
                 }
                 other => other?,
             };
-            // Any response clears the doubt of earlier RPC errors, even one with a key error.
+            // Any response clears the undetermined state of earlier RPC errors, even one with a key error.
             match response.error {
                 None => {
                     keys.retain(|key| !request.keys.contains(key));
@@ -136,9 +136,10 @@ impl Transaction {
             findings.count("undetermined");
             return Ending::at_once(Err(GoError::Undetermined(error.to_string())));
         }
-        // client-go reports a failure here although no store has refused a key that decides: a `CheckNotExists` key
-        // failed in a batch of its own, or the client forgot an RPC error when it regrouped its keys. A resolver may
-        // commit such a transaction, on TiKV too, so the model's client dies instead of reporting.
+        // client-go reports a failure here although no store has rejected a key that decides the outcome: a
+        // `CheckNotExists` key failed in a batch of its own, or the client forgot an RPC error when it regrouped its
+        // keys. A resolver may commit such a transaction, on TiKV too, so the model's client crashes instead of
+        // reporting.
         if progress.may_have_committed(locked) {
             findings.count("unfounded_failures");
             return Ending::at_once(Err(GoError::Undetermined(error.to_string())));

@@ -1,4 +1,4 @@
-//! What the model adds to the report of a run, beside the history.
+//! The counters and violations that the model adds to the report of a run.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ impl Findings {
         *self.paths.lock().entry(path).or_default() += 1;
     }
 
-    /// Records an answer that breaks the protocol: client-go panics on it, or rejects it as corrupt.
+    /// Records a response that breaks the protocol: client-go panics on it, or rejects it as corrupt.
     pub(super) fn violation(&self, what: String) -> GoError {
         let mut violations = self.violations.lock();
         if violations.len() < VIOLATIONS_MAX {

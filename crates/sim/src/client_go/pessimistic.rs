@@ -1,4 +1,4 @@
-//! Pessimistic locks: taking them, keeping them alive, and giving them up.
+//! Pessimistic locks: acquisition, TTL heartbeat and rollback.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use super::{GoError, Transaction};
 
 /// How long a transaction waits for the lock of a live one.
 const LOCK_WAIT: Duration = Duration::from_millis(1500);
-/// The client does not resolve a lock that changed hands less than so many milliseconds ago.
+/// The client does not resolve a lock that changed owner less than this many milliseconds ago.
 const RECENT_LOCK_MS: u64 = 300;
 
 /// The task that extends the TTL of a primary lock. It ends with its transaction.

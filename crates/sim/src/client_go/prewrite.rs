@@ -16,16 +16,16 @@ use super::error::lock_of;
 use super::resolver::Caller;
 use super::{GoError, Transaction};
 
-/// What the prewrites of one transaction have come to so far.
+/// The combined state of one transaction's prewrites.
 #[derive(Default)]
 pub(super) struct Progress {
-    /// Whether the locks still decide the transaction.
+    /// Whether the transaction still uses async commit.
     pub(super) async_commit: bool,
-    /// Whether one prewrite is still to commit it.
+    /// Whether the transaction still uses 1PC.
     pub(super) one_phase: bool,
     pub(super) min_commit_ts: u64,
     pub(super) one_phase_commit_ts: u64,
-    /// Whether a prewrite that could have committed the transaction got no answer before the call failed.
+    /// Whether a prewrite that could have committed the transaction got no response before the call failed.
     pub(super) undetermined: bool,
     /// Whether a one-phase prewrite ended in an RPC error.
     pub(super) one_phase_unanswered: bool,
@@ -78,7 +78,7 @@ impl<'t> Prewrite<'t> {
         let Transaction { client, options, start_ts, begun, mutations, .. } = self.transaction;
         let mut call = self.transaction.call();
         if options.async_commit || options.one_phase {
-            // The commit has to lie above every transaction that ended before it began.
+            // The commit timestamp must exceed that of every transaction that ended before this commit began.
             match client.timestamp(&mut call).await {
                 Ok(now) => self.progress.get_mut().min_commit_ts = now + 1,
                 Err(error) => return (self.progress.into_inner(), Err(error)),
@@ -187,7 +187,7 @@ impl<'t> Prewrite<'t> {
     fn request(&self, keys: &[Bytes], txn_size: u64) -> PrewriteRequest {
         let Transaction { options, start_ts, for_update_ts, mutations, .. } = self.transaction;
         let progress = self.progress.lock();
-        // An optimistic transaction names an action too: only `for_update_ts` tells the two kinds apart.
+        // An optimistic transaction sends an action too: only `for_update_ts` distinguishes the two modes.
         let action = match options.pessimistic {
             true => PessimisticAction::DoPessimisticCheck,
             false => PessimisticAction::SkipPessimisticCheck,
@@ -217,7 +217,7 @@ impl<'t> Prewrite<'t> {
         }
     }
 
-    /// Takes in a successful response. A zero in place of the timestamp asked for is a fallback to two phases.
+    /// Handles a successful response. A zero in place of the requested timestamp means a fallback to 2PC.
     fn accept(
         &self,
         keys: &[Bytes],

@@ -1,4 +1,4 @@
-//! client-go's lock resolver: finds out what became of the transaction behind a lock, and finishes it.
+//! client-go's lock resolver: determines the status of a lock's transaction, and commits or rolls back the lock.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use super::{Generation, GoClient, GoError};
 /// The locks of a smaller transaction are resolved by key, those of a larger one by range.
 const BY_KEY_BELOW: u64 = 16;
 
-/// What the primary key says about a transaction.
+/// The transaction status, according to the primary key.
 #[derive(Clone, Default)]
 pub(super) struct Status {
     /// Zero unless the transaction is alive.
@@ -27,7 +27,7 @@ pub(super) struct Status {
 }
 
 impl Status {
-    /// Whether the answer holds for the whole transaction, and not only for one pessimistic lock.
+    /// Whether the status holds for the whole transaction, and not only for one pessimistic lock.
     fn is_final(&self) -> bool {
         let rolled_back = matches!(
             self.action,
@@ -71,11 +71,11 @@ pub(super) struct Resolution {
     pub(super) wait_ms: u64,
     /// Transactions whose locks a reader ignores.
     pub(super) ignored: Vec<u64>,
-    /// Transactions whose locks a reader takes for committed values.
+    /// Transactions whose locks a reader treats as committed values.
     pub(super) committed: Vec<u64>,
 }
 
-/// Milliseconds that a lock of the transaction `start_ts` still lives at `now`.
+/// Remaining TTL at `now` of a lock of the transaction `start_ts`, milliseconds.
 fn left_ms(start_ts: u64, ttl: u64, now: u64) -> u64 {
     let end_ms = Timestamp(start_ts).physical_ms().saturating_add(ttl);
     end_ms.saturating_sub(Timestamp(now).physical_ms())
@@ -146,7 +146,7 @@ impl GoClient {
         Ok(status)
     }
 
-    /// Asks the primary, unless the cache knows. `force_sync` has an async commit judged as a two-phase commit.
+    /// Checks the primary, unless the status is cached. `force_sync` treats an async commit as a two-phase commit.
     async fn status(
         &self,
         call: &mut Call,
@@ -180,7 +180,7 @@ impl GoClient {
             if error.txn_not_found.is_none() {
                 return Err(GoError::Failed(format!("CheckTxnStatus: {error:?}")));
             }
-            // The request for the primary may still be on its way.
+            // The request for the primary may still be in flight.
             if left_ms(start_ts, lock.lock_ttl, self.recent_timestamp(call).await?) == 0 {
                 call.check("the primary lock is missing")?;
                 request.rollback_if_not_exist = true;

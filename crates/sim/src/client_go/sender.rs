@@ -22,7 +22,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 const EXECUTION_MAX_MS: u64 = 20_000;
 /// Attempts on one route before the client looks the range up again.
 const ATTEMPTS_MAX: usize = 6;
-/// Longest delay of a request that arrives after the client has given up on it, milliseconds.
+/// Longest delay of a request that arrives after the client has abandoned it, milliseconds.
 const LATE_MAX_MS: u64 = 300;
 /// Longest delay of a request under [`Quirk::HeldRequest`], milliseconds.
 const HELD_MAX_MS: u64 = 1000;

@@ -15,7 +15,7 @@ use super::{GoError, Transaction};
 /// Rows in one page of a scan: few, so that a scan takes several pages.
 const PAGE_ROWS: u32 = 4;
 
-/// client-go takes an empty value for an absent key.
+/// client-go treats an empty value as an absent key.
 fn present(value: Bytes) -> Option<Bytes> {
     Some(value).filter(|value| !value.is_empty())
 }

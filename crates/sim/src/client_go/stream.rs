@@ -15,7 +15,7 @@ use tonic::transport::Endpoint;
 
 use crate::network::SimNetwork;
 
-/// The server tells client-go from our own client by this header.
+/// The server distinguishes client-go from our own client by this header.
 const USER_AGENT: &str = "grpc-go/1.54.0";
 /// Most commands in one message.
 const BATCH_MAX: usize = 128;

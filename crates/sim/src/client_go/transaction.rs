@@ -22,9 +22,9 @@ pub(crate) struct Options {
     pub(crate) lock_ttl: Duration,
     /// How far `max_commit_ts` lies ahead when the commit begins.
     pub(crate) safe_window: Duration,
-    /// Of 100 requests, those that end in an injected RPC error.
+    /// Percentage of requests that end in an injected RPC error.
     pub(crate) rpc_error_percent: u64,
-    /// How long the client stands still between the two phases of its commit.
+    /// How long the client stalls between the two phases of its commit.
     pub(crate) stall: Duration,
 }
 

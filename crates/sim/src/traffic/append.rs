@@ -16,7 +16,7 @@ pub(super) fn key(number: u64) -> Bytes {
     format!("list{number:02}").into()
 }
 
-/// A step to come: a list, whether it is locked as it is read, and what is appended.
+/// A planned step: the list's key, whether the read locks it, and the element to append.
 type Planned = (Bytes, bool, Option<u64>);
 
 /// One transaction of one to four steps on different lists.
@@ -80,7 +80,7 @@ pub(super) async fn list(
     done: &mut Vec<Step>,
 ) -> Result<Vec<u64>, ClientError> {
     let value = read(transaction, key, locks).await?.unwrap_or_default();
-    // What is no list shows up as one that nobody wrote.
+    // A value that is not a list shows up as an element that no transaction appended.
     let elements = decode_list(&value).unwrap_or_else(|| vec![u64::MAX]);
     done.push(Step::List { key: key.clone().into(), elements: elements.clone() });
     Ok(elements)

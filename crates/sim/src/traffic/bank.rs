@@ -1,4 +1,4 @@
-//! Money that moves between accounts.
+//! Transfers between bank accounts, and reads of the total.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,7 +14,7 @@ use crate::random::Random;
 
 const ACCOUNTS: Range<u64> = 0..8;
 const OPENING: i64 = 100;
-/// All money.
+/// The sum of all balances.
 pub(crate) const TOTAL: i64 = ACCOUNTS.end as i64 * OPENING;
 
 pub(super) fn key(number: u64) -> Bytes {
@@ -25,7 +25,7 @@ pub(super) fn keys() -> impl Iterator<Item = Bytes> {
     ACCOUNTS.map(key)
 }
 
-/// Puts the opening balances in.
+/// Writes the opening balances.
 pub(super) async fn open(worker: &mut Worker) {
     let shared = worker.shared.clone();
     let done = insist(&shared, async || {
@@ -40,7 +40,7 @@ pub(super) async fn open(worker: &mut Worker) {
         let commit_ts = result.as_ref().ok().copied().flatten();
         worker.record(begun, &result, Terms::default().record(start_ts, commit_ts, steps));
         match result {
-            // Opening twice does no harm: nothing has moved yet.
+            // Writing the opening balances twice is harmless: no transfer has run yet.
             Err(ClientError::Unknown { .. }) | Ok(_) => Ok(result.is_ok()),
             Err(error) => Err(error),
         }
@@ -103,7 +103,7 @@ async fn balance(
     Ok(amount)
 }
 
-/// A value that is no amount shows up as a total that is wrong.
+/// Parses a balance. An invalid value shows up as a wrong total.
 pub(super) fn amount(value: Option<&Bytes>) -> i64 {
     let text = value.and_then(|value| std::str::from_utf8(value).ok());
     text.and_then(|text| text.parse().ok()).unwrap_or(-1_000_000)

@@ -1,4 +1,4 @@
-//! The reads of everything, after all is calm.
+//! The final reads of every key, after all faults are healed.
 
 use cribwork_client::ClientError;
 use cribwork_types::Timestamp;
@@ -26,11 +26,11 @@ pub(super) async fn read_everything(mut worker: Worker) {
         result
     })
     .await;
-    // Its host stands still from here on, and nobody would repeat a commit of its locks that was refused.
+    // The client's host stops after this, so background commits must finish now: nothing would retry them.
     worker.client.settled().await;
 }
 
-/// Meets every lock that a client could not let go: readers pass pessimistic ones.
+/// Locks every transactional key, to resolve leftover locks. Reads alone would skip pessimistic locks.
 async fn lock_everything(worker: &Worker) -> Result<Timestamp, ClientError> {
     let transaction = worker.client.begin().await?;
     let registers = register::KEYS.map(register::key).chain(straggler::keys());

@@ -14,21 +14,21 @@ use crate::host::address;
 use crate::random::Random;
 use crate::recorder::Begun;
 
-/// Of 100 transactions under load, those that suffer RPC errors and stalls.
+/// Percentage of transactions under load that suffer RPC errors and stalls.
 const TROUBLED_PERCENT: u64 = 25;
-/// Of 100 transactions under load, those whose client dies during the commit.
+/// Percentage of transactions under load whose client crashes during the commit.
 const DYING_PERCENT: u64 = 10;
-/// Of 100 async commits that check a key, those whose client dies right after it has reported the outcome.
+/// Percentage of async commits with a `CheckNotExists` key whose client crashes right after reporting the outcome.
 const ABANDONING_PERCENT: u64 = 60;
-/// Longest life of a dying client after its commit began, milliseconds: it dies before, between or after the phases.
+/// Longest delay from the start of a commit to the crash, milliseconds: before, between or after the phases.
 const DEATH_MAX_MS: u64 = 40;
 
-/// When a client stops sending.
+/// When a client crashes.
 #[derive(Clone, Copy)]
 enum Death {
-    /// So long after its commit began.
+    /// This long after its commit began.
     After(Duration),
-    /// Before its background work. Resolvers have to arrive at the outcome that it has reported.
+    /// Before its background work. Resolvers must reach the outcome that it has reported.
     OnceReported,
 }
 
@@ -108,7 +108,7 @@ fn draw_steps(worker: &mut Worker, options: Options) -> Vec<Planned> {
     steps
 }
 
-/// Lock TTLs and safe windows are far shorter than client-go's 3 and 2 seconds, so that a run often sees them end.
+/// Lock TTLs and safe windows are far shorter than client-go's 3 and 2 seconds, so that they often expire in a run.
 fn draw_options(worker: &mut Worker) -> Options {
     let troubled = worker.shared.phase() == Phase::Load && worker.random.chance(TROUBLED_PERCENT);
     let random = &mut worker.random;
@@ -138,7 +138,7 @@ fn draw_death(worker: &mut Worker, is_checked_async_commit: bool) -> Option<Deat
     }
 }
 
-/// Runs and records one transaction; true if it came to an answer.
+/// Runs and records one transaction. Returns true if it committed, or failed because a key exists.
 async fn transact(worker: &mut Worker, client: &Arc<GoClient>) -> bool {
     let options = draw_options(worker);
     let steps = draw_steps(worker, options);
@@ -165,7 +165,7 @@ async fn transact(worker: &mut Worker, client: &Arc<GoClient>) -> bool {
             Err(error)
         }
     };
-    // Only success says that the key was absent: an async commit does not wait for the check.
+    // Only success proves that the key was absent: an async commit does not wait for the check.
     if let Some(key) = checked.filter(|_| result.is_ok()) {
         done.push(Step::Get { key: key.into(), value: None });
     }
@@ -179,7 +179,7 @@ async fn transact(worker: &mut Worker, client: &Arc<GoClient>) -> bool {
     record(worker, begun, &result, Op::Txn(txn)) || result == Err(GoError::KeyExists)
 }
 
-/// Commits, as far as the client lives.
+/// Commits, and stops where the client crashes.
 async fn commit(
     shared: &Shared,
     transaction: Transaction,
@@ -193,7 +193,7 @@ async fn commit(
         }
         return ending.result;
     };
-    let mut result = Err(GoError::Undetermined("the client died".to_owned()));
+    let mut result = Err(GoError::Undetermined("the client crashed".to_owned()));
     let whole = async {
         let ending = transaction.commit().await;
         result = ending.result;
@@ -214,7 +214,7 @@ async fn perform(
         match step {
             Planned::List(key, element) => {
                 let value = transaction.get(&key).await?.unwrap_or_default();
-                // A value that is no list shows up as an element that no transaction appended.
+                // A value that is not a list shows up as an element that no transaction appended.
                 let mut elements = decode_list(&value).unwrap_or_else(|| vec![u64::MAX]);
                 done.push(Step::List { key: key.clone().into(), elements: elements.clone() });
                 if let Some(element) = element {
@@ -294,7 +294,7 @@ async fn read_accounts(worker: &mut Worker, client: &Arc<GoClient>) -> bool {
     }
 }
 
-/// Records what client-go tells its application; true for a success.
+/// Records the result that client-go returns to its application. Returns true for a success.
 fn record(worker: &Worker, begun: Begun, result: &Result<Option<u64>, GoError>, op: Op) -> bool {
     let outcome = match result {
         Ok(_) => Outcome::Ok,

@@ -1,7 +1,7 @@
-//! Raw values with an end. Each key belongs to one worker, which can judge by itself what it reads there: what lasts is
-//! there, and what is certainly over is not.
+//! Raw values with a TTL. Each key belongs to one worker, which checks its own reads: a long-lived value must be
+//! present, and a value that has certainly expired must be absent.
 //!
-//! Nodes go by their wall clocks, and by the timestamps that they have heard of. Both may be far off.
+//! Nodes decide expiry by their wall clocks and by the timestamps that they have received. Both may be far off.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,46 +12,46 @@ use super::{Worker, insist};
 use crate::clock::right_ms;
 use crate::recorder::now;
 
-/// Keys that a worker has at a time.
+/// Keys that a worker owns at a time.
 const KEYS: u64 = 4;
-/// A time to live that ends within most runs.
+/// A TTL that expires within most runs.
 const SHORT: Duration = Duration::from_secs(1);
-/// One that outlasts them all.
+/// A TTL that outlasts every run.
 const LONG: Duration = Duration::from_secs(24 * 60 * 60);
-/// Clocks of hosts are a step apart, and are read in whole milliseconds.
+/// Host clocks can be one step apart, and are read in whole milliseconds.
 const SLACK_MS: u64 = 10;
-/// Timestamps that are further ahead than this were carried there by wrong clocks, milliseconds.
+/// Only wrong clocks push timestamps further ahead than this, milliseconds.
 const AHEAD_MS: u64 = 60_000;
-/// For how long such timestamps are watched. The leader of placement may change meanwhile.
+/// How long such timestamps are observed. The placement leader may change in that time.
 const WATCHED: Duration = Duration::from_secs(4);
 
-/// What workers have found.
+/// The results of the expiry check.
 #[derive(Default)]
 pub(crate) struct Judged {
-    /// Answers that were looked at, each about one key.
+    /// Number of key reads checked.
     pub(crate) answers: u64,
-    /// What should not have been.
+    /// The violations found.
     pub(crate) wrong: Vec<String>,
 }
 
-/// A key, and what it holds.
+/// A key with a TTL, and its value.
 pub(super) struct Mortal {
     key: Bytes,
     value: Bytes,
-    /// From when on no node shows it, by a clock that is right, Unix milliseconds; `None` if it outlasts the run.
+    /// The true time from which no node may return it, Unix milliseconds; `None` if it outlasts the run.
     gone_ms: Option<u64>,
 }
 
 impl Mortal {
-    /// What is wrong with an answer to a question that was asked at `asked_ms`.
+    /// The violation, if any, in the result of a read that began at `asked_ms`.
     fn flaw(&self, found: Option<&Bytes>, asked_ms: u64) -> Option<String> {
         let is_gone = self.gone_ms.is_some_and(|gone_ms| asked_ms >= gone_ms);
         let what = match found {
             Some(found) if *found != self.value => {
                 format!("holds {}, which was overwritten", found.escape_ascii())
             }
-            Some(_) if is_gone => "is there although its time is up".to_owned(),
-            None if self.gone_ms.is_none() => "is gone before its time".to_owned(),
+            Some(_) if is_gone => "is present after its TTL expired".to_owned(),
+            None if self.gone_ms.is_none() => "is missing before its TTL expired".to_owned(),
             _ => return None,
         };
         Some(format!("{} {what}", self.key.escape_ascii()))
@@ -69,7 +69,7 @@ pub(super) async fn once(worker: &mut Worker) -> bool {
 async fn write(worker: &mut Worker) -> bool {
     let unique = worker.unique();
     let at = worker.random.below(KEYS) as usize;
-    // If this fails, nobody uses the key again: what became of the write may show much later.
+    // If the write fails, the key is not used again, because the write may still take effect much later.
     let key = match at < worker.mortals.len() {
         true => worker.mortals.swap_remove(at).key,
         false => Bytes::from(format!("mortal{unique}")),
@@ -89,9 +89,9 @@ async fn write(worker: &mut Worker) -> bool {
     true
 }
 
-/// From when on no node shows a value that was written a moment ago to live for [`SHORT`].
+/// The time from which no node may return a value that was just written with the TTL [`SHORT`].
 async fn gone_ms(worker: &Worker) -> u64 {
-    // Above all that the writer can have heard of.
+    // This timestamp exceeds every one that the writing node can have received.
     let Ok(newest) = worker.client.timestamp().await else { return u64::MAX };
     let off_ms = worker.shared.wall_off_max_ms;
     let written_ms = newest.physical_ms().max(right_ms(now()) + off_ms);
@@ -147,7 +147,7 @@ mod tests {
         let (written, other) = (Bytes::from("1"), Bytes::from("0"));
         let mortal = |gone_ms| Mortal { key: key.clone(), value: written.clone(), gone_ms };
         let flaw = |gone_ms, found, asked_ms| mortal(gone_ms).flaw(found, asked_ms).is_some();
-        // It may be over, or not yet.
+        // The value may or may not have expired.
         assert!(!flaw(Some(100), Some(&written), 99) && !flaw(Some(100), None, 99));
         assert!(flaw(Some(100), Some(&written), 100) && !flaw(Some(100), None, 100));
         assert!(!flaw(None, Some(&written), u64::MAX) && flaw(None, None, 0));

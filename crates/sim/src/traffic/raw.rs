@@ -9,7 +9,7 @@ use super::Worker;
 
 pub(super) const KEYS: Range<u64> = 0..20;
 
-/// Keys that nobody swaps: their writers do not wait for each other.
+/// Keys that are never swapped, so their writers do not wait for each other.
 pub(super) const PLAIN: Range<u64> = 0..4;
 
 pub(super) fn plain(number: u64) -> Bytes {
@@ -64,8 +64,8 @@ async fn delete(worker: &mut Worker, key: Bytes) -> bool {
     worker.record(begun, &result, Op::Delete { key: key.into() })
 }
 
-/// Swaps what it has just read, or what it has known for a while: without a read before it, a swap goes to
-/// whoever led last.
+/// Swaps a value that the worker has just read, or one that it has cached. Without a preceding read, the swap goes to
+/// the last known leader.
 async fn swap(worker: &mut Worker, key: Bytes, unique: u64) -> bool {
     let raw = worker.client.raw();
     let known = worker.known.remove(&key).filter(|_| worker.random.chance(70));

@@ -1,6 +1,6 @@
-//! Transactions on registers, and timestamps.
+//! Transactions on registers, and timestamp requests.
 //!
-//! Registers come and go, so that scans can miss some of them (phantoms).
+//! Registers are inserted and deleted, so that scans can expose phantoms.
 
 use std::ops::Range;
 
@@ -19,16 +19,16 @@ pub(super) fn key(number: u64) -> Bytes {
     format!("reg{number:02}").into()
 }
 
-/// A step to come.
+/// A planned step.
 enum Planned {
     /// Whether the key is locked as it is read.
     Get(Bytes, bool),
-    /// With a number for a new value.
+    /// The number identifies the new value.
     Put(Bytes, u64),
     Delete(Bytes),
     Lock(Bytes),
     Scan(Scan),
-    /// As a put, of a key that must be absent.
+    /// Like `Put`, but the key must be absent.
     Insert(Bytes, u64),
 }
 
@@ -51,13 +51,13 @@ pub(super) async fn once(worker: &mut Worker) -> bool {
     let terms = worker.terms();
     let count = worker.random.within(1..6);
     let mut steps: Vec<Planned> = (0..count).map(|_| Planned::draw(worker, terms)).collect();
-    // Of a key that is inserted and deleted again nothing would be written, not even the deletion.
+    // Inserts go last: inserting and then deleting a key would write nothing, not even the deletion.
     steps.sort_by_key(|step| matches!(step, Planned::Insert(..)));
     let begun = worker.begin();
     let mut done = Vec::new();
     let (start_ts, result) = attempt(worker, terms, &steps, &mut done).await;
     let op = terms.record(start_ts, result.as_ref().ok().copied().flatten(), done);
-    // That a key exists is an answer, too.
+    // `AlreadyExists` counts as progress too.
     worker.record(begun, &result, op) || matches!(result, Err(ClientError::AlreadyExists { .. }))
 }
 
@@ -100,7 +100,7 @@ pub(super) async fn get(
     Ok(())
 }
 
-/// Some values are too long to lie in the commit record.
+/// Some values are too long to be inlined in the commit record.
 pub(super) fn value(unique: u64) -> Bytes {
     let width = if unique.is_multiple_of(4) { 300 } else { 1 };
     format!("{unique:0width$}").into()
@@ -119,7 +119,7 @@ pub(super) fn put(
     Ok(())
 }
 
-/// If it commits, the key was absent until then.
+/// Inserts one register. If the transaction commits, the key was absent before.
 fn insert(
     transaction: &Transaction,
     key: &Bytes,

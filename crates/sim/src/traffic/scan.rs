@@ -8,10 +8,10 @@ use cribwork_types::KeyRange;
 use super::register::{KEYS, key};
 use crate::random::Random;
 
-/// Rows that a scan asks for: fewer than there may be, or all.
+/// Scan limits: some below the number of registers, some above.
 const LIMITS: [u32; 4] = [1, 3, 100, 100];
 
-/// A scan to come.
+/// A planned scan.
 pub(super) struct Scan {
     pub(super) span: KeyRange,
     pub(super) limit: u32,
@@ -42,7 +42,7 @@ impl Scan {
     /// The record of this scan, which found `rows`.
     pub(super) fn step(&self, rows: Vec<(Bytes, Bytes)>) -> Step {
         let KeyRange { mut start, mut end } = self.span.clone();
-        // Nothing is said of what lies behind the last row.
+        // A scan that reached its limit says nothing about the keys after its last row.
         let last = rows.last().filter(|_| rows.len() >= self.limit as usize);
         if let Some((last, _)) = last {
             match self.reverse {

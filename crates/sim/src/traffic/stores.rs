@@ -1,4 +1,4 @@
-//! What people tell the cluster about whole stores, and how they see that it is done.
+//! Admin operations on whole stores, and waiting for them to finish.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use cribwork_types::{KeyRange, StoreId};
 
 use super::Shared;
 
-/// Pause between two looks at how far something is.
+/// Interval between progress checks.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Puts a store drawn from `number` out of service, or the one that is back into it.
+/// Drains the store that `number` selects, or returns the drained store to service.
 pub(super) async fn drain(
     shared: &Shared,
     client: &Client,
@@ -23,12 +23,12 @@ pub(super) async fn drain(
         return Ok(());
     }
     let store = StoreId(number % shared.nodes as u64 + 1);
-    // Whatever the answer is, it may come about.
+    // The drain may take effect even if the call fails.
     *shared.drained.lock() = Some(store);
     client.admin().drain(store, false).await.map(drop)
 }
 
-/// Has a few ranges drawn from `number` go apart.
+/// Scatters a few ranges that `number` selects.
 pub(super) async fn scatter(client: &Client, number: u64) -> Result<(), ClientError> {
     let ranges = client.ranges(KeyRange::all(), 0).await?;
     let some = ranges.iter().cycle().skip(number as usize / 5 % ranges.len().max(1));
@@ -36,7 +36,7 @@ pub(super) async fn scatter(client: &Client, number: u64) -> Result<(), ClientEr
     client.admin().scatter(&some, false).await.map(drop)
 }
 
-/// Has a store drawn from `number` leave for good. The cluster refuses if too few would stay.
+/// Decommissions the store that `number` selects. The cluster refuses if too few stores would remain.
 pub(super) async fn leave(client: &Client, number: u64) -> Result<(), ClientError> {
     let nodes = client.admin().nodes().await?;
     let up: Vec<StoreId> =
@@ -47,7 +47,7 @@ pub(super) async fn leave(client: &Client, number: u64) -> Result<(), ClientErro
     }
 }
 
-/// Waits until the store that is drained leads nothing, and every other one is in service or gone for good.
+/// Waits until the drained store leads no range, and every other store is in service or decommissioned.
 pub(super) async fn come_to_rest(shared: &Shared, client: &Client) {
     loop {
         match under_way(shared, client).await {
@@ -59,11 +59,11 @@ pub(super) async fn come_to_rest(shared: &Shared, client: &Client) {
     }
 }
 
-/// What is not done yet.
+/// Describes an unfinished operation, if there is one.
 async fn under_way(shared: &Shared, client: &Client) -> Result<Option<String>, ClientError> {
     let drained = *shared.drained.lock();
     if let Some(store) = drained {
-        // Told again, the cluster says how far it is.
+        // Repeating the request returns its progress.
         let progress = client.admin().drain(store, false).await?;
         if !progress.done {
             return Ok(Some(progress.text));

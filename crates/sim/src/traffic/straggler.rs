@@ -1,7 +1,7 @@
-//! Transactions that take their time, on keys that hardly anybody looks at.
+//! Long-running transactions on rarely accessed keys.
 //!
-//! Elsewhere a lock that is left behind is met within a moment, and no snapshot lives to see its versions collected or
-//! its range under another leader.
+//! In the other workloads, an abandoned lock is resolved almost at once, and no snapshot lives long enough to span a GC
+//! or a leader change.
 
 use std::ops::Range;
 
@@ -14,12 +14,12 @@ use super::{Phase, Worker, register};
 use crate::recorder::Begun;
 
 const PAIRS: Range<u64> = 0..16;
-/// Milliseconds for which a reader dawdles: garbage collection needs a few heartbeats to get anywhere.
+/// How long a slow reader waits, milliseconds. GC needs a few store heartbeats to advance.
 const DAWDLING_MS: Range<u64> = 1000..5000;
-/// Added to the number of a worker for its slow transaction: a process does one thing at a time.
+/// Added to a worker's process number for its slow transaction, because a process runs one operation at a time.
 const SLOW_PROCESS: u64 = 500;
 
-/// Two keys with most others between them. The first is the primary of who writes both.
+/// Two keys at opposite ends of the keyspace. The first is the primary of a transaction that writes both.
 fn pair(number: u64) -> [Bytes; 2] {
     ["a", "z"].map(|end| format!("{end}-slow{number}").into())
 }
@@ -34,7 +34,7 @@ enum Access {
     Write,
 }
 
-/// Writes a pair, and has a slow transaction on it overtaken.
+/// Writes a pair, then runs a slow transaction on it that another transaction overtakes.
 pub(super) async fn once(worker: &mut Worker) -> bool {
     let keys = pair(worker.random.within(PAIRS));
     let is_written = at_once(worker, Access::Write, &keys).await;
@@ -45,12 +45,13 @@ pub(super) async fn once(worker: &mut Worker) -> bool {
     let Ok(slow) = worker.client.begin().await else { return false };
     let primary = &keys[..1];
     if worker.random.chance(40) {
-        // What it is going to read becomes garbage, as does the record that decides about the other key.
+        // The version that the slow transaction will read becomes garbage, as does the commit record that decides the
+        // other key.
         at_once(worker, Access::Write, primary).await;
         tokio::time::sleep(worker.random.millis(DAWDLING_MS)).await;
         return finish(worker, begun, &slow, Access::Read, &keys).await;
     }
-    // It has to commit above a reader of whom its leader knows nothing.
+    // The slow transaction must commit above a read that the new leader has not seen.
     at_once(worker, Access::Read, primary).await;
     if let Err(error) = hand_over(worker, &keys[0]).await {
         worker.shared.failed(&error);
@@ -58,7 +59,7 @@ pub(super) async fn once(worker: &mut Worker) -> bool {
     finish(worker, begun, &slow, Access::Write, primary).await
 }
 
-/// Has any store lead the range of `plain`.
+/// Transfers leadership of the range of `plain` to a random store.
 async fn hand_over(worker: &mut Worker, plain: &Bytes) -> Result<(), ClientError> {
     let to = StoreId(worker.random.below(worker.shared.nodes as u64) + 1);
     let ranges = worker.client.ranges(KeyRange::all(), 0).await?;
@@ -74,7 +75,7 @@ async fn at_once(worker: &mut Worker, access: Access, keys: &[Bytes]) -> bool {
     finish(worker, begun, &transaction, access, keys).await
 }
 
-/// Reads or writes `keys`, commits, and records all that.
+/// Reads or writes `keys`, commits, and records the transaction.
 async fn finish(
     worker: &mut Worker,
     begun: Begun,

@@ -1,4 +1,4 @@
-//! Raw keys that are written one by one and deleted by the interval.
+//! Raw keys that are written one by one and removed by range deletions.
 
 use std::ops::Range;
 
@@ -11,7 +11,7 @@ use crate::recorder::Begun;
 
 pub(super) const KEYS: Range<u64> = 0..8;
 
-/// First of the process numbers under which keys are deleted.
+/// First process number under which deletions are recorded.
 const PROCESS: u64 = 100_000;
 
 pub(super) fn key(number: u64) -> Bytes {
@@ -29,8 +29,8 @@ pub(super) async fn once(worker: &mut Worker) -> bool {
     }
 }
 
-/// To each of its keys, the deletion of an interval is one of that key alone: they go range by range, and each stands
-/// in the history by itself, done by a process of its own.
+/// Deletes a span of keys. The deletion is not atomic across ranges, so the history records one deletion for each key,
+/// each under its own process.
 async fn delete(worker: &mut Worker) -> bool {
     let start = worker.random.below(KEYS.end);
     let end = worker.random.within(start + 1..KEYS.end + 1);
@@ -38,7 +38,7 @@ async fn delete(worker: &mut Worker) -> bool {
     let begun = (start..end).map(|number| (number, Begun::new(process + number, false)));
     let begun: Vec<(u64, Begun)> = begun.collect();
     let result = worker.client.raw().delete_range(KeyRange::new(key(start), key(end))).await;
-    // Whatever went wrong, a part may have been done before.
+    // After any error, some of the keys may have been deleted.
     let outcome = if result.is_ok() { Outcome::Ok } else { Outcome::Unknown };
     if let Err(error) = &result {
         worker.shared.failed(error);

@@ -1,4 +1,4 @@
-//! How transactions run, and how they are written down.
+//! Transaction modes, and how transactions are recorded in the history.
 
 use bytes::Bytes;
 use cribwork_checker::{self as checker, Op, Step, Txn};
@@ -8,16 +8,16 @@ use cribwork_types::Timestamp;
 use crate::plan::Modes;
 use crate::random::Random;
 
-/// How one transaction runs.
+/// The mode of one transaction.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Terms {
     pub(super) options: TransactionOptions,
-    /// Of 100 reads, those that lock their key.
+    /// Percentage of reads that lock their key.
     locked: u64,
 }
 
 impl Terms {
-    /// By the weights of this run.
+    /// Draws a mode from the run's mix.
     pub(super) fn draw(modes: Modes, random: &mut Random) -> Self {
         let mode = match random.chance(modes.pessimistic) {
             true => Mode::Pessimistic,
@@ -28,7 +28,7 @@ impl Terms {
             false => Isolation::Snapshot,
         };
         let locked = match (mode, isolation) {
-            // Some show the state of its beginning, others the newest: the two together are no snapshot.
+            // Plain reads see the start timestamp and locking reads the newest value. A mix is not a snapshot.
             (Mode::Pessimistic, Isolation::Snapshot) => *random.pick(&[0, 100]),
             _ => *random.pick(&[0, 50]),
         };
@@ -72,7 +72,7 @@ pub(super) async fn read(
     }
 }
 
-/// Commits; the timestamp, if anything was written or locked.
+/// Commits. Returns the commit timestamp if anything was written or locked.
 pub(super) async fn commit(transaction: &Transaction) -> Result<Option<Timestamp>, ClientError> {
     let writes = transaction.writes() > 0;
     let commit_ts = transaction.commit().await?;
