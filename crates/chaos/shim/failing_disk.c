@@ -1,7 +1,7 @@
 /* Preloaded into a node: while the file that CRIBWORK_CHAOS_EIO names exists, writes to regular files
- * do not get to the disk and say so. If it begins with 's' only the calls that make data durable fail,
- * which is the hard case: the data may have been written, or may be gone. If it begins with 'l' these
- * calls lie: they do nothing and succeed. */
+ * fail with EIO. If the file begins with 's', only the sync calls fail, which is the hard case: the data
+ * may or may not have reached the disk. If it begins with 'l', the sync calls do nothing and report
+ * success. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>

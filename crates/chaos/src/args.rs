@@ -1,4 +1,4 @@
-//! What can be asked for.
+//! The command line.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::kind::Kind;
 
-/// Break a real cluster on purpose, under load, and prove that it keeps its promises.
+/// Inject faults into a real cluster under load, and check that its guarantees hold.
 #[derive(Debug, Parser)]
 #[command(name = "cribwork-chaos", version, args_conflicts_with_subcommands = true)]
 #[command(after_help = AFTER_HELP)]
@@ -19,13 +19,13 @@ pub(crate) struct Cli {
 }
 
 const AFTER_HELP: &str = "\
-Starts real `cribwork` processes, each in a network namespace and on a file system of its own where that
-is possible, runs the workloads bank, register and append on them, and meanwhile does one fault after the
-other, with time to recover in between. Then the workloads judge what they saw. The faults come from
-the seed; timing does not, so that the same seed may find something once and not again.
+Starts real `cribwork` processes, each in its own network namespace and on its own file system where
+possible. Runs the bank, register and append workloads, and injects one fault at a time, with time to
+recover in between. The workloads then check their histories. The seed determines the faults but not the
+timing, so a seed may not reproduce a violation.
 
-Kinds that this machine cannot do are named on stderr (SKIP kind: reason) and in the report. Most need
-root and some packages; `make chaos` says which.
+Kinds that this machine does not support are listed on stderr (SKIP kind: reason) and in the report. Most
+need root and some packages; `make chaos` lists them.
 
 Examples:
   cribwork-chaos list                           all kinds, and which of them are possible here
@@ -33,76 +33,76 @@ Examples:
   cribwork-chaos --kinds kill-all,power-cut-all --duration 2m --output json
   cribwork-chaos power-cuts --count 10
 
-Exit status: 0 every check holds, 2 one is violated, 1 the run could not be made or proves nothing.";
+Exit status: 0 all checks pass, 2 a violation was found, 1 the run failed or is inconclusive.";
 
-/// Other things than a run.
+/// Subcommands. Without one, the program runs the chaos test.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List the kinds of faults, and try which of them this machine can do
+    /// List the kinds of faults, and probe which of them this machine supports
     List {
-        /// How the list is printed on stdout
+        /// Output format on stdout
         #[arg(long, value_enum, default_value_t = Format::Table)]
         output: Format,
     },
-    /// Cut the power of all nodes again and again, and look for lost money each time
+    /// Cut the power of all nodes repeatedly, and check for lost bank transfers each time
     PowerCuts(PowerCuts),
 }
 
-/// A run.
+/// Options of the chaos test.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Run {
-    /// How long the load lasts; the last fault ends some seconds earlier
+    /// Duration of the load; the last fault ends some seconds earlier
     #[arg(long, default_value = "10m", value_parser = humantime::parse_duration)]
     pub(crate) duration: Duration,
     /// Kinds of faults, as in `list` [default: all]
     #[arg(long, value_delimiter = ',', value_parser = kind, value_name = "KIND,...")]
     pub(crate) kinds: Vec<Kind>,
-    /// How long every fault lasts; from 6s on, each one tests `cribwork health` [default: from the seed]
+    /// Duration of every fault; at 6s or more, each one tests `cribwork health` [default: from the seed]
     #[arg(long, value_parser = humantime::parse_duration)]
     pub(crate) hold: Option<Duration>,
-    /// Workers of each workload
+    /// Number of workers for each workload
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub(crate) workers: u32,
     #[command(flatten)]
     pub(crate) common: Common,
 }
 
-/// Power cuts.
+/// Options of `power-cuts`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PowerCuts {
-    /// How many
+    /// Number of power cuts
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) count: u32,
-    /// Let fsync lie on all nodes: something must be found then, which proves that the check can
+    /// Make fsync a no-op on all nodes; the run must then find a violation, which validates the check
     #[arg(long)]
     pub(crate) lying_disk: bool,
     #[command(flatten)]
     pub(crate) common: Common,
 }
 
-/// Options of everything that starts nodes.
+/// Options of every command that starts nodes.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Common {
-    /// The `cribwork` that runs [default: the one beside this program]
+    /// The `cribwork` binary to test [default: the one in this program's directory]
     #[arg(long, value_name = "FILE")]
     pub(crate) binary: Option<PathBuf>,
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
     pub(crate) nodes: u32,
-    /// Ranges that the cluster begins with
+    /// Initial number of ranges
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub(crate) ranges: u32,
-    /// Chooses the faults [default: random]
+    /// Seed of the fault schedule [default: random]
     #[arg(long)]
     pub(crate) seed: Option<u64>,
-    /// Directory for report, logs, histories and data; must not exist
-    /// [default: cribwork-chaos-TIME in the directory for temporary files]
+    /// Directory for the report, logs, histories and data; must not exist [default: cribwork-chaos-TIME in the
+    /// temporary directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
-    /// Keep the data of the nodes even if every check holds
+    /// Keep the nodes' data even if every check passes
     #[arg(long)]
     pub(crate) keep_data: bool,
-    /// How the result is printed on stdout; json is one document on one line
+    /// Output format on stdout; json is one document on one line
     #[arg(long, value_enum, default_value_t = Format::Table)]
     pub(crate) output: Format,
 }
@@ -114,7 +114,8 @@ pub(crate) enum Format {
 }
 
 fn kind(name: &str) -> Result<Kind, String> {
-    Kind::from_name(name).ok_or_else(|| "no such kind; `cribwork-chaos list` names them".to_owned())
+    Kind::from_name(name)
+        .ok_or_else(|| "unknown fault kind; `cribwork-chaos list` lists them".to_owned())
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
-//! All nodes of a run, and what they run in.
+//! The cluster under test: its nodes, and the environment that they run in.
+//!
+//! - `node`: one node's process and its resources.
+//! - `stores`: offline inspection of stopped nodes' stores.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -16,7 +19,7 @@ use crate::node::{Node, Setup};
 use crate::probe::Capabilities;
 use crate::stop::Stop;
 
-/// Ports of nodes in namespaces; on one machine each node's are so many above the one's before.
+/// Ports of nodes in namespaces. Without namespaces, each node's ports are `PORT_STEP` above the previous node's.
 const GRPC_PORT: usize = 26_000;
 const HTTP_PORT: usize = 26_001;
 const PORT_STEP: usize = 10;
@@ -24,14 +27,14 @@ const PORT_STEP: usize = 10;
 const DISK_MIB: u32 = 1024;
 /// How long nodes may take until every range has a leader.
 pub(crate) const READY_LIMIT: Duration = Duration::from_secs(60);
-/// How long a node may take to hand over and end.
+/// Time limit for a node to transfer its leaderships and exit.
 pub(crate) const TERMINATE_LIMIT: Duration = Duration::from_secs(30);
 
-/// What a cluster is made of.
+/// The parameters of a cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Shape {
     pub(crate) binary: PathBuf,
-    /// Where everything lies.
+    /// The directory for all data and logs.
     pub(crate) directory: PathBuf,
     pub(crate) nodes: usize,
     pub(crate) ranges: u32,
@@ -40,7 +43,7 @@ pub(crate) struct Shape {
 /// Nodes with numbers from 0; node `i` holds store `i + 1`.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    /// Dropped before the network that they are in.
+    /// Declared before `network`, so that the nodes are dropped first.
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Option<Network>,
     binary: PathBuf,
@@ -48,7 +51,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Makes what is wanted, starts the nodes, makes a cluster of them and waits until it serves.
+    /// Sets up the environment, starts the nodes, bootstraps the cluster and waits until it serves.
     pub(crate) fn start(shape: &Shape, can: &Capabilities, stop: &Stop) -> anyhow::Result<Self> {
         let network = can.wanted(Need::Network).then(|| Network::new(shape.nodes)).transpose()?;
         let mut cluster =
@@ -116,7 +119,7 @@ impl Cluster {
         Ok(node)
     }
 
-    /// What nodes and commands run.
+    /// The `cribwork` binary.
     pub(crate) fn binary(&self) -> &Path {
         &self.binary
     }
@@ -127,7 +130,7 @@ impl Cluster {
         addresses.join(",")
     }
 
-    /// Runs `cribwork` with these arguments; gives the JSON it prints.
+    /// Runs `cribwork` with these arguments, and returns its JSON output.
     pub(crate) fn command(&self, arguments: &[&str]) -> anyhow::Result<Value> {
         let output = Command::new(&self.binary)
             .args(arguments)
@@ -141,7 +144,7 @@ impl Cluster {
         Ok(serde_json::from_slice(&output.stdout)?)
     }
 
-    /// Waits until every node says that it is ready and no range is without a leader.
+    /// Waits until every node is ready and every range has a leader.
     pub(crate) fn wait_ready(&mut self, limit: Duration) -> anyhow::Result<()> {
         let stop = self.stop.clone();
         stop.wait("the nodes are ready", limit, || {
@@ -154,7 +157,7 @@ impl Cluster {
         })
     }
 
-    /// The node that leads most ranges, as far as any node knows.
+    /// The node that leads the most ranges.
     pub(crate) fn busiest(&self) -> anyhow::Result<usize> {
         let nodes = self.command(&["nodes"])?;
         let rows = nodes.as_array().context("no list of nodes")?;
@@ -164,14 +167,14 @@ impl Cluster {
         Ok(store as usize - 1)
     }
 
-    /// Tells all nodes to stop, one after the other; gives what was wrong with it.
+    /// Stops all nodes gracefully, one at a time. Returns the errors.
     pub(crate) fn terminate(&mut self) -> Vec<String> {
         let stop = self.stop.clone();
         let stopped = self.nodes.iter_mut().map(|node| node.terminate(&stop, TERMINATE_LIMIT));
         stopped.filter_map(|stopped| stopped.err().map(|error| format!("{error:#}"))).collect()
     }
 
-    /// Stops and starts one node.
+    /// Restarts one node gracefully, keeping it down for `down`.
     pub(crate) fn bounce(&mut self, number: usize, down: Duration) -> anyhow::Result<()> {
         let stop = self.stop.clone();
         let told = self.nodes[number].terminate(&stop, TERMINATE_LIMIT);
@@ -184,7 +187,7 @@ impl Cluster {
         told
     }
 
-    /// Lines in which a node says that it panicked.
+    /// The panic messages in the nodes' logs.
     pub(crate) fn panics(&self) -> Vec<String> {
         let mut found = Vec::new();
         for node in &self.nodes {
@@ -196,12 +199,12 @@ impl Cluster {
     }
 }
 
-/// The binary beside this one.
+/// The `cribwork` binary in this program's directory.
 pub(crate) fn default_binary() -> anyhow::Result<PathBuf> {
     let own = std::env::current_exe()?;
     let path = own.parent().unwrap_or(Path::new(".")).join("cribwork");
     if !path.exists() {
-        bail!("{} is missing: build it (`make build`), or say --binary", path.display());
+        bail!("{} is missing: build it (`make build`), or pass --binary", path.display());
     }
     Ok(path)
 }

@@ -1,5 +1,5 @@
-//! One bit of a node's files is not what was written. The node must find out and end rather than serve
-//! it; then the bit is flipped back, and the node must go on as if nothing had been.
+//! Flips one bit in a node's files. The node must detect the corruption and exit rather than serve the data. Once the
+//! bit is restored, the node must run normally.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -14,23 +14,23 @@ use crate::nemesis::{Degraded, Target, unix_ms};
 use crate::schedule::Fault;
 use crate::stores::{self, CORRUPTION};
 
-/// A log shorter than this may end so near that damage looks like its torn end.
+/// In a shorter write-ahead log, corruption in the middle could look like a torn tail.
 const LOG_BYTES_MIN: u64 = 256 * 1024;
-/// How long the load may take to make the log so long.
+/// Time limit for the load to grow the log to that size.
 const LOG_LIMIT: Duration = Duration::from_secs(20);
-/// A table file shorter than this may have more index than data.
+/// A smaller SST file may have more index than data.
 const TABLE_BYTES_MIN: u64 = 4 * 1024;
-/// How long a node may take to read its log and refuse it.
+/// Time limit for a node to read its log and reject it.
 const REFUSE_LIMIT: Duration = Duration::from_secs(30);
 const PERIOD: Duration = Duration::from_millis(20);
 
-/// One bit that is not what it was.
+/// One flipped bit.
 #[derive(Debug)]
 pub(crate) struct Flip {
     path: PathBuf,
     at: u64,
     bit: u8,
-    /// Of the file; another one of the same name must not be touched.
+    /// Identifies the file, so that a new file with the same name is not touched.
     inode: u64,
 }
 
@@ -51,7 +51,7 @@ impl Flip {
         Ok(())
     }
 
-    /// Flips it back; false if the file is gone, and the damage with it.
+    /// Restores the bit. Returns false if the file no longer exists.
     pub(crate) fn undo(&self) -> anyhow::Result<bool> {
         if std::fs::metadata(&self.path).map_or(0, |metadata| metadata.ino()) != self.inode {
             return Ok(false);
@@ -61,7 +61,7 @@ impl Flip {
     }
 }
 
-/// The newest log file of a store and its length: the one that is certainly read at a start.
+/// A store's newest write-ahead log file and its length. A node always reads this file at startup.
 fn newest_log(data: &Path) -> anyhow::Result<(PathBuf, u64)> {
     let files = std::fs::read_dir(data.join("db"))?;
     let paths = files.flatten().map(|entry| entry.path());
@@ -71,7 +71,7 @@ fn newest_log(data: &Path) -> anyhow::Result<(PathBuf, u64)> {
     Ok((newest, bytes))
 }
 
-/// A bit in the middle of the log of a node that was killed: it must refuse to start.
+/// Kills a node and flips a bit in the middle of its write-ahead log. The node must refuse to start.
 pub(crate) fn flip_log(cluster: &mut Cluster, fault: &Fault, one: usize) -> anyhow::Result<Target> {
     let stop = cluster.stop.clone();
     let node = &mut cluster.nodes[one];
@@ -83,21 +83,22 @@ pub(crate) fn flip_log(cluster: &mut Cluster, fault: &Fault, one: usize) -> anyh
         }
         Ok((path, bytes))
     };
-    stop.wait("a log with a middle", LOG_LIMIT, long)?;
+    stop.wait("a long enough log", LOG_LIMIT, long)?;
     let from_ms = unix_ms();
     node.kill9();
     let mut target = Target::new(node.setup.name.clone());
     target.degraded = Degraded::Never;
     let Ok((path, bytes)) = long() else {
-        // It has moved on to a new file between the look and the kill.
-        target.note("no log with a middle: nothing flipped".to_owned());
+        // The node switched to a new log file between the check and the kill.
+        target.note("the log is too short: no bit flipped".to_owned());
         node.start()?;
         return Ok(target);
     };
     let flip = Flip::new(&path, bytes / 2, (fault.pick >> 8) as u8)?;
     let heard = node.log().len();
     node.start()?;
-    let ended = stop.wait("it ends", REFUSE_LIMIT, || node.ended()?.context("it still runs"));
+    let ended =
+        stop.wait("the node exits", REFUSE_LIMIT, || node.ended()?.context("still running"));
     stop.check()?;
     let said = node.log().split_off(heard);
     match ended {
@@ -117,8 +118,8 @@ pub(crate) fn flip_log(cluster: &mut Cluster, fault: &Fault, one: usize) -> anyh
     Ok(target)
 }
 
-/// A bit in the middle of a table file: the node must end when it meets it. If it does not within the fault's
-/// time, nothing may have read the place; then whoever reads everything must find it.
+/// Flips a bit in the middle of an SST file. The node must exit when it reads the block. If it does not read the block
+/// during the fault, `store show`, which reads everything, must detect the corruption.
 pub(crate) fn flip_table(
     cluster: &mut Cluster,
     fault: &Fault,
@@ -127,14 +128,14 @@ pub(crate) fn flip_table(
     let stop = cluster.stop.clone();
     let binary = cluster.binary().to_owned();
     let node = &mut cluster.nodes[one];
-    // What it has in memory goes into table files.
+    // A graceful stop flushes the memtables to SST files.
     let from_ms = unix_ms();
     node.terminate(&stop, TERMINATE_LIMIT)?;
     let mut target = Target::new(node.setup.name.clone());
     target.degraded = Degraded::Never;
     let files = match stores::show(&binary, &node.setup.data)? {
         Ok(files) => files,
-        Err(said) => bail!("the store of {} before any damage: {said}", node.setup.name),
+        Err(said) => bail!("cannot read the store of {} before the fault: {said}", node.setup.name),
     };
     let data = |family: &str| !matches!(family, "raft" | "state" | "meta");
     let mut files: Vec<_> = files
@@ -143,7 +144,7 @@ pub(crate) fn flip_table(
         .collect();
     files.sort_by_key(|file| file.bytes);
     let Some(file) = files.pop() else {
-        target.note("no table file with a middle: nothing flipped".to_owned());
+        target.note("no SST file is large enough: no bit flipped".to_owned());
         node.start()?;
         return Ok(target);
     };
@@ -161,19 +162,24 @@ pub(crate) fn flip_table(
     let after = begun.elapsed().as_secs_f64();
     node.kill9();
     let said = node.log().split_off(heard);
-    let name = format!("{} of family {}", file.path.display(), file.family);
+    let name = format!("{} of column family {}", file.path.display(), file.family);
     match ended {
         Some(how) if said.contains(CORRUPTION) && !how.ends_with(" 0") => {
-            target.note(format!("ended after {after:.1} s: {how}, {CORRUPTION}"));
+            target.note(format!("exited after {after:.1} s: {how}, {CORRUPTION}"));
         }
         Some(how) => target.problem(format!("{how} with damage in {name}, without {CORRUPTION}")),
         None => match stores::show(&binary, &node.setup.data)? {
             Err(said) if said.contains(CORRUPTION) => {
-                target.note("nobody read the place; `store show` finds the damage".to_owned());
+                target.note(
+                    "the node did not read the block; `store show` detects the corruption"
+                        .to_owned(),
+                );
             }
-            Err(said) => target.problem(format!("`store show` says something else: {said}")),
-            Ok(_) if file.path.exists() => target.problem(format!("nobody finds damage in {name}")),
-            Ok(_) => target.note("the file is gone: nobody reads it any more".to_owned()),
+            Err(said) => target.problem(format!("`store show` failed with another error: {said}")),
+            Ok(_) if file.path.exists() => {
+                target.problem(format!("corruption in {name} was not detected"))
+            }
+            Ok(_) => target.note("the file was deleted before it was read".to_owned()),
         },
     }
     flip.undo()?;

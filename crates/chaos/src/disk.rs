@@ -1,7 +1,7 @@
-//! A file system of its own for a node: ext4 in a file, on a loop device.
+//! A separate file system for a node: ext4 in an image file, on a loop device.
 //!
-//! It can be cut off from its disk as a power cut does: what had not reached the disk by then is gone,
-//! and what is left is what the journal makes of it at the next mount.
+//! It can be shut down as if by a power cut: writes that have not reached the device are lost, and the next mount
+//! recovers from the journal.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -17,8 +17,7 @@ use crate::stop::Stop;
 const UNMOUNT_LIMIT: Duration = Duration::from_secs(10);
 const PIECE_BYTES: usize = 64 * 1024;
 
-/// A mounted image; unmounted, and its device free, when dropped. The image stays, and with it the
-/// data.
+/// A mounted image. Dropping it unmounts it and frees the loop device. The image and its data remain.
 #[derive(Debug)]
 pub(crate) struct Disk {
     device: String,
@@ -26,13 +25,13 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// Makes the image `NAME.img` in `directory` and mounts it at `NAME`.
+    /// Creates the image `NAME.img` in `directory` and mounts it at `NAME`.
     pub(crate) fn new(directory: &Path, name: &str, mib: u32) -> anyhow::Result<Self> {
         let image = directory.join(format!("{name}.img"));
         let mount = directory.join(name);
         std::fs::create_dir_all(&mount)?;
         let image = text(&image)?;
-        // Sparse: it takes what is written.
+        // The image is sparse.
         shell::run(&format!("truncate -s {mib}M {image}"))?;
         shell::run(&format!("mkfs.ext4 -q -F -m 0 {image}"))?;
         let device = shell::run(&format!("losetup --find --show {image}"))?.trim().to_owned();
@@ -56,13 +55,13 @@ impl Disk {
         shell::run(&format!("mount {} {}", self.device, text(&self.mount)?)).map(|_| ())
     }
 
-    /// Cuts it off: every call on it fails from now on, and nothing more reaches the disk. The log of
-    /// the journal is not flushed first.
+    /// Shuts the file system down without flushing its journal. All further calls fail, and no more writes reach the
+    /// device.
     pub(crate) fn cut(&self) -> anyhow::Result<()> {
         shell::words(&["xfs_io", "-x", "-c", "shutdown", text(&self.mount)?], "").map(|_| ())
     }
 
-    /// Mounts it again after a cut, once nobody uses it any more.
+    /// Remounts it after a cut, once no process uses it.
     pub(crate) fn remount(&self, stop: &Stop) -> anyhow::Result<()> {
         let mount = text(&self.mount)?;
         stop.wait("umount", UNMOUNT_LIMIT, || shell::run(&format!("umount {mount}")))?;
@@ -73,17 +72,17 @@ impl Disk {
         self.mount.join("filler")
     }
 
-    /// Takes the room that is left but for `left_percent` of the whole.
+    /// Fills the file system until `left_percent` of it is free.
     pub(crate) fn fill(&self, left_percent: u64) -> anyhow::Result<()> {
         let mount = text(&self.mount)?;
         let ask = |what| -> anyhow::Result<u64> {
             let said = shell::run(&format!("df --output={what} -B1 {mount}"))?;
-            Ok(said.split_whitespace().last().context("df says nothing")?.parse()?)
+            Ok(said.split_whitespace().last().context("df printed nothing")?.parse()?)
         };
         let free = ask("avail")?.saturating_sub(ask("size")? * left_percent / 100);
         let filler = self.filler();
-        // Others write at the same time, and some room is for what describes files: the second step
-        // takes the rest, if there is to be none.
+        // Other processes write concurrently and metadata takes space, so this is inexact. If no space is to be left,
+        // the second step takes the rest.
         let _ = shell::run(&format!("fallocate -l {free} {}", text(&filler)?));
         if left_percent > 0 {
             return Ok(());
@@ -94,7 +93,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Gives it back.
+    /// Frees the space that `fill` took.
     pub(crate) fn free(&self) -> anyhow::Result<()> {
         match std::fs::remove_file(self.filler()) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
@@ -110,7 +109,7 @@ impl Drop for Disk {
             let unmounted =
                 stop.wait("umount", UNMOUNT_LIMIT, || shell::run(&format!("umount {mount}")));
             if unmounted.is_err() {
-                // Never mounted, or still busy: it goes when the last process does.
+                // Never mounted, or still busy: a lazy unmount completes when the last process exits.
                 let _ = shell::run(&format!("umount --lazy {mount}"));
             }
         }
@@ -118,8 +117,8 @@ impl Drop for Disk {
     }
 }
 
-/// Commands are split at spaces.
+/// The path as a command argument. It must have no spaces, because commands are split at them.
 fn text(path: &Path) -> anyhow::Result<&str> {
     let text = path.to_str().filter(|text| !text.contains(char::is_whitespace));
-    text.with_context(|| format!("{}: a path without spaces is needed", path.display()))
+    text.with_context(|| format!("{}: the path must not contain spaces", path.display()))
 }

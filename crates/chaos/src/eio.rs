@@ -1,5 +1,5 @@
-//! A disk that fails: a library in C, compiled here and now and preloaded into nodes, whose `fsync`,
-//! `fdatasync` and writes say EIO while a file exists.
+//! A failing disk: a C library, compiled at run time and preloaded into nodes. While a control file exists, `fsync`,
+//! `fdatasync` and writes fail with EIO.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ pub(crate) fn compile(directory: &Path) -> anyhow::Result<PathBuf> {
     shell::compile_library(directory, "failing_disk", SOURCE)
 }
 
-/// The switch of one node's disk.
+/// The control file of one node's disk.
 #[derive(Debug)]
 pub(crate) struct Failing {
     file: PathBuf,
@@ -26,7 +26,7 @@ impl Failing {
         Self { file }
     }
 
-    /// What a process needs in its environment, beside the library.
+    /// The environment variable that the library needs.
     pub(crate) fn environment(&self) -> (&'static str, String) {
         ("CRIBWORK_CHAOS_EIO", self.file.display().to_string())
     }
@@ -36,12 +36,12 @@ impl Failing {
         Ok(std::fs::write(&self.file, if only_sync { "s" } else { "a" })?)
     }
 
-    /// From now on syncs do nothing and say that they did.
+    /// From now on syncs report success but do nothing.
     pub(crate) fn lie(&self) -> anyhow::Result<()> {
         Ok(std::fs::write(&self.file, "l")?)
     }
 
-    /// It works again.
+    /// Ends the fault.
     pub(crate) fn heal(&self) -> anyhow::Result<()> {
         match std::fs::remove_file(&self.file) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
@@ -50,7 +50,7 @@ impl Failing {
     }
 }
 
-/// Checks that the library does what it should, on another program.
+/// Checks that the library works, using `sync`.
 pub(crate) fn probe(directory: &Path) -> anyhow::Result<()> {
     let library = compile(directory)?;
     let failing = Failing::new(directory.join("eio"));

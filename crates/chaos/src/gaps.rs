@@ -1,29 +1,28 @@
-//! Lays faults over a history: how long nothing was acknowledged, how long an operation took, and how
-//! many there were in each second. Pure.
+//! Availability figures from a history: gaps without an acknowledged operation, latency, and throughput. Pure.
 
 use cribwork_checker::History;
 
-/// When an operation began and was acknowledged, milliseconds since the load began.
+/// When an operation began and completed, milliseconds since the load began.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Answered {
     pub(crate) invoke_ms: f64,
     pub(crate) complete_ms: f64,
 }
 
-/// What clients saw, by the time of its acknowledgement.
+/// The timing of all client operations.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Seen {
-    /// Sorted by completion.
+    /// Acknowledged operations, sorted by completion.
     answered: Vec<Answered>,
-    /// All operations, acknowledged or not: begin and end.
+    /// All operations, acknowledged or not.
     all: Vec<Answered>,
-    /// Acknowledgements before this one are followed by nothing: the end of the load.
+    /// The end of the load.
     end_ms: f64,
 }
 
 impl Seen {
-    /// Takes the operations of the load (not the last reads) out of a history whose times count from
-    /// `zero_unix_ms`; times count from `begun_unix_ms` afterwards.
+    /// Extracts the operations, except the final reads, from a history whose times count from `zero_unix_ms`. Converts
+    /// their times to count from `begun_unix_ms`.
     pub(crate) fn new(history: &History, zero_unix_ms: f64, begun_unix_ms: f64) -> Self {
         let at = |ns: u64| ns as f64 / 1e6 + zero_unix_ms - begun_unix_ms;
         let (mut answered, mut all) = (Vec::new(), Vec::new());
@@ -40,8 +39,8 @@ impl Seen {
         Self { answered, all, end_ms }
     }
 
-    /// The longest time without an acknowledged operation that overlaps the window, whole: it may have
-    /// begun before it and ended after it.
+    /// The full length of the longest gap without an acknowledged operation that overlaps the window. The gap may
+    /// extend beyond the window.
     pub(crate) fn gap_ms(&self, (from_ms, to_ms): (f64, f64)) -> f64 {
         let completions = self.answered.iter().map(|times| times.complete_ms);
         let begins = std::iter::once(0.0).chain(completions.clone());
@@ -50,7 +49,7 @@ impl Seen {
         overlapping.map(|(begin, end)| end - begin).fold(0.0, f64::max)
     }
 
-    /// The longest operation, whatever became of it, that overlaps the window.
+    /// The duration of the slowest operation that overlaps the window, whatever its outcome.
     pub(crate) fn slowest_ms(&self, (from_ms, to_ms): (f64, f64)) -> f64 {
         let overlapping =
             self.all.iter().filter(|times| times.invoke_ms < to_ms && times.complete_ms > from_ms);
@@ -75,7 +74,7 @@ mod tests {
 
     use super::*;
 
-    /// Operations by begin and end in milliseconds on the history's clock, which began at 1000.
+    /// Operations by invocation and completion, in milliseconds on the history's clock, which began at 1000.
     fn seen(times: &[(u64, u64, Outcome)]) -> Seen {
         let operations = times.iter().map(|(invoke, complete, outcome)| Operation {
             process: *invoke,

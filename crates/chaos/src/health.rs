@@ -1,4 +1,4 @@
-//! Runs `cribwork health` again and again during a fault, and checks how soon it fails and passes again.
+//! Runs `cribwork health` repeatedly during a fault, and checks how soon it fails and passes again.
 
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,11 +13,11 @@ use crate::cluster::Cluster;
 use crate::nemesis::unix_ms;
 use crate::stop::Stop;
 
-/// `health` must fail this soon after a cluster is degraded, and go on failing.
+/// `health` must fail this soon after a cluster is degraded, and keep failing.
 const FAIL_WITHIN_MS: f64 = 5_000.0;
-/// It must pass this soon after the fault is undone.
+/// `health` must pass this soon after the fault is healed.
 const PASS_WITHIN_MS: f64 = 10_000.0;
-/// How long a pass is awaited, to report by how much it was late.
+/// How long to wait for a pass, so that the report can say how late it was.
 const PASS_LIMIT: Duration = Duration::from_secs(30);
 /// Pause between two runs of the command.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -54,11 +54,11 @@ impl Probes {
         Ok(probes)
     }
 
-    /// Waits for a pass after the fault was undone, and gives all runs.
+    /// Waits for a pass after the fault was healed, and returns all runs.
     pub(crate) fn finish(self, stop: &Stop, undone_ms: f64) -> anyhow::Result<Vec<Probe>> {
         let seen = || self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let passed = || first_pass(&seen(), undone_ms).context("no pass");
-        // The runs themselves show that none has passed.
+        // A timeout needs no handling: the returned runs show that none passed.
         let _ = stop.wait("health passes", PASS_LIMIT, passed);
         stop.check()?;
         Ok(seen())
@@ -85,7 +85,7 @@ fn run(command: &mut Command) -> Probe {
     Probe { begun_ms, ended_ms: unix_ms(), failure }
 }
 
-/// When the first run ended that began after `undone_ms` and passed.
+/// The end of the first passing run that began after `healed_ms`.
 fn first_pass(probes: &[Probe], undone_ms: f64) -> Option<f64> {
     let passed = probes.iter().find(|probe| probe.begun_ms >= undone_ms && probe.failure.is_none());
     passed.map(|probe| probe.ended_ms)
@@ -101,17 +101,17 @@ pub(crate) struct Window {
 /// What `cribwork health` did around one fault, or the worst of several.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct Timing {
-    /// For how long the cluster was degraded; null if the fault does not degrade it.
+    /// How long the cluster was degraded; null if the fault does not degrade it.
     degraded_ms: Option<f64>,
-    /// From the start of that until the command failed; null if it did not.
+    /// Time from the start of the degradation until the command failed; null if it did not.
     fail_ms: Option<f64>,
-    /// From the end of the fault until it passed; null if it did not.
+    /// Time from the end of the fault until the command passed; null if it did not.
     pass_ms: Option<f64>,
     /// Runs that passed although the cluster had been degraded for 5 s, and still was.
     wrong_passes: usize,
     /// The summary of the first failure.
     said: Option<String>,
-    /// The summary of the last one.
+    /// The summary of the last failure.
     said_last: Option<String>,
 }
 
@@ -137,7 +137,7 @@ impl Timing {
         }
     }
 
-    /// The longest of each time, and the words of the slowest failure.
+    /// The maximum of each time, and the summaries of the slowest failure.
     pub(crate) fn worst<'t>(all: impl Iterator<Item = &'t Timing> + Clone) -> Self {
         let most = |of: fn(&Timing) -> Option<f64>| all.clone().filter_map(of).reduce(f64::max);
         let fail_ms = most(|it| it.fail_ms);
@@ -166,7 +166,7 @@ impl Timing {
         problems
     }
 
-    /// In one line.
+    /// A one-line summary.
     pub(crate) fn told(&self) -> String {
         let after = |ms: f64| format!("after {:.1} s", ms / 1e3);
         let failed = match (self.degraded_ms, self.fail_ms) {
@@ -175,7 +175,7 @@ impl Timing {
             (Some(took), None) => format!("does not fail (degraded for {:.1} s)", took / 1e3),
         };
         let passed = self.pass_ms.map_or("never".to_owned(), after);
-        let said = self.said.as_ref().map(|said| format!("; said: {said}")).unwrap_or_default();
+        let said = self.said.as_ref().map(|said| format!("; output: {said}")).unwrap_or_default();
         format!("{failed}, passes {passed}{said}")
     }
 }

@@ -1,4 +1,4 @@
-//! The report as one page that needs nothing else. Pure.
+//! Renders the report as a self-contained HTML page. Pure.
 
 use std::fmt::Write;
 
@@ -61,11 +61,9 @@ fn problems(report: &Report, page: &mut String) {
 }
 
 fn loads(loads: &[LoadRow], page: &mut String) {
-    page.push_str(
-        "<h2>What the workloads say</h2>\n<table><tr><th>workload<th>exit<th>says</tr>\n",
-    );
+    page.push_str("<h2>Workload results</h2>\n<table><tr><th>workload<th>exit<th>result</tr>\n");
     for load in loads {
-        let exit = load.exit.map_or("ended by the harness".to_owned(), |exit| exit.to_string());
+        let exit = load.exit.map_or("killed by the harness".to_owned(), |exit| exit.to_string());
         let class = if load.exit == Some(0) { "" } else { " class=\"bad\"" };
         let _ = writeln!(
             page,
@@ -81,7 +79,7 @@ fn loads(loads: &[LoadRow], page: &mut String) {
 }
 
 fn stores(compared: Option<&Compared>, page: &mut String) {
-    page.push_str("<h2>What is on the disks of the stopped nodes</h2>\n");
+    page.push_str("<h2>Comparison of the stopped nodes' stores</h2>\n");
     let (class, told) = match compared {
         Some(compared) if compared.exit == Some(0) => ("", compared.told()),
         Some(compared) => (" class=\"bad\"", format!("{}\n{}", compared.told(), compared.said)),
@@ -145,7 +143,7 @@ fn kinds(report: &Report, page: &mut String) {
     page.push_str(
         "<h2>By kind</h2>\n<table><tr><th>kind<th class=\"n\">faults<th class=\"n\">longest gap, ms\
          <th class=\"n\">median gap, ms<th class=\"n\">slowest operation, ms\
-         <th class=\"n\">longest recovery, ms<th>health<th>what it is</tr>\n",
+         <th class=\"n\">longest recovery, ms<th>health<th>description</tr>\n",
     );
     for row in &report.kinds {
         let _ = writeln!(
@@ -168,15 +166,15 @@ fn kinds(report: &Report, page: &mut String) {
         let _ = writeln!(page, "<tr><td>{name}<td colspan=7>SKIPPED: {reason}</tr>");
     }
     for kind in &report.not_reached {
-        let _ = writeln!(page, "<tr><td>{}<td colspan=7>not reached in the time</tr>", kind.name());
+        let _ = writeln!(page, "<tr><td>{}<td colspan=7>not reached in time</tr>", kind.name());
     }
     page.push_str("</table>\n");
 }
 
 fn faults(faults: &[FaultRow], page: &mut String) {
     page.push_str(
-        "<h2>Faults</h2>\n<table><tr><th>kind<th>what it hit<th class=\"n\">start, s<th class=\"n\">\
-         undone, s<th class=\"n\">whole again, s<th class=\"n\">gap, ms<th class=\"n\">slowest, ms\
+        "<h2>Faults</h2>\n<table><tr><th>kind<th>target<th class=\"n\">start, s<th class=\"n\">\
+         healed, s<th class=\"n\">recovered, s<th class=\"n\">gap, ms<th class=\"n\">slowest, ms\
          <th>notes</tr>\n",
     );
     for fault in faults {

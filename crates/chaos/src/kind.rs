@@ -1,21 +1,21 @@
-//! The kinds of faults: their names, what they do, how long they last and what they need.
+//! The kinds of faults: their names, descriptions, durations and requirements.
 
 use serde::Serialize;
 
-/// What a machine must be able to do for a kind.
+/// A capability that a kind of fault requires of the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Need {
-    /// Network namespaces with rules of their own.
+    /// Network namespaces with packet filter rules.
     Network,
-    /// A file system of its own for each node, on a loop device.
+    /// A separate file system for each node, on a loop device.
     Disk,
-    /// A file system that can be cut off from its disk.
+    /// A file system that can be shut down without a flush.
     PowerCut,
-    /// Limits on what a process may write in a second.
+    /// I/O rate limits for a process.
     Throttle,
-    /// A clock of its own for each node.
+    /// A separate wall clock for each node.
     Clock,
-    /// Calls of the C library that can be made to fail.
+    /// Error injection into calls of the C library.
     Eio,
 }
 
@@ -44,7 +44,7 @@ pub(crate) enum Kind {
     Admin,
 }
 
-/// All of them, in the order of [`Kind`].
+/// All kinds, in the order of [`Kind`].
 pub(crate) const KINDS: [Kind; 18] = [
     Kind::KillOne,
     Kind::KillMajority,
@@ -67,7 +67,7 @@ pub(crate) const KINDS: [Kind; 18] = [
 ];
 
 impl Kind {
-    /// As it is written on the command line and in reports.
+    /// The name on the command line and in reports.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Kind::KillOne => "kill-one",
@@ -95,35 +95,33 @@ impl Kind {
         KINDS.into_iter().find(|kind| kind.name() == name)
     }
 
-    /// One sentence.
+    /// A one-line description.
     pub(crate) fn what(self) -> &'static str {
         match self {
             Kind::KillOne => "kill -9 of one node, then a restart",
             Kind::KillMajority => "kill -9 of a majority at once, then a restart",
             Kind::KillAll => "kill -9 of all nodes at once, then a restart",
             Kind::Pause => "SIGSTOP of one node, then SIGCONT",
-            Kind::Partition => "one node and the others do not hear each other; clients reach all",
-            Kind::PartitionOneWay => "one node does not hear the others, they hear it",
-            Kind::PartitionLeader => "the node that leads most is cut off from nodes and clients",
+            Kind::Partition => "one node is partitioned from the others; clients reach all",
+            Kind::PartitionOneWay => "one node can send to the others but not receive from them",
+            Kind::PartitionLeader => {
+                "the node with most leaders is isolated from nodes and clients"
+            }
             Kind::Loss => "every node loses 30 % of the packets that other nodes send it",
             Kind::ClockJump => "the wall clock of one node jumps and jumps back",
             Kind::SlowDisk => "one node writes at most 256 KiB and 4 times a second",
             Kind::FailingDisk => "fsync, fdatasync and writes of one node fail with EIO",
-            Kind::DiskFull => "the disk of one node is full, then has room again",
-            Kind::BitFlipTable => {
-                "one bit of a table file of one node is flipped, then flipped back"
-            }
-            Kind::BitFlipLog => "one bit of the log of one node is flipped, then flipped back",
-            Kind::PowerCutOne => {
-                "the disk of one node loses all that was not synced, then a restart"
-            }
-            Kind::PowerCutAll => "the disks of all nodes at once lose all that was not synced",
-            Kind::RollingRestart => "each node in turn is told to stop (SIGTERM) and started again",
+            Kind::DiskFull => "the disk of one node fills up, then space is freed",
+            Kind::BitFlipTable => "one bit of an SST file of one node is flipped, then restored",
+            Kind::BitFlipLog => "one bit of one node's write-ahead log is flipped, then restored",
+            Kind::PowerCutOne => "the disk of one node loses all unsynced writes, then a restart",
+            Kind::PowerCutAll => "the disks of all nodes lose all unsynced writes at once",
+            Kind::RollingRestart => "each node in turn is stopped with SIGTERM and restarted",
             Kind::Admin => "ranges are split and merged, and leaders moved, at random",
         }
     }
 
-    /// Shortest and longest time that it lasts, milliseconds.
+    /// The shortest and longest duration, milliseconds.
     pub(crate) fn hold_ms(self) -> (u64, u64) {
         match self {
             Kind::KillOne | Kind::KillMajority => (500, 4000),
@@ -139,7 +137,7 @@ impl Kind {
         }
     }
 
-    /// What it needs beside processes and signals.
+    /// The capabilities that it requires, in addition to processes and signals.
     pub(crate) fn needs(self) -> &'static [Need] {
         match self {
             Kind::KillOne | Kind::KillMajority | Kind::KillAll | Kind::Pause => &[],

@@ -1,16 +1,24 @@
-//! Faults on real processes: nodes of the real binary, in network namespaces and on file systems of
-//! their own, under load, while a seeded *nemesis* crashes, pauses, partitions and starves them.
+//! Chaos tests on real processes. Nodes of the real binary run under load, each in its own network namespace and on its
+//! own file system, while a seeded *nemesis* crashes, pauses, partitions and starves them.
 //!
-//! What it cannot simulate it does not need to: kernel, disk cache, sockets and clocks are real. What a
-//! machine cannot do is probed first and reported as skipped, never passed over in silence.
+//! Nothing is simulated: the kernel, page cache, sockets and clocks are real. The machine's capabilities are probed
+//! first, and every unsupported kind of fault is reported as skipped.
 //!
-//! Data flow: `args` -> `probe` says what is possible -> `cluster` makes network, disks and nodes
-//! -> `load` starts the workloads -> `schedule` chooses faults from the seed and `nemesis` does
-//! them, while `health` checks that the cluster admits each one -> the workloads judge what they saw -> `stores` compares what is left on the stopped nodes' disks
-//! -> `gaps` lays the faults over the history -> `report`.
+//! A run starts the cluster and the workloads, then injects the faults that the seed selects, and checks that `cribwork
+//! health` reports each one. At the end the workloads check their histories, and the stopped nodes' stores are
+//! compared.
 //!
-//! Invariant: whatever ends a run (success, failure, Ctrl-C), processes, mounts, loop devices, cgroups
-//! and namespaces are gone afterwards: each has an owner that removes it when dropped.
+//! The folders, lowest first:
+//!
+//! | folder | role |
+//! | --- | --- |
+//! | `system` | processes, disks, namespaces, clocks and cgroups |
+//! | `cluster` | the nodes under test, and their stores |
+//! | `nemesis` | the fault schedule, fault injection, and the health check |
+//! | `report` | availability figures, `report.json` and `report.html` |
+//!
+//! Invariant: however a run ends (success, failure, Ctrl-C), no process, mount, loop device, cgroup or namespace is
+//! left. Each has an owner that removes it when dropped.
 
 #![forbid(unsafe_code)]
 #![allow(

@@ -1,4 +1,4 @@
-//! The workloads that run while faults happen: children of their own, which judge what they saw.
+//! The workloads: child processes that run during the faults and check their own histories.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,27 +11,27 @@ use crate::cluster::Cluster;
 use crate::process::{Process, words};
 use crate::stop::Stop;
 
-/// How long a workload may prepare.
+/// Time limit for a workload's set-up.
 const BEGIN_LIMIT: Duration = Duration::from_secs(120);
-/// What a workload prints while it is under load.
+/// A fragment of the progress line that a workload prints under load.
 const PROGRESS: &str = " ops, ";
 
-/// A workload that runs.
+/// A running workload.
 #[derive(Debug)]
 pub(crate) struct Load {
     name: &'static str,
     process: Process,
 }
 
-/// How it ended.
+/// The result of a workload.
 #[derive(Clone, Debug)]
 pub(crate) struct Ended {
     pub(crate) name: &'static str,
-    /// Its exit status: 0 what it checks holds, 2 it is violated.
+    /// Its exit status: 0 if its checks pass, 2 for a violation.
     pub(crate) code: Option<i32>,
-    /// What it printed.
+    /// Its JSON report.
     pub(crate) report: Option<Value>,
-    /// The last it said, if it did not end with 0.
+    /// The tail of its stderr, if it failed.
     pub(crate) said: String,
 }
 
@@ -50,7 +50,7 @@ impl Load {
         Ok(Self { name, process: Process::start(command, directory, name)? })
     }
 
-    /// Waits until it is under load.
+    /// Waits until the workload has started its load.
     pub(crate) fn wait_begun(&mut self, stop: &Stop) -> anyhow::Result<()> {
         let limit = BEGIN_LIMIT;
         let begun = stop.wait(self.name, limit, || {
@@ -59,21 +59,21 @@ impl Load {
             }
             match self.process.ended()? {
                 Some(status) => Ok(Err(format!("{}: {}", words(status), self.process.stderr()))),
-                None => bail!("it is not under load yet"),
+                None => bail!("the load has not started yet"),
             }
         });
-        begun?.map_err(|how| anyhow::anyhow!("workload {} ended before its load: {how}", self.name))
+        begun?.map_err(|how| anyhow::anyhow!("workload {} exited during set-up: {how}", self.name))
     }
 
-    /// Whether it still runs.
+    /// Whether it is still running.
     pub(crate) fn runs(&mut self) -> bool {
         matches!(self.process.ended(), Ok(None))
     }
 
-    /// Waits until it has judged.
+    /// Waits until it has checked its history and exited.
     pub(crate) fn finish(mut self, stop: &Stop, limit: Duration) -> anyhow::Result<Ended> {
         let process = &mut self.process;
-        let ended = stop.wait(self.name, limit, || process.ended()?.context("it still runs"));
+        let ended = stop.wait(self.name, limit, || process.ended()?.context("still running"));
         stop.check()?;
         let stderr = self.process.stderr();
         let tail: Vec<_> = stderr.lines().filter(|line| !line.contains(PROGRESS)).collect();
@@ -106,7 +106,7 @@ pub(crate) fn options(duration: Duration, workers: u32, seed: u64) -> Vec<String
     pairs.into_iter().flatten().collect()
 }
 
-/// Where a workload writes what it did.
+/// The file to which a workload writes its history.
 pub(crate) fn history_path(directory: &Path, name: &str) -> PathBuf {
     directory.join(format!("{name}.jsonl"))
 }

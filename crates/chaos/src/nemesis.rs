@@ -1,4 +1,8 @@
-//! Does one fault: makes it, waits, undoes it, and waits until the cluster is whole again.
+//! The nemesis: injects one fault, waits, heals it, and waits until the cluster has recovered.
+//!
+//! - `schedule`: the sequence of faults that a seed selects.
+//! - `health`: checks that `cribwork health` reports each fault.
+//! - `corruption`: bit flips in a node's files.
 
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -16,11 +20,11 @@ use crate::schedule::{Fault, victim, victims};
 use crate::throttle::Throttle;
 use crate::{clock, damage};
 
-/// Packets lost of a hundred.
+/// Packet loss, percent.
 const LOSS_PERCENT: u32 = 30;
-/// Time between two commands of an administrator.
+/// Interval between admin commands.
 const ADMIN_PERIOD: Duration = Duration::from_millis(400);
-/// Most splits of one fault: not all of them are merged again.
+/// Most splits in one fault. Not all of them are merged again.
 const SPLITS_MAX: u32 = 4;
 
 /// Unix time in milliseconds, by the real clock: only nodes' clocks jump.
@@ -29,30 +33,30 @@ pub(crate) fn unix_ms() -> f64 {
     since.as_secs_f64() * 1e3
 }
 
-/// A fault that is over.
+/// The record of a completed fault.
 #[derive(Clone, Debug)]
 pub(crate) struct Done {
     pub(crate) kind: Kind,
-    /// What it hit.
+    /// What it affected.
     pub(crate) target: String,
-    /// When it began, was undone, and when the cluster was whole again; Unix milliseconds.
+    /// When it began, when it was healed, and when the cluster had recovered; Unix milliseconds.
     pub(crate) begun_ms: f64,
     pub(crate) undone_ms: f64,
     pub(crate) ready_ms: f64,
-    /// What was to be expected but is worth knowing.
+    /// Expected events that are worth reporting.
     pub(crate) notes: Vec<String>,
-    /// What should not have happened.
+    /// Violations.
     pub(crate) problems: Vec<String>,
-    /// Whether the cluster became whole in time.
+    /// Whether the cluster recovered in time.
     pub(crate) recovered: bool,
     /// How soon `cribwork health` failed, and passed again.
     pub(crate) health: Timing,
 }
 
-/// Does one fault.
+/// Injects and heals one fault.
 ///
 /// # Errors
-/// If the harness itself failed or is to stop: the fault may still be there.
+/// If the harness itself fails or is interrupted. The fault may then still be active.
 pub(crate) fn strike(cluster: &mut Cluster, fault: &Fault) -> anyhow::Result<Done> {
     let probes = Probes::start(cluster)?;
     let (kind, begun_ms) = (fault.kind, unix_ms());
@@ -71,14 +75,14 @@ pub(crate) fn strike(cluster: &mut Cluster, fault: &Fault) -> anyhow::Result<Don
     Ok(Done { kind, target, begun_ms, undone_ms, ready_ms, notes, problems, recovered, health })
 }
 
-/// When a fault leaves the cluster worse off, so that `cribwork health` must fail.
+/// When a fault degrades the cluster, so that `cribwork health` must fail.
 pub(crate) enum Degraded {
     Throughout,
     During(Window),
     Never,
 }
 
-/// What a fault hit.
+/// What a fault affected, and what was observed.
 pub(crate) struct Target {
     name: String,
     notes: Vec<String>,
@@ -96,18 +100,18 @@ impl Target {
         Self { name: name.into(), notes: Vec::new(), problems: Vec::new(), degraded }
     }
 
-    /// Adds what was to be expected.
+    /// Records an expected event.
     pub(crate) fn note(&mut self, said: String) {
         self.notes.push(said);
     }
 
-    /// Adds what should not have happened.
+    /// Records a violation.
     pub(crate) fn problem(&mut self, said: String) {
         self.problems.push(said);
     }
 }
 
-/// Whether a node whose disk fails so may end rather than go on.
+/// Whether a node may exit because of this kind of fault.
 fn may_end(kind: Kind) -> bool {
     matches!(kind, Kind::FailingDisk | Kind::DiskFull | Kind::PowerCutOne | Kind::PowerCutAll)
 }
@@ -122,12 +126,12 @@ fn recover(
     loop {
         for node in &mut cluster.nodes {
             if let Some(how) = node.revive()? {
-                let said = format!("{} ended by itself: {how}", node.setup.name);
+                let said = format!("{} exited by itself: {how}", node.setup.name);
                 let list = if may_end(kind) { &mut *notes } else { &mut *problems };
                 list.push(said);
             }
         }
-        // In short turns, so that a node which ends while the others are awaited is started again.
+        // Waits briefly, so that a node that exits in the meantime is restarted.
         let error = match cluster.wait_ready(Duration::from_secs(2)) {
             Ok(()) => return Ok(true),
             Err(error) => error,
@@ -170,7 +174,7 @@ fn names(cluster: &Cluster, numbers: &[usize]) -> String {
 }
 
 fn kill(cluster: &mut Cluster, fault: &Fault, numbers: &[usize]) -> anyhow::Result<Target> {
-    // All signals first: waiting for one to be gone would give the others time.
+    // Sends all signals first: waiting for one node to exit would give the others time.
     for number in numbers {
         cluster.nodes[*number].signal("KILL")?;
     }
@@ -184,11 +188,11 @@ fn kill(cluster: &mut Cluster, fault: &Fault, numbers: &[usize]) -> anyhow::Resu
     Ok(Target::new(names(cluster, numbers)))
 }
 
-/// Cuts the disks of some nodes off, and with them the nodes; then the power is back, and nothing runs.
+/// Simulates a power cut on some nodes. Afterwards their disks are remounted, and the nodes are down.
 ///
-/// The nodes are stopped first. An fdatasync that is under way when ext4 is cut off may succeed though its
-/// data are lost (Linux 6.18: in 2 of 40 cuts of one process that appends and syncs; in 0 of 40 if it is
-/// stopped before). After a real power cut nobody is left who could act on such an answer.
+/// The nodes get SIGSTOP first. An fdatasync that is in flight when ext4 shuts down may succeed although its data is
+/// lost (Linux 6.18: in 2 of 40 cuts of one process that appends and syncs; in 0 of 40 if it is stopped first). After a
+/// real power cut, no process could act on that result.
 pub(crate) fn cut(cluster: &mut Cluster, hold: Duration, numbers: &[usize]) -> anyhow::Result<()> {
     for number in numbers {
         cluster.nodes[*number].signal("STOP")?;
@@ -277,10 +281,10 @@ fn failing_disk(cluster: &mut Cluster, fault: &Fault, one: usize) -> anyhow::Res
     Ok(Target::new(format!("{}, {what}", names(cluster, &[one]))))
 }
 
-/// The log has room set aside in advance: only with many bytes written does the node notice.
+/// The log's space is preallocated, so the node notices a full disk only after many bytes are written.
 fn disk_full(cluster: &mut Cluster, fault: &Fault, one: usize) -> anyhow::Result<Target> {
     let disk = cluster.nodes[one].disk.as_ref().context("no disk")?;
-    // The node's reserve is a twentieth: what is left for it is less than half of that, or nothing.
+    // The node reserves 5 % of the disk. This leaves less than half of that, or nothing.
     let left_percent = if fault.pick >> 63 == 0 { 2 } else { 0 };
     disk.fill(left_percent)?;
     let mut writer = Command::new(cluster.binary());
@@ -337,7 +341,7 @@ fn admin(cluster: &mut Cluster, fault: &Fault) -> anyhow::Result<Target> {
     Ok(Target { degraded: Degraded::Never, ..Target::new(format!("{done}, {refused} refused")) })
 }
 
-/// The number of a range.
+/// The id of the range that `choice` selects.
 fn some_range(cluster: &Cluster, choice: u64) -> anyhow::Result<String> {
     let ranges = cluster.command(&["ranges", "--timeout", "3s"])?;
     let ranges = ranges.as_array().filter(|ranges| !ranges.is_empty()).context("no ranges")?;

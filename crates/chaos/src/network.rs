@@ -1,9 +1,9 @@
-//! A network namespace for each node, all on one bridge, where the harness and the clients are too.
+//! A network namespace for each node. All are on one bridge, which the harness and the clients also use.
 
 use crate::nft::{HEALED, Rule};
 use crate::shell;
 
-/// Names and addresses of one run; the process number keeps runs apart.
+/// Names and addresses of one run. The process id keeps concurrent runs apart.
 #[derive(Clone, Copy, Debug)]
 struct Names {
     run: u32,
@@ -22,16 +22,16 @@ impl Names {
         format!("cwv{}-{node}", self.run)
     }
 
-    /// In 10.0.0.0/8, where the second number is one that few networks use.
+    /// An address in 10.213.0.0/16, which few networks use.
     fn address(self, last: usize) -> String {
         format!("10.213.{}.{last}", self.run % 250)
     }
 }
 
-/// The host's end, and where clients call from.
+/// The last octet of the host's address, from which clients connect.
 const HOST: usize = 254;
 
-/// Namespaces and the bridge; gone when dropped.
+/// The namespaces and the bridge. Dropping it removes them.
 #[derive(Debug)]
 pub(crate) struct Network {
     names: Names,
@@ -39,10 +39,10 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Makes them for nodes 0 to `nodes - 1`.
+    /// Creates them for nodes 0 to `nodes - 1`.
     pub(crate) fn new(nodes: usize) -> anyhow::Result<Self> {
         let names = Names { run: std::process::id() % 100_000 };
-        // Owned from here on, so that half of it is removed if the rest fails.
+        // Created first, so that a partial set-up is removed if a later step fails.
         let network = Self { names, nodes };
         let bridge = names.bridge();
         shell::run(&format!("ip link add {bridge} type bridge"))?;
@@ -71,14 +71,13 @@ impl Network {
         (0..self.nodes).filter(|other| *other != node).map(|other| self.address(other)).collect()
     }
 
-    /// What goes before a command so that it runs in the namespace of a node, with the same process
-    /// number. Unlike `ip netns exec` it leaves the mounts alone: a copy of them would keep a file
-    /// system busy that is to be cut off.
+    /// The prefix that runs a command in a node's namespace, under the same process id. Unlike `ip netns exec`, it does
+    /// not copy the mounts, which would keep a file system busy after a power cut.
     pub(crate) fn enter(&self, node: usize) -> [String; 2] {
         ["nsenter".to_owned(), format!("--net=/run/netns/{}", self.names.namespace(node))]
     }
 
-    /// Drops packets of a node from now on, in place of what was dropped before.
+    /// Replaces a node's packet filter rule.
     pub(crate) fn set(&self, node: usize, rule: &Rule) -> anyhow::Result<()> {
         self.apply(node, &rule.text())
     }
@@ -97,7 +96,7 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         for node in 0..self.nodes {
-            // Removes its link too. What was never made cannot be removed.
+            // This removes its link too. It fails for a namespace that was never created.
             let _ = shell::run(&format!("ip netns del {}", self.names.namespace(node)));
         }
         let _ = shell::run(&format!("ip link del {}", self.names.bridge()));

@@ -7,17 +7,17 @@ pub(crate) enum Rule {
     NotHear(Vec<String>),
     /// Those from and to these addresses.
     Apart(Vec<String>),
-    /// All but its own.
+    /// All but loopback packets.
     Alone,
-    /// So many of a hundred that come from these addresses.
+    /// This percentage of those from these addresses.
     Lossy(u32, Vec<String>),
 }
 
-/// Takes all rules away; never fails, whether there are some or not.
+/// Removes all rules. It succeeds even if there are none.
 pub(crate) const HEALED: &str = "add table inet chaos\ndelete table inet chaos\n";
 
 impl Rule {
-    /// A whole ruleset in place of the one before.
+    /// A complete ruleset that replaces the previous one.
     pub(crate) fn text(&self) -> String {
         let (input, output) = match self {
             Rule::NotHear(from) => (format!("ip saddr {} drop", set(from)), String::new()),

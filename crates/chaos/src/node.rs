@@ -1,4 +1,4 @@
-//! One node: a process, and whatever of its own it runs in.
+//! One node: its process, and its own disk and clock.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -16,7 +16,7 @@ use crate::stop::Stop;
 
 const HTTP_LIMIT: Duration = Duration::from_millis(500);
 
-/// A node, running or not. Fields that end the process come before what it runs in.
+/// A node, running or not. `process` comes first, so that it is killed before its resources are dropped.
 #[derive(Debug)]
 pub(crate) struct Node {
     process: Option<Process>,
@@ -26,7 +26,7 @@ pub(crate) struct Node {
     pub(crate) setup: Setup,
 }
 
-/// What it is started with.
+/// The parameters that a node is started with.
 #[derive(Clone, Debug)]
 pub(crate) struct Setup {
     pub(crate) binary: PathBuf,
@@ -37,19 +37,19 @@ pub(crate) struct Setup {
     pub(crate) listen: String,
     pub(crate) http: String,
     pub(crate) join: String,
-    /// What goes before the command.
+    /// The command prefix that enters its network namespace.
     pub(crate) enter: Vec<String>,
     /// Libraries to preload.
     pub(crate) preload: Vec<String>,
 }
 
 impl Node {
-    /// One that does not run yet.
+    /// A node that has not been started.
     pub(crate) fn new(setup: Setup) -> Self {
         Self { process: None, disk: None, clock: None, failing: None, setup }
     }
 
-    /// Starts it; it may end at once.
+    /// Starts the process. It may exit immediately.
     pub(crate) fn start(&mut self) -> anyhow::Result<()> {
         let setup = &self.setup;
         let data = setup.data.display().to_string();
@@ -61,7 +61,7 @@ impl Node {
         let clock = self.clock.iter().flat_map(Clock::environment);
         let failing = self.failing.iter().map(Failing::environment);
         variables.extend(clock.chain(failing).map(|(name, value)| format!("{name}={value}")));
-        // By `env`, so that nothing is preloaded into what goes before.
+        // Uses `env`, so that the libraries are not preloaded into the prefix command.
         line.push("env".to_owned());
         line.extend(variables);
         line.push(setup.binary.display().to_string());
@@ -76,7 +76,7 @@ impl Node {
 
     fn running(&mut self) -> anyhow::Result<&mut Process> {
         let name = &self.setup.name;
-        self.process.as_mut().with_context(|| format!("{name} does not run"))
+        self.process.as_mut().with_context(|| format!("{name} is not running"))
     }
 
     pub(crate) fn pid(&mut self) -> anyhow::Result<u32> {
@@ -87,20 +87,20 @@ impl Node {
         self.running()?.signal(name)
     }
 
-    /// Ends it as a crash does; one that has ended stays so.
+    /// Kills the process, if it is running.
     pub(crate) fn kill9(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.kill9();
         }
     }
 
-    /// How it ended, if it was started and has ended by itself.
+    /// The exit status, if the process has exited by itself.
     pub(crate) fn ended(&mut self) -> anyhow::Result<Option<String>> {
         let Some(process) = &mut self.process else { return Ok(None) };
         Ok(process.ended()?.map(words))
     }
 
-    /// Starts it again if it has ended, or was killed; gives how it had ended by itself.
+    /// Restarts the node if it has exited or was killed. Returns the exit status if it exited by itself.
     pub(crate) fn revive(&mut self) -> anyhow::Result<Option<String>> {
         let ended = self.ended()?;
         if ended.is_some() || self.process.is_none() {
@@ -110,31 +110,31 @@ impl Node {
         Ok(ended)
     }
 
-    /// Tells it to stop and waits; fails if it is not gone in time, or not with status 0.
+    /// Sends SIGTERM and waits. Fails unless the node exits in time with status 0.
     pub(crate) fn terminate(&mut self, stop: &Stop, limit: Duration) -> anyhow::Result<()> {
         let process = self.running()?;
         process.signal("TERM")?;
-        let ended = stop.wait("SIGTERM", limit, || process.ended()?.context("it still runs"));
+        let ended = stop.wait("SIGTERM", limit, || process.ended()?.context("still running"));
         let name = &self.setup.name;
-        let status = ended.with_context(|| format!("{name} was told to stop"))?;
+        let status = ended.with_context(|| format!("{name} did not exit after SIGTERM"))?;
         self.process = None;
         match status.success() {
             true => Ok(()),
-            false => bail!("{name} was told to stop and ended with {}", words(status)),
+            false => bail!("{name} exited with {} after SIGTERM", words(status)),
         }
     }
 
-    /// What it has said on stderr, all its lives together.
+    /// Its stderr, over all incarnations.
     pub(crate) fn log(&self) -> String {
         let path = self.setup.directory.join(format!("{}.err", self.setup.name));
         String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
     }
 
-    /// Fails unless `/ready` says yes.
+    /// Fails unless `/ready` returns 200.
     pub(crate) fn ready(&mut self) -> anyhow::Result<()> {
         let name = self.setup.name.clone();
         if let Some(how) = self.ended()? {
-            bail!("{name} has ended: {how}");
+            bail!("{name} has exited: {how}");
         }
         let said = http_get(&self.setup.http, "/ready").with_context(|| name.clone())?;
         match said.split_whitespace().nth(1) {
@@ -144,7 +144,7 @@ impl Node {
     }
 }
 
-/// The whole answer.
+/// Returns the whole HTTP response.
 fn http_get(address: &str, path: &str) -> anyhow::Result<String> {
     let address: SocketAddr = address.parse()?;
     let mut stream = TcpStream::connect_timeout(&address, HTTP_LIMIT)?;

@@ -1,4 +1,4 @@
-//! Power cuts of all nodes, one after the other, each under load and each judged by itself.
+//! Repeated power cuts of all nodes, each under load and each checked separately.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::run::{keep_logs, possible, shape};
 use crate::stop::Stop;
 use crate::stores::{Compared, compare};
 
-/// Load around one cut.
+/// Duration of the load around one cut.
 const LOAD: Duration = Duration::from_secs(8);
 const WORKERS: u32 = 16;
 /// When the cut comes, counted from the beginning of the load, milliseconds.
@@ -32,15 +32,15 @@ const JUDGE_LIMIT: Duration = Duration::from_secs(120);
 #[derive(Clone, Debug, Serialize)]
 struct Cut {
     number: u32,
-    /// From the restart until every range was led, milliseconds; null if that never happened.
+    /// Time from the restart until every range had a leader, milliseconds; null if that never happened.
     recovery_ms: Option<f64>,
-    /// The exit status of the bank.
+    /// The exit status of the bank workload.
     exit: Option<i32>,
-    /// What the bank says.
+    /// The report of the bank workload.
     bank: Option<Value>,
-    /// Whether the stores were equal, as the cut had left them, before any node was started on them.
+    /// The comparison of the stores as the cut left them, before any node was restarted.
     stores: Compared,
-    /// What should not have happened.
+    /// Violations.
     problems: Vec<String>,
 }
 
@@ -56,30 +56,30 @@ impl Cut {
     }
 }
 
-/// What is printed and written.
+/// The result, as printed and as written to `report.json`.
 #[derive(Clone, Debug, Serialize)]
 struct Summary {
     ok: bool,
     verdict: Verdict,
     seed: u64,
     cuts: Vec<Cut>,
-    /// Whether the stores are equal in the end, after all nodes were told to stop.
+    /// The final comparison of the stores, after all nodes were stopped gracefully.
     stores: Option<Compared>,
 }
 
-/// Cuts the power as often as asked for, or until something is wrong.
+/// Cuts the power the requested number of times, or until a check fails.
 pub(crate) fn run(asked: &PowerCuts, stop: &Stop) -> anyhow::Result<Verdict> {
     let (out, shape) = shape(&asked.common)?;
     let mut needed = vec![Kind::PowerCutAll];
     if asked.lying_disk {
-        // It needs the same library.
+        // The lying disk uses the same library.
         needed.push(Kind::FailingDisk);
     }
     let (can, kinds, skipped) = possible(&needed, &shape.directory);
     let why = skipped.first().map_or("", |skipped| &skipped.reason);
     ensure!(kinds == needed, "not possible on this machine: {why}");
     let seed = asked.common.seed.unwrap_or_else(rand::random);
-    eprintln!("seed {seed}, everything in {}", out.display());
+    eprintln!("seed {seed}, output in {}", out.display());
     let mut random = StdRng::seed_from_u64(seed);
     let mut cluster = Cluster::start(&shape, &can, stop)?;
     if asked.lying_disk {
@@ -95,7 +95,7 @@ pub(crate) fn run(asked: &PowerCuts, stop: &Stop) -> anyhow::Result<Verdict> {
         let cut = one(&mut cluster, number, random.random_range(OFF_MS.0..=OFF_MS.1), load)?;
         verdict = cut.verdict();
         eprintln!(
-            "cut {number} of {}: {verdict:?}, whole again after {:.0} ms; {}",
+            "cut {number} of {}: {verdict:?}, recovered after {:.0} ms; {}",
             asked.count,
             cut.recovery_ms.unwrap_or(f64::NAN),
             cut.stores.told()
@@ -104,7 +104,7 @@ pub(crate) fn run(asked: &PowerCuts, stop: &Stop) -> anyhow::Result<Verdict> {
         if verdict != Verdict::Holds {
             break;
         }
-        // What one bank printed must not be taken for what the next one prints.
+        // Moves this workload's output aside, so that it is not mistaken for that of the next.
         for ending in ["out", "err"] {
             let path = out.join(format!("bank.{ending}"));
             std::fs::rename(&path, out.join(format!("bank-{number}.{ending}")))?;
@@ -184,7 +184,7 @@ fn print(summary: &Summary, format: Format) -> anyhow::Result<()> {
         }
     }
     if let Some(stores) = &summary.stores {
-        println!("in the end: {}", stores.told());
+        println!("final state: {}", stores.told());
         if !stores.said.is_empty() {
             println!("PROBLEM {}", stores.said);
         }

@@ -1,4 +1,4 @@
-//! What this machine can do: each need is tried for real, on something small that is removed again.
+//! Probes the machine's capabilities. Each is tested for real, on a small resource that is then removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -15,23 +15,23 @@ use crate::{clock, eio, shell};
 
 const PROBE_MIB: u32 = 16;
 
-/// The answers of all needs that somebody asked for.
+/// The result of each probe.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Capabilities(BTreeMap<Need, Result<(), String>>);
 
 impl Capabilities {
-    /// Tries what `kinds` need; `directory` must exist.
+    /// Probes the capabilities that `kinds` require. `directory` must exist.
     pub(crate) fn probe(kinds: &[Kind], directory: &Path) -> Self {
         let needs: BTreeSet<Need> = kinds.iter().flat_map(|kind| kind.needs()).copied().collect();
         Self(needs.into_iter().map(|need| (need, tried(need, directory))).collect())
     }
 
-    /// Whether there is something that only a kind that is possible needs.
+    /// Whether `need` was probed and is available.
     pub(crate) fn wanted(&self, need: Need) -> bool {
         matches!(self.0.get(&need), Some(Ok(())))
     }
 
-    /// Whether a kind is possible; else why not.
+    /// Whether a kind is supported, or why not.
     pub(crate) fn of(&self, kind: Kind) -> Result<(), String> {
         let answers = kind.needs().iter().map(|need| self.0.get(need).cloned().unwrap_or(Ok(())));
         answers.collect()
@@ -51,7 +51,7 @@ fn tried(need: Need, directory: &Path) -> Result<(), String> {
 }
 
 fn root() -> anyhow::Result<()> {
-    ensure!(shell::run("id -u")?.trim() == "0", "only root may do this");
+    ensure!(shell::run("id -u")?.trim() == "0", "requires root");
     Ok(())
 }
 
@@ -77,7 +77,7 @@ fn disk(directory: &Path) -> anyhow::Result<()> {
     disk.fill(0)?;
     let full = std::fs::write(disk.path().join("more"), [1; 1 << 20]).is_err();
     disk.free()?;
-    ensure!(full, "a file system that is full takes more");
+    ensure!(full, "a full file system still accepts writes");
     Ok(())
 }
 
@@ -95,8 +95,8 @@ fn power_cut(directory: &Path) -> anyhow::Result<()> {
     let holds = |path| std::fs::read(path).is_ok_and(|bytes| bytes == b"x");
     match (holds(&synced), holds(&lost)) {
         (true, false) => Ok(()),
-        (false, _) => bail!("a cut file system has lost what was synced"),
-        (_, true) => bail!("a cut file system has kept what was not synced"),
+        (false, _) => bail!("the simulated power cut lost synced data"),
+        (_, true) => bail!("the simulated power cut kept unsynced data"),
     }
 }
 

@@ -9,7 +9,7 @@ use anyhow::Context;
 
 use crate::shell;
 
-/// A child.
+/// A child process.
 #[derive(Debug)]
 pub(crate) struct Process {
     child: Child,
@@ -28,9 +28,9 @@ impl Process {
             (directory.join(format!("{name}.out")), directory.join(format!("{name}.err")));
         let append = |path: &Path| OpenOptions::new().create(true).append(true).open(path);
         command.stdin(Stdio::null()).stdout(append(&stdout)?).stderr(append(&stderr)?);
-        // Ctrl-C in a terminal is for the harness, which ends its children in its own order.
+        // Its own process group keeps Ctrl-C from it: the harness stops its children in its own order.
         command.process_group(0);
-        // Settings of whoever runs this are not those of the run.
+        // The user's settings must not affect the run.
         for (name, _) in std::env::vars_os() {
             if name.to_str().is_some_and(|name| name.starts_with("CRIBWORK_")) {
                 command.env_remove(name);
@@ -44,20 +44,20 @@ impl Process {
         self.child.id()
     }
 
-    /// How it ended, if it has.
+    /// The exit status, if it has exited.
     pub(crate) fn ended(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         Ok(self.child.try_wait()?)
     }
 
-    /// `KILL`, `STOP`, `CONT`, `TERM`.
+    /// Sends a signal: `KILL`, `STOP`, `CONT` or `TERM`.
     pub(crate) fn signal(&self, name: &str) -> anyhow::Result<()> {
         let pid = self.pid().to_string();
         shell::words(&["sh", "-c", "kill -s \"$0\" \"$1\"", name, &pid], "").map(|_| ())
     }
 
-    /// Ends it as a crash does, and waits until it is gone.
+    /// Kills it, and waits until it has exited.
     pub(crate) fn kill9(&mut self) {
-        // It may have ended already; then there is nothing to do.
+        // It may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -77,11 +77,11 @@ impl Drop for Process {
     }
 }
 
-/// An exit status in few words.
+/// Describes an exit status.
 pub(crate) fn words(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit status {code}"),
         (None, Some(signal)) => format!("signal {signal}"),
-        (None, None) => "unknown end".to_owned(),
+        (None, None) => "unknown exit status".to_owned(),
     }
 }

@@ -1,4 +1,8 @@
-//! What a run found, as `report.json` has it.
+//! The result of a run, as written to `report.json`.
+//!
+//! - `gaps`: availability figures from the history.
+//! - `html`: the HTML page.
+//! - `timeline`: its throughput chart.
 
 use std::collections::BTreeMap;
 
@@ -12,15 +16,15 @@ use crate::load::Ended;
 use crate::nemesis::Done;
 use crate::stores::Compared;
 
-/// What a run proves.
+/// The overall result of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Verdict {
-    /// Every check holds.
+    /// Every check passed.
     Holds,
-    /// Something that was promised is not so.
+    /// A guarantee was violated.
     Violated,
-    /// A workload could not judge.
+    /// A check could not be completed.
     Unchecked,
 }
 
@@ -35,15 +39,15 @@ impl Verdict {
     }
 }
 
-/// A fault that was done. Times are seconds since the load began.
+/// One injected fault. Times are seconds since the load began.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct FaultRow {
     pub(crate) kind: Kind,
     pub(crate) target: String,
     pub(crate) start_s: f64,
-    /// When it was undone.
+    /// When it was healed.
     pub(crate) end_s: f64,
-    /// When every node was ready and every range led again.
+    /// When every node was ready and every range had a leader again.
     pub(crate) ready_s: f64,
     /// Longest time without an acknowledged operation of the register workload that overlaps it.
     pub(crate) gap_ms: f64,
@@ -62,28 +66,28 @@ pub(crate) struct KindRow {
     pub(crate) gap_ms_max: f64,
     pub(crate) gap_ms_median: f64,
     pub(crate) slowest_ms_max: f64,
-    /// Longest time from undoing it until the cluster was whole.
+    /// Longest time from healing the fault until the cluster had recovered.
     pub(crate) recovery_ms_max: f64,
     /// The worst times of `cribwork health`.
     pub(crate) health: Timing,
 }
 
-/// A kind that this machine cannot do.
+/// A kind that this machine does not support.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Skipped {
     pub(crate) kind: Kind,
     pub(crate) reason: String,
 }
 
-/// A workload's own judgement.
+/// The result of a workload's own checks.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct LoadRow {
     pub(crate) name: &'static str,
-    /// Its exit status; null if it had to be ended.
+    /// Its exit status; null if it had to be killed.
     pub(crate) exit: Option<i32>,
-    /// What it printed; null if it printed nothing.
+    /// Its JSON report; null if it printed none.
     pub(crate) report: Option<Value>,
-    /// The last it said, if it failed.
+    /// The tail of its stderr, if it failed.
     pub(crate) said: String,
 }
 
@@ -98,19 +102,19 @@ pub(crate) struct Report {
     pub(crate) duration_s: f64,
     pub(crate) kinds: Vec<KindRow>,
     pub(crate) skipped: Vec<Skipped>,
-    /// Kinds whose turn did not come in the time.
+    /// Kinds that the run ended too early to reach.
     pub(crate) not_reached: Vec<Kind>,
     pub(crate) faults: Vec<FaultRow>,
     pub(crate) loads: Vec<LoadRow>,
-    /// Whether the stores of the stopped nodes were equal in the end; null if they were not compared.
+    /// The final comparison of the stopped nodes' stores; null if they were not compared.
     pub(crate) stores: Option<Compared>,
-    /// What should not have happened, beside what the workloads found.
+    /// Violations other than those that the workloads found.
     pub(crate) problems: Vec<String>,
     /// Acknowledged operations of the register workload in each second of the load.
     pub(crate) ops_per_second: Vec<u64>,
 }
 
-/// What a report is made of.
+/// The raw results from which a report is built.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     pub(crate) seed: u64,
@@ -156,7 +160,7 @@ impl Report {
         }
     }
 
-    /// The report without what only a picture needs, in one line's worth.
+    /// The report for stdout, without the data that only the chart needs.
     pub(crate) fn summary(&self) -> Value {
         let gaps: BTreeMap<_, _> =
             self.kinds.iter().map(|row| (row.kind.name(), row.gap_ms_max)).collect();

@@ -1,4 +1,4 @@
-//! From arguments to an exit status, and the run itself.
+//! The entry point, and the main chaos test.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -24,18 +24,18 @@ use crate::{html, power_cuts};
 
 /// Load after the last fault, so that its recovery is seen.
 const TAIL: Duration = Duration::from_secs(10);
-/// What making, undoing and recovering from a fault is taken to need beside its time.
+/// Time allowed for injecting, healing and recovering from a fault, in addition to its duration.
 const ROOM: Duration = Duration::from_secs(5);
 const DURATION_MIN: Duration = Duration::from_secs(30);
-/// How long a workload may take to judge after its load.
+/// Time limit for a workload to check its history after the load.
 const JUDGE_LIMIT: Duration = Duration::from_secs(240);
 
-/// Runs the process's arguments.
+/// Runs the command that the process's arguments specify.
 pub fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => {
-            // Whoever closed the pipe does not want to hear of it.
+            // Printing fails only if the reader has closed the pipe.
             let _ = error.print();
             return if error.use_stderr() { 64.into() } else { ExitCode::SUCCESS };
         }
@@ -56,7 +56,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Prints the kinds and what the probes say.
+/// Prints the kinds of faults and the probe results.
 fn list(output: Format) -> anyhow::Result<()> {
     let scratch = Scratch::new()?;
     let can = Capabilities::probe(&KINDS, &scratch.0);
@@ -78,7 +78,7 @@ fn list(output: Format) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A directory that goes with its owner.
+/// A temporary directory that is removed when dropped.
 struct Scratch(PathBuf);
 
 impl Scratch {
@@ -95,7 +95,7 @@ impl Drop for Scratch {
     }
 }
 
-/// Probes what `kinds` need and says what cannot be done; gives what can.
+/// Probes what `kinds` require, and prints the unsupported ones. Returns the supported and the skipped kinds.
 pub(crate) fn possible(
     kinds: &[Kind],
     directory: &Path,
@@ -114,13 +114,13 @@ pub(crate) fn possible(
     (can, left, skipped)
 }
 
-/// Makes the directory of a run, with `data` in it, and says what nodes are made of.
+/// Creates the run's directory with `data` in it. Returns it, and the cluster's parameters.
 pub(crate) fn shape(common: &Common) -> anyhow::Result<(PathBuf, Shape)> {
     let binary = common.binary.clone().map_or_else(default_binary, Ok)?;
     let binary = binary.canonicalize().with_context(|| format!("{}", binary.display()))?;
     let name = format!("cribwork-chaos-{}", unix_ms() as u64 / 1000);
     let out = common.out.clone().unwrap_or_else(|| std::env::temp_dir().join(name));
-    std::fs::create_dir(&out).with_context(|| format!("cannot make {}", out.display()))?;
+    std::fs::create_dir(&out).with_context(|| format!("cannot create {}", out.display()))?;
     let out = out.canonicalize()?;
     let directory = out.join("data");
     std::fs::create_dir(&directory)?;
@@ -136,7 +136,7 @@ fn run(options: &Run, stop: &Stop) -> anyhow::Result<Verdict> {
     let (can, kinds, skipped) = possible(&kinds, &shape.directory);
     ensure!(!kinds.is_empty(), "none of the kinds is possible on this machine");
     let seed = options.common.seed.unwrap_or_else(rand::random);
-    eprintln!("seed {seed}, {} kinds of faults, everything in {}", kinds.len(), out.display());
+    eprintln!("seed {seed}, {} kinds of faults, output in {}", kinds.len(), out.display());
     let mut cluster = Cluster::start(&shape, &can, stop)?;
     eprintln!("{} nodes are ready: {}", shape.nodes, cluster.endpoints());
 
@@ -151,7 +151,7 @@ fn run(options: &Run, stop: &Stop) -> anyhow::Result<Verdict> {
     if whole && let Err(error) = cluster.wait_ready(READY_LIMIT) {
         findings.problems.push(format!("after the last fault: {error:#}"));
     }
-    eprintln!("faults are over; the workloads end and judge");
+    eprintln!("no more faults; waiting for the workloads to finish and check their histories");
     let limit = duration + JUDGE_LIMIT;
     let ended: anyhow::Result<Vec<Ended>> =
         loads.into_iter().map(|load| load.finish(stop, limit)).collect();
@@ -171,7 +171,7 @@ fn run(options: &Run, stop: &Stop) -> anyhow::Result<Verdict> {
     Ok(report.verdict)
 }
 
-/// Looks at the disks of the nodes, all of which have ended.
+/// Compares the stores of the nodes, which must all have stopped.
 fn compare_stores(cluster: &Cluster, findings: &mut Findings) {
     match compare(cluster) {
         Ok(compared) => {
@@ -201,7 +201,7 @@ fn start_loads(
     ])
 }
 
-/// Does faults until the time is nearly up; false if the cluster did not recover from one.
+/// Injects faults until the time is nearly up. Returns false if the cluster did not recover from one.
 fn torment(
     cluster: &mut Cluster,
     findings: &mut Findings,
@@ -216,7 +216,7 @@ fn torment(
         }
         cluster.stop.sleep(fault.pause)?;
         if !loads.iter_mut().all(Load::runs) {
-            findings.problems.push("a workload ended before its time".to_owned());
+            findings.problems.push("a workload exited early".to_owned());
             break;
         }
         let done = strike(cluster, &fault)?;
@@ -232,7 +232,7 @@ fn torment(
 
 fn tell(done: &Done, begun_unix_ms: f64) {
     eprintln!(
-        "{:6.1} s  {} {}: {:.1} s, whole again after {:.1} s more",
+        "{:6.1} s  {} {}: {:.1} s, recovered {:.1} s later",
         (done.begun_ms - begun_unix_ms) / 1e3,
         done.kind.name(),
         done.target,
@@ -248,7 +248,7 @@ fn tell(done: &Done, begun_unix_ms: f64) {
     }
 }
 
-/// Moves what nodes said out of the directory of their data.
+/// Moves the nodes' logs out of the data directory.
 pub(crate) fn keep_logs(data: &Path, out: &Path) {
     let Ok(entries) = std::fs::read_dir(data) else { return };
     for entry in entries.flatten() {
@@ -260,7 +260,7 @@ pub(crate) fn keep_logs(data: &Path, out: &Path) {
     }
 }
 
-/// Lays the faults over the history and writes the report.
+/// Computes the availability figures for each fault, and writes the report.
 fn conclude(mut findings: Findings, out: &Path) -> anyhow::Result<Report> {
     let seen = match seen(&findings, out) {
         Ok(seen) => seen,
@@ -277,7 +277,9 @@ fn conclude(mut findings: Findings, out: &Path) -> anyhow::Result<Report> {
 
 fn seen(findings: &Findings, out: &Path) -> anyhow::Result<Seen> {
     let register = findings.loads.iter().find(|load| load.name == "register");
-    let report = register.and_then(|load| load.report.as_ref()).context("register says nothing")?;
+    let report = register
+        .and_then(|load| load.report.as_ref())
+        .context("the register workload printed no report")?;
     let zero = report["clock_zero_unix_ms"].as_f64().context("no clock_zero_unix_ms")?;
     let path = history_path(out, "register");
     let file = std::fs::File::open(&path).with_context(|| format!("{}", path.display()))?;

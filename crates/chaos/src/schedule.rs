@@ -1,4 +1,4 @@
-//! Which faults come, in which order and for how long: a pure function of the seed.
+//! The order and duration of the faults: a pure function of the seed.
 
 use std::time::Duration;
 
@@ -11,19 +11,19 @@ use crate::kind::Kind;
 /// Shortest and longest time between one fault's recovery and the next fault, milliseconds.
 const PAUSE_MS: (u64, u64) = (1500, 4000);
 
-/// One fault to come.
+/// One scheduled fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
     pub(crate) kind: Kind,
-    /// How long it lasts, without what making and undoing it takes.
+    /// Its duration, without the time to inject and heal it.
     pub(crate) hold: Duration,
-    /// Rest before it.
+    /// The pause before it.
     pub(crate) pause: Duration,
-    /// Decides everything else about it: which node, how far.
+    /// A random number that determines its other parameters, such as the node.
     pub(crate) pick: u64,
 }
 
-/// Faults without end: every kind once in random order, then again in another one.
+/// An endless sequence of faults. Each round has every kind once, in random order.
 #[derive(Debug)]
 pub(crate) struct Schedule {
     random: StdRng,
@@ -57,7 +57,7 @@ impl Iterator for Schedule {
     }
 }
 
-/// The number of a node, out of `pick`.
+/// The node that `pick` selects.
 pub(crate) fn victim(pick: u64, nodes: usize) -> usize {
     (pick % nodes as u64) as usize
 }

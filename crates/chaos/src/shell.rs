@@ -1,4 +1,4 @@
-//! Commands of the system.
+//! Runs system commands.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail};
 
-/// Runs a command line, split at spaces, to its end; gives stdout.
+/// Runs a command line, split at spaces, and returns its stdout.
 pub(crate) fn run(line: &str) -> anyhow::Result<String> {
     words(&line.split_whitespace().collect::<Vec<_>>(), "")
 }
@@ -22,7 +22,7 @@ pub(crate) fn words(words: &[&str], input: &str) -> anyhow::Result<String> {
         .spawn()
         .with_context(|| format!("cannot run {program}"))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // Some commands do not read; then the pipe is closed.
+        // The write fails if the command has closed its stdin.
         let _ = stdin.write_all(input.as_bytes());
     }
     let output = child.wait_with_output()?;
@@ -50,7 +50,7 @@ pub(crate) fn present(program: &str) -> bool {
     std::env::split_paths(&path).any(|directory| directory.join(program).is_file())
 }
 
-/// Fails naming the first program that is not installed, and its package.
+/// Fails with the name and package of the first program that is not installed.
 pub(crate) fn require(programs: &[(&str, &str)]) -> anyhow::Result<()> {
     for (program, package) in programs {
         if !present(program) {

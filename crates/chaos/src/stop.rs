@@ -1,4 +1,4 @@
-//! Being asked to stop: every wait of the harness ends early then, with an error, and owners clean up.
+//! Interruption: after Ctrl-C or SIGTERM, every wait of the harness fails early, so that owners clean up.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,22 +7,22 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Pause between two looks at whether to stop, and at whatever else is waited for.
+/// Polling interval for interruption and for awaited conditions.
 const PERIOD: Duration = Duration::from_millis(20);
 
-/// Whether Ctrl-C or SIGTERM has come.
+/// Whether Ctrl-C or SIGTERM was received.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stop(Arc<AtomicBool>);
 
 impl Stop {
-    /// Takes both signals over for the rest of the process.
+    /// Handles both signals for the rest of the process.
     pub(crate) fn listen() -> anyhow::Result<Self> {
         let stop = Self::default();
         let seen = stop.clone();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         std::thread::Builder::new().name("signals".into()).spawn(move || {
             runtime.block_on(async {
-                let take = |kind| signal(kind).expect("nobody else has taken the signal");
+                let take = |kind| signal(kind).expect("the signal handler can be installed");
                 let (mut interrupt, mut terminate) =
                     (take(SignalKind::interrupt()), take(SignalKind::terminate()));
                 loop {
@@ -30,7 +30,7 @@ impl Stop {
                         _ = interrupt.recv() => {}
                         _ = terminate.recv() => {}
                     }
-                    eprintln!("stopping: nodes, mounts and namespaces are removed");
+                    eprintln!("stopping: removing nodes, mounts and namespaces");
                     seen.0.store(true, Ordering::Relaxed);
                 }
             });
@@ -38,7 +38,7 @@ impl Stop {
         Ok(stop)
     }
 
-    /// Fails if it is time to stop.
+    /// Fails if the run was interrupted.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
         match self.0.load(Ordering::Relaxed) {
             true => bail!("interrupted"),
@@ -46,7 +46,7 @@ impl Stop {
         }
     }
 
-    /// Waits.
+    /// Sleeps, unless interrupted.
     pub(crate) fn sleep(&self, duration: Duration) -> anyhow::Result<()> {
         let until = Instant::now() + duration;
         loop {
@@ -59,7 +59,7 @@ impl Stop {
         }
     }
 
-    /// Looks until there is a value; the error of a look says what is missing.
+    /// Calls `poll` until it succeeds. On a timeout, returns its last error.
     pub(crate) fn wait<T>(
         &self,
         what: &str,
@@ -71,7 +71,8 @@ impl Stop {
             match look() {
                 Ok(value) => return Ok(value),
                 Err(missing) if Instant::now() >= until => {
-                    return Err(missing).with_context(|| format!("{what}: not within {limit:?}"));
+                    return Err(missing)
+                        .with_context(|| format!("{what}: timed out after {limit:?}"));
                 }
                 Err(_) => self.sleep(PERIOD)?,
             }

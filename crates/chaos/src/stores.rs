@@ -1,4 +1,4 @@
-//! What stopped nodes have left on disk: whether it is the same on all of them, and whether it is whole.
+//! Offline checks of stopped nodes' stores: whether they are equal, and whether they are intact.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -10,10 +10,10 @@ use serde_json::Value;
 use crate::cluster::Cluster;
 use crate::report::Verdict;
 
-/// Code of damage that a node or a command has found.
+/// The error code for detected corruption.
 pub(crate) const CORRUPTION: &str = "CW-ENGINE-CORRUPTION";
 
-/// What `cribwork store compare` said about all stores.
+/// The result of `cribwork store compare` on all stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Compared {
     /// Its exit status: 0 all equal, 2 different, 1 not all compared.
@@ -22,11 +22,11 @@ pub(crate) struct Compared {
     pub(crate) equal: u64,
     pub(crate) different: u64,
     pub(crate) not_compared: u64,
-    /// Log entries that were applied in memory, to bring stores up to each other.
+    /// Log entries that were replayed in memory to bring replicas to the same index.
     pub(crate) replayed: u64,
     /// Keys and their versions in all ranges.
     pub(crate) rows: u64,
-    /// What was wrong, in words.
+    /// The command's stderr, if it failed.
     pub(crate) said: String,
 }
 
@@ -57,7 +57,7 @@ impl Compared {
         }
     }
 
-    /// In a few words.
+    /// A one-line summary.
     pub(crate) fn told(&self) -> String {
         format!(
             "{} of {} ranges equal on all stopped stores, {} different, {} not compared; {} rows, {} log \
@@ -67,14 +67,14 @@ impl Compared {
     }
 }
 
-/// Compares the stores of all nodes, none of which may run.
+/// Compares the stores of all nodes, which must be stopped.
 pub(crate) fn compare(cluster: &Cluster) -> anyhow::Result<Compared> {
     let directories = cluster.nodes.iter().map(|node| node.setup.data.as_path());
     let (exit, report, said) = look(cluster.binary(), "compare", directories)?;
     Ok(Compared::new(exit, &report, &said))
 }
 
-/// A table file of a store.
+/// An SST file of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TableFile {
     pub(crate) family: String,
@@ -82,13 +82,13 @@ pub(crate) struct TableFile {
     pub(crate) bytes: u64,
 }
 
-/// Reads all of one store; its table files, or what is wrong with it.
+/// Reads a whole store. Returns its SST files, or the error that `store show` reports.
 pub(crate) fn show(binary: &Path, data: &Path) -> anyhow::Result<Result<Vec<TableFile>, String>> {
     let (exit, report, said) = look(binary, "show", [data].into_iter())?;
     if exit != Some(0) {
         return Ok(Err(said));
     }
-    Ok(Ok(table_files(&report, data).context("`store show` prints something else")?))
+    Ok(Ok(table_files(&report, data).context("unexpected output of `store show`")?))
 }
 
 fn table_files(report: &Value, data: &Path) -> Option<Vec<TableFile>> {

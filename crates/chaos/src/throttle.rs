@@ -1,20 +1,19 @@
-//! Limits on what a process may write to one device in a second: the `blkio` controller of cgroup v1,
-//! or `io` of v2.
+//! Limits a process's write rate on one device, with the `blkio` controller of cgroup v1 or `io` of v2.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 
-/// What is left of a disk.
+/// The throttled bandwidth.
 const BYTES_PER_SECOND: u64 = 256 * 1024;
-/// So few that every sync takes longer than the default of the setting `slow_sync`.
+/// Low enough that every sync takes longer than the default of the setting `slow_sync`.
 const WRITES_PER_SECOND: u64 = 4;
 
 const V1: &str = "/sys/fs/cgroup/blkio";
 const V2: &str = "/sys/fs/cgroup";
 
-/// A cgroup for one process; gone when dropped, and its processes free again.
+/// A cgroup for one process. Dropping it releases its processes and removes it.
 #[derive(Debug)]
 pub(crate) struct Throttle {
     root: &'static Path,
@@ -23,7 +22,7 @@ pub(crate) struct Throttle {
 }
 
 impl Throttle {
-    /// Makes a group that may write little to `device` (`MAJOR:MINOR`).
+    /// Creates a cgroup that throttles writes to `device` (`MAJOR:MINOR`).
     pub(crate) fn new(device: &str) -> anyhow::Result<Self> {
         let root = if Path::new(V1).join("cgroup.procs").exists() {
             Path::new(V1)
@@ -36,7 +35,7 @@ impl Throttle {
             bail!("there is neither cgroup v1 with blkio nor v2 with io");
         };
         let group = root.join(format!("cribwork-chaos-{}-{}", std::process::id(), &device[2..]));
-        fs::create_dir_all(&group).with_context(|| format!("cannot make {}", group.display()))?;
+        fs::create_dir_all(&group).with_context(|| format!("cannot create {}", group.display()))?;
         let throttle = Self { root, group, device: device.to_owned() };
         throttle.limit()?;
         Ok(throttle)
@@ -57,7 +56,7 @@ impl Throttle {
         set("blkio.throttle.write_iops_device", format!("{device} {WRITES_PER_SECOND}"))
     }
 
-    /// Puts a process in.
+    /// Moves a process into the cgroup.
     pub(crate) fn take(&self, pid: u32) -> anyhow::Result<()> {
         Ok(fs::write(self.group.join("cgroup.procs"), pid.to_string())?)
     }
@@ -67,7 +66,7 @@ impl Drop for Throttle {
     fn drop(&mut self) {
         let processes = fs::read_to_string(self.group.join("cgroup.procs")).unwrap_or_default();
         for process in processes.lines() {
-            // It may have ended.
+            // The process may have exited.
             let _ = fs::write(self.root.join("cgroup.procs"), process);
         }
         let _ = fs::remove_dir(&self.group);

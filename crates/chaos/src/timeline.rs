@@ -1,15 +1,15 @@
-//! Throughput over time with the faults as bands: an SVG picture as text. Pure.
+//! Renders an SVG chart of throughput over time, with the faults as bands. Pure.
 
 use std::fmt::Write;
 
-/// A fault in the picture.
+/// A fault in the chart.
 #[derive(Clone, Debug)]
 pub(crate) struct Band {
-    /// Written above it.
+    /// The label above the band.
     pub(crate) name: &'static str,
-    /// What it hit; shown when it is pointed at.
+    /// The fault's target, shown as a tooltip.
     pub(crate) target: String,
-    /// Which colour; kinds with equal numbers share one.
+    /// The colour index.
     pub(crate) colour: usize,
     pub(crate) from_s: f64,
     pub(crate) undone_s: f64,
@@ -18,11 +18,11 @@ pub(crate) struct Band {
 
 const WIDTH: f64 = 1120.0;
 const HEIGHT: f64 = 300.0;
-/// Room for the numbers at the axes and for the names of the faults.
+/// Margins for the axis labels and the names of the faults.
 const LEFT: f64 = 56.0;
 const TOP: f64 = 96.0;
 const BOTTOM: f64 = 24.0;
-/// Pixels from which a band has room for its name.
+/// Half the minimum distance between two labels, pixels.
 const NAME_PIXELS: f64 = 6.0;
 
 /// Hue of a band.
@@ -31,7 +31,7 @@ pub(crate) fn hue(colour: usize) -> usize {
     colour * 137 % 360
 }
 
-/// The picture.
+/// Renders the chart.
 pub(crate) fn svg(per_second: &[u64], bands: &[Band]) -> String {
     let seconds = per_second.len().max(1) as f64;
     let most = per_second.iter().copied().max().unwrap_or(0).max(1) as f64;
@@ -95,7 +95,7 @@ pub(crate) fn svg(per_second: &[u64], bands: &[Band]) -> String {
     svg + "</svg>\n"
 }
 
-/// Text as HTML.
+/// Escapes text for HTML.
 pub(crate) fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }

@@ -1,7 +1,7 @@
-//! What the crate `adya` says of a history that `cribwork workload append --history FILE` has written.
+//! Runs the crate `adya` on a history that `cribwork workload append --history FILE` has written.
 //!
-//! `second_opinion snapshot|serializable FILE` prints `{"anomalies": [...], "valid": true|false}`. The order of real
-//! time counts at both levels.
+//! `second_opinion snapshot|serializable FILE` prints `{"anomalies": [...], "valid": true|false}`. Real-time order is
+//! checked at both levels.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "shares a module with tests")]
 

@@ -1,7 +1,7 @@
-//! What was acknowledged is there in the end, and what failed is not.
+//! Durability: acknowledged writes are in the final state, and failed writes are not.
 //!
-//! Cycles of dependencies and linearizability find a lost write only if somebody reads it before the
-//! end; this looks at the reads after everything has healed.
+//! The dependency-cycle and linearizability checkers find a lost write only if a client reads the key during the run.
+//! This checker uses the final reads, which happen after all faults are healed.
 
 mod lists;
 mod registers;
@@ -10,16 +10,16 @@ use std::collections::BTreeMap;
 
 use crate::{Blob, History, Op, Operation, Options, Outcome, Step, Verdict};
 
-/// Checks the final reads. Items: acknowledged final reads of single keys. It applies to histories with
-/// an acknowledged final operation; every key of the same kind that an acknowledged operation wrote must
-/// have a final read then, raw registers if there is a final raw read, those of transactions if there is
-/// a final read of a register, lists if there is one of a list.
+/// Checks the final reads. Items: acknowledged final reads of single keys.
 ///
-/// * Lists: every acknowledged element is there, no failed one, none twice, none that nobody appended.
-/// * Registers: the value is of a write that may have been last. A write cannot have been if it failed,
-///   or if an acknowledged one certainly came after it: by commit timestamp where both have one, else
-///   because it began after the first was acknowledged. Absence also needs a reason: a deletion that may
-///   have been last, or no acknowledged write.
+/// Applies to histories with an acknowledged final operation. There are three kinds of keys: raw registers,
+/// transactional registers and lists. If any key of a kind has a final read, every key of that kind with an
+/// acknowledged write must have one.
+///
+/// * Lists: every acknowledged element is present, and no element is failed, duplicated or never appended.
+/// * Registers: the value comes from a write that may have been the last. A write is ruled out if it failed, or if an
+///   acknowledged write certainly followed it: by commit timestamp if both have one, otherwise because it began after
+///   the first was acknowledged. An absent key needs a deletion that may have been last, or no acknowledged write.
 pub fn acknowledged(history: &History, _options: &Options) -> Verdict {
     let mut verdict = Verdict::new("acknowledged");
     lists::check(history, &mut verdict);
@@ -28,7 +28,7 @@ pub fn acknowledged(history: &History, _options: &Options) -> Verdict {
     verdict
 }
 
-/// What one operation does to one register.
+/// One operation's write to one register.
 #[derive(Clone, Copy, Debug)]
 struct Write<'a> {
     index: usize,
@@ -37,7 +37,7 @@ struct Write<'a> {
     commit_ts: Option<u64>,
 }
 
-/// What one operation says about registers.
+/// One operation's writes and final reads.
 #[derive(Debug, Default)]
 struct Events<'a> {
     writes: BTreeMap<&'a Blob, Write<'a>>,
@@ -83,9 +83,9 @@ fn txn_events(index: usize, operation: &Operation) -> Events<'_> {
     events
 }
 
-/// Whether the effect of the operation, if it has one, is certain.
+/// Whether the operation's write certainly took effect.
 fn is_certain(operation: &Operation) -> bool {
-    // A compare-and-swap that does not say whether it swapped is acknowledged, but its write is not.
+    // A compare-and-swap that does not report whether it swapped is acknowledged, but its write is not.
     let silent = matches!(&operation.op, Op::Cas { swapped: None, .. });
     operation.outcome == Outcome::Ok && !silent
 }

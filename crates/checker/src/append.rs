@@ -1,14 +1,13 @@
 //! Isolation of list-append transactions, after Elle (Kingsbury and Alvaro, VLDB 2020).
 //!
-//! An element is appended to a key at most once and a read gives the whole list, so a read tells the
-//! order of all writes of the key before it. From that follow Adya's dependencies between transactions
-//! (Adya, Generalized Isolation Definitions, 2000): *ww* from an append to the next append, *wr* from
-//! an append to the reads that end with it, *rw* from a read to the append that it just does not see.
-//! Cycles of them are anomalies.
+//! An element is appended to a key at most once and a read returns the whole list, so a read reveals the order of all
+//! earlier writes of the key. That order gives Adya's dependencies between transactions (Adya, Generalized Isolation
+//! Definitions, 2000): *ww* from an append to the next append, *wr* from an append to the reads that end with it, and
+//! *rw* from a read to the first append that it does not see. Cycles of these dependencies are anomalies.
 //!
-//! Data flow: [`view`] picks the transactions that count and their steps on lists, [`reads`] finds what
-//! needs no graph, [`versions`] infers the order of each key, [`dependencies`] draws the graph,
-//! [`cycles`] looks for cycles and names them.
+//! Data flow: [`view`] selects the committed transactions and their list steps, [`reads`] finds the anomalies that need
+//! no graph, [`versions`] infers the version order of each key, [`dependencies`] builds the graph, and [`cycles`] finds
+//! and classifies its cycles.
 
 mod cycles;
 mod dependencies;
@@ -21,10 +20,10 @@ use crate::{History, Options, Verdict};
 use versions::Versions;
 use view::View;
 
-/// Checks list-append transactions. Items: transactions that count, with steps on lists.
+/// Checks list-append transactions. Items: committed transactions with list steps.
 ///
-/// Those that count are the acknowledged ones, and those of unknown outcome of which any acknowledged
-/// read saw an element. Which anomaly is a violation:
+/// A transaction counts as committed if it was acknowledged, or if its outcome is unknown and an acknowledged read saw
+/// one of its elements. These anomalies are violations:
 ///
 /// | anomaly | snapshot | serializable |
 /// | --- | --- | --- |
@@ -33,9 +32,9 @@ use view::View;
 /// | G0 (ww), G1c (ww, wr), G-single (one rw), G-nonadjacent (no two rw in a row) | yes | yes |
 /// | G2-item (any cycle) | no | yes, if all its transactions are serializable |
 ///
-/// With [`Options::strict`] cycles may also use real-time edges; their names end in `-realtime`.
-/// G-nonadjacent is what snapshot isolation forbids beyond G-single: its histories are exactly those
-/// whose cycles all have two rw edges in a row (Fekete et al., TODS 2005).
+/// With [`Options::strict`], cycles may also use real-time edges; their names end in `-realtime`. Snapshot isolation
+/// forbids G-nonadjacent as well as G-single: it allows exactly the histories in which every cycle has two consecutive
+/// rw edges (Fekete et al., TODS 2005).
 pub fn append(history: &History, options: &Options) -> Verdict {
     let mut verdict = Verdict::new("append");
     let view = View::new(history);

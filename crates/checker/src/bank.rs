@@ -1,12 +1,13 @@
-//! The bank: money moves between accounts, and none appears or disappears.
+//! The bank invariant: transfers between accounts preserve the total.
 
 use std::collections::BTreeMap;
 
 use crate::{Blob, History, Op, Options, Verdict};
 
-/// Checks acknowledged reads of all balances: they add up to [`Options::bank_total`], or to what the
-/// first read adds up to; none is negative; every read has the accounts of the first; reads at one
-/// timestamp are equal. Items: acknowledged reads.
+/// Checks acknowledged reads of all balances. Items: acknowledged reads.
+///
+/// The balances add up to [`Options::bank_total`], or else to the total of the first read. None is negative, every read
+/// has the same accounts as the first, and reads at the same timestamp are equal.
 pub fn bank(history: &History, options: &Options) -> Verdict {
     let mut verdict = Verdict::new("bank");
     let mut first: Option<(i128, usize, &BTreeMap<Blob, i64>)> = None;
@@ -24,7 +25,7 @@ pub fn bank(history: &History, options: &Options) -> Verdict {
             verdict.violation(format!("wrong total: {total} instead of {expected}"), [index]);
         }
         if !balances.keys().eq(accounts.keys()) {
-            verdict.violation("other accounts than in the first read", [one, index]);
+            verdict.violation("accounts differ from the first read", [one, index]);
         }
         let &mut (same, earlier) = at.entry(*start_ts).or_insert((index, balances));
         if earlier != balances {

@@ -9,14 +9,14 @@ use serde::ser::{Serialize, Serializer};
 
 /// A key or a value: any bytes.
 ///
-/// As text, a printable ASCII character other than `%` stands for itself and every other byte is `%`
-/// with two upper-case hexadecimal digits. Each byte string has exactly one text, and any other text is
-/// refused, so that texts may be compared instead of bytes.
+/// In the text form, a printable ASCII character other than `%` stands for itself, and every other byte is `%` and two
+/// upper-case hexadecimal digits. Each byte string has exactly one text form and any other text is rejected, so texts
+/// can be compared instead of bytes.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Blob(Bytes);
 
 impl Blob {
-    /// The bytes of `text`, or `None` if that is not how they are written.
+    /// Decodes the text form; `None` if `text` is not canonical.
     pub fn from_text(text: &str) -> Option<Self> {
         let mut bytes = Vec::with_capacity(text.len());
         let mut rest = text.as_bytes();
@@ -41,7 +41,7 @@ impl Blob {
     }
 }
 
-/// What a key holds, in words.
+/// Formats an optional value for a violation's text.
 pub(crate) fn shown(value: Option<&Blob>) -> String {
     value.map_or_else(|| "nothing".to_owned(), |value| format!("{value:?}"))
 }
@@ -127,7 +127,7 @@ impl<'de> Deserialize<'de> for Blob {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = std::borrow::Cow::<'de, str>::deserialize(deserializer)?;
         Blob::from_text(&text).ok_or_else(|| {
-            D::Error::custom(format_args!("{text:?} is not how bytes are written: see Blob"))
+            D::Error::custom(format_args!("{text:?} is not canonical percent-encoding"))
         })
     }
 }

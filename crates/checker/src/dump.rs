@@ -12,16 +12,16 @@ use crate::{Blob, CheckerError};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Version {
-    /// From where on it is visible.
+    /// The timestamp from which it is visible.
     pub commit_ts: u64,
-    /// The transaction that wrote it.
+    /// The start timestamp of the transaction that wrote it.
     pub start_ts: u64,
-    /// What it holds; `None` for a deletion.
+    /// The value; `None` for a deletion.
     #[serde(deserialize_with = "present")]
     pub value: Option<Blob>,
 }
 
-/// Every key with its versions. As text JSON lines, one a key:
+/// Every key with its versions. The text form is JSON lines, one per key:
 /// `{"key":"a","versions":[{"commit_ts":3,"start_ts":1,"value":"x"}]}`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Dump {
@@ -39,12 +39,12 @@ impl Dump {
     /// Reads JSON lines.
     ///
     /// # Errors
-    /// The first line that is not of the format, or names a key for the second time.
+    /// At the first line that is malformed or repeats a key.
     pub fn read(input: impl BufRead) -> Result<Self, CheckerError> {
         let mut dump = Self::default();
         read_lines(input, |line, Line { key, versions }| match dump.insert(key, versions) {
             None => Ok(()),
-            Some(_) => Err(CheckerError::Invalid { line, why: "the key has a line already" }),
+            Some(_) => Err(CheckerError::Invalid { line, why: "duplicate key" }),
         })?;
         Ok(dump)
     }
@@ -60,7 +60,7 @@ impl Dump {
         })
     }
 
-    /// Sets the versions of a key, in any order; the ones it had before come back.
+    /// Sets the versions of a key, given in any order. Returns its previous versions.
     pub fn insert(&mut self, key: Blob, mut versions: Vec<Version>) -> Option<Vec<Version>> {
         versions.sort();
         self.keys.insert(key, versions)

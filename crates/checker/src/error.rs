@@ -5,23 +5,23 @@ use cribwork_types::CodedError;
 /// Any error of this crate. A violation is not an error: see [`Verdict`](crate::Verdict).
 #[derive(Debug, thiserror::Error)]
 pub enum CheckerError {
-    /// The reader or writer that was handed in failed.
+    /// The caller's reader or writer failed.
     #[error("reading or writing a history: {0}")]
     Io(#[from] std::io::Error),
-    /// A line is not of the format.
+    /// A line is malformed.
     #[error("line {line}: {why}")]
     Syntax {
         /// Counted from 1.
         line: usize,
-        /// What was expected, in the parser's words.
+        /// The parser's error message.
         why: String,
     },
-    /// A line is of the format and says what cannot be.
+    /// A line is well-formed but describes something impossible.
     #[error("line {line}: {why}")]
     Invalid {
         /// Counted from 1.
         line: usize,
-        /// What is impossible about it.
+        /// Why it is impossible.
         why: &'static str,
     },
 }
@@ -41,11 +41,11 @@ impl CodedError for CheckerError {
 
     fn hint(&self) -> &'static str {
         match self {
-            CheckerError::Io(_) => "look at the file, its permissions and the disk",
+            CheckerError::Io(_) => "check the file, its permissions and the disk",
             CheckerError::Syntax { .. } => {
-                "a recorder that was killed leaves half a line: cut it off; else the file is foreign"
+                "remove a partial last line if the recorder was killed; otherwise check the file's format"
             }
-            CheckerError::Invalid { .. } => "a mistake in the recorder: correct it and run again",
+            CheckerError::Invalid { .. } => "the recorder has a bug: fix it and run again",
         }
     }
 }

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::{History, Op, Options, Verdict};
 
-/// Checks acknowledged fingerprints: those of one range at one applied index are equal, whatever the
-/// store and the time. Items: fingerprints that another one of the same range and index, earlier in the
-/// history, could be compared with.
+/// Checks acknowledged replica checksums: those of one range at one applied index are equal, on any store and at any
+/// time. Items: checksums that could be compared with an earlier one of the same range and index.
 pub fn fingerprints(history: &History, _options: &Options) -> Verdict {
     let mut verdict = Verdict::new("fingerprints");
     let mut seen: BTreeMap<(u64, u64), (usize, u64, u64)> = BTreeMap::new();

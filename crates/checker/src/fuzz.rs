@@ -1,4 +1,4 @@
-//! Hostile bytes for what recorders leave behind.
+//! Fuzzes the parsers of histories and dumps with malformed input.
 
 use cribwork_fuzz::{Shape, target};
 
@@ -32,10 +32,10 @@ const WORDS: [&str; 14] = [
     "\n",
 ];
 
-/// Trees of JSON, and each operation with room for every kind of it.
+/// Allows for JSON trees, and for each operation being as large as the largest kind.
 const MEMORY_PER_BYTE: usize = 128;
 
-/// An error's words without the numbers and names in it, or every input would be a new shape.
+/// An error's text without its numbers and names, which would make every input a new shape.
 fn kind(error: &impl ToString) -> String {
     let words = error.to_string();
     words.chars().filter(|letter| letter.is_alphabetic()).take(24).collect()
@@ -79,7 +79,7 @@ fn lists_and_blobs() {
     target.run(|bytes| {
         let list = decode_list(bytes);
         if let Some(elements) = &list {
-            assert_eq!(encode_list(elements), bytes, "a list has one value");
+            assert_eq!(encode_list(elements), bytes, "a list has one encoding");
         }
         let blob = std::str::from_utf8(bytes).ok().and_then(Blob::from_text);
         if let Some(blob) = &blob {

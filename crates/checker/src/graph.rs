@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// A set of kinds of edges, a bit a kind.
+/// A set of edge kinds, one bit per kind.
 pub(crate) type Kinds = u8;
 
 /// Nodes are numbers from 0.
@@ -28,7 +28,7 @@ impl Graph {
         self.edges[from].get(&to).copied().unwrap_or_default()
     }
 
-    /// Where edges of any of these kinds lead from `from`.
+    /// The successors of `from` over edges of any of these kinds.
     pub(crate) fn next(&self, from: usize, kinds: Kinds) -> impl Iterator<Item = usize> {
         self.edges[from].iter().filter(move |(_, has)| *has & kinds != 0).map(|(to, _)| *to)
     }

@@ -1,4 +1,4 @@
-//! What a history holds: operations of clients and observations of the harness.
+//! The history format: operations of clients and observations of the harness.
 
 mod lines;
 
@@ -10,7 +10,7 @@ use crate::{Blob, CheckerError};
 
 pub(crate) use lines::{read_lines, write_line};
 
-/// What became of an operation.
+/// The outcome of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
@@ -18,11 +18,11 @@ pub enum Outcome {
     Ok,
     /// It certainly had no effect and never will.
     Failed,
-    /// It may or may not have had its effect, at any time after `invoke`, even after `complete`.
+    /// It may or may not take effect, at any time after `invoke`, even after `complete`.
     Unknown,
 }
 
-/// What a transaction was promised.
+/// The isolation level of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Isolation {
@@ -36,19 +36,19 @@ pub enum Isolation {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Operation {
-    /// Who did it. A process does one thing at a time; one that was restarted is another process.
+    /// The process that ran it. A process runs one operation at a time. A restarted process gets a new number.
     pub process: u64,
     /// When it began, in ns of a clock that all processes of the history share.
     pub invoke: u64,
-    /// When its answer or its deadline came, in ns of the same clock; `None` if neither ever did. An
-    /// acknowledged operation has it.
+    /// When it got its response or timed out, in ns of the same clock; `None` if neither happened. Only an operation
+    /// with an unknown outcome may lack it.
     pub complete: Option<u64>,
-    /// What became of it.
+    /// The outcome.
     pub outcome: Outcome,
-    /// Whether it belongs to the phase of reads after everything has healed and all else has ended.
+    /// Whether it is a final read: one made after all faults are healed and all other operations have ended.
     #[serde(default, rename = "final", skip_serializing_if = "std::ops::Not::not")]
     pub is_final: bool,
-    /// What was done.
+    /// The request and its response.
     pub op: Op,
 }
 
@@ -58,25 +58,25 @@ impl Operation {
         self.outcome == Outcome::Ok
     }
 
-    /// Whether it was over before `other` began. At the same instant they count as concurrent.
+    /// Whether it completed before `other` began. At the same instant they count as concurrent.
     pub fn precedes(&self, other: &Operation) -> bool {
         self.complete.is_some_and(|complete| complete < other.invoke)
     }
 
-    /// What is impossible about it, if anything.
+    /// Why it is impossible, if it is.
     fn flaw(&self) -> Option<&'static str> {
         if self.complete.is_some_and(|complete| complete < self.invoke) {
             return Some("completes before it is invoked");
         }
         if self.complete.is_none() && self.outcome != Outcome::Unknown {
-            return Some("its outcome is known though it never completed");
+            return Some("its outcome is known although it never completed");
         }
         match &self.op {
             Op::Txn(Txn { start_ts, commit_ts: Some(commit_ts), .. }) if commit_ts <= start_ts => {
                 Some("commits no later than it starts")
             }
             Op::Timestamps { first, count } => match count {
-                0 => Some("an answer of no timestamps"),
+                0 => Some("a response with no timestamps"),
                 _ if first.checked_add(*count).is_none() => Some("timestamps beyond 64 bits"),
                 _ => None,
             },
@@ -85,11 +85,10 @@ impl Operation {
     }
 }
 
-/// What was done, with the answer. Answers count only when the outcome is [`Outcome::Ok`]; those of the
-/// reads of a transaction also when its outcome is unknown, if it shows that it committed.
+/// A request and its response. The response counts only if the outcome is [`Outcome::Ok`]. The reads of a transaction
+/// with an unknown outcome also count if the history shows that it committed.
 ///
-/// Keys of raw operations and keys of transactions are different key spaces. Every key is absent when
-/// a history begins.
+/// Raw operations and transactions use separate keyspaces. Every key is absent when a history begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
 pub enum Op {
@@ -97,7 +96,7 @@ pub enum Op {
     Get {
         /// The key.
         key: Blob,
-        /// What it held; `None` if it did not exist.
+        /// The value read; `None` if the key did not exist.
         #[serde(deserialize_with = "present")]
         value: Option<Blob>,
     },
@@ -105,7 +104,7 @@ pub enum Op {
     Put {
         /// The key.
         key: Blob,
-        /// What it holds from then on.
+        /// The value written.
         value: Blob,
     },
     /// Raw deletion of one key.
@@ -117,33 +116,33 @@ pub enum Op {
     Cas {
         /// The key.
         key: Blob,
-        /// What the key must hold; `None` if it must not exist.
+        /// The expected value; `None` if the key must not exist.
         #[serde(deserialize_with = "present")]
         expected: Option<Blob>,
-        /// What it holds afterwards, if it did.
+        /// The value to write if the comparison succeeds.
         value: Blob,
-        /// Whether it did; `None` if the answer does not say.
+        /// Whether it swapped; `None` if the response does not say.
         #[serde(default)]
         swapped: Option<bool>,
-        /// What the key held before; `Some(None)`, in JSON null, if it did not exist; `None`, in JSON
-        /// left out, if the answer does not say.
+        /// The previous value. `Some(None)` (null in JSON) if the key did not exist; `None` (omitted in JSON) if the
+        /// response does not say.
         #[serde(default, deserialize_with = "given", skip_serializing_if = "Option::is_none")]
         previous: Option<Option<Blob>>,
     },
     /// A transaction.
     Txn(Txn),
-    /// An answer of the timestamp oracle: `first`, `first + 1` and so on.
+    /// A response of the timestamp oracle: `first`, `first + 1` and so on.
     Timestamps {
         /// The lowest.
         first: u64,
         /// How many, at least one.
         count: u64,
     },
-    /// A number that was seen and must not fall while the process that saw it lives.
+    /// An observed number that must never decrease for the observing process.
     Watermark {
         /// What the number is, for example `commit-index`.
         name: String,
-        /// Whose it is, for example `range 7 on store 2`.
+        /// What it belongs to, for example `range 7 on store 2`.
         of: String,
         /// The number.
         value: u64,
@@ -152,16 +151,16 @@ pub enum Op {
     Bank {
         /// The timestamp.
         start_ts: u64,
-        /// Account to balance, every account.
+        /// The balance of every account.
         balances: BTreeMap<Blob, i64>,
     },
-    /// A checksum over what one replica of a range holds.
+    /// A checksum of one replica's data.
     Fingerprint {
         /// The range.
         range: u64,
         /// The replica's applied index.
         index: u64,
-        /// The store it lies on.
+        /// The replica's store.
         store: u64,
         /// The checksum.
         hash: u64,
@@ -172,24 +171,22 @@ pub enum Op {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Txn {
-    /// Where it reads, and who it is: no two transactions share it. Zero if it got none, then it did
-    /// nothing.
+    /// Its read timestamp, which also identifies it. Zero if it failed to get one, and so did nothing.
     pub start_ts: u64,
-    /// Where its writes take effect, if the client knows; `None` if it wrote and locked nothing.
+    /// Its commit timestamp, if the client knows it; `None` if it wrote and locked nothing.
     pub commit_ts: Option<u64>,
-    /// In the order of the program. A read without an answer is left out; a write counts from the
-    /// moment it is buffered.
+    /// In program order. A read without a response is omitted. A write counts from the moment it is buffered.
     pub steps: Vec<Step>,
-    /// What it was promised.
+    /// Its isolation level.
     pub isolation: Isolation,
-    /// Whether it may have locked keys as it read them. What it read of these is what they held then, not what they
-    /// held at its start.
+    /// Whether it may have locked keys as it read them. Such a read returns the value at the time of locking, not at
+    /// the start timestamp.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pessimistic: bool,
 }
 
 impl Txn {
-    /// The registers that it writes, each with what it holds after the last write; `None` if deleted.
+    /// The last value that it writes to each register; `None` for a deletion.
     pub(crate) fn final_writes(&self) -> BTreeMap<&Blob, Option<&Blob>> {
         let mut writes = BTreeMap::new();
         for step in &self.steps {
@@ -214,11 +211,10 @@ impl Txn {
     }
 }
 
-/// One step of a transaction. A key is either a register (`get`, `put`, `delete`, `scan`) or a list (`append`,
-/// `list`), throughout a history; `lock` takes either.
+/// One step of a transaction. Throughout a history, a key is either a register (`get`, `put`, `delete`, `scan`) or a
+/// list (`append`, `list`). `lock` takes either.
 ///
-/// A write that insists on an absent key is a `get` that found nothing, and a `put`: it says the same if the
-/// transaction commits.
+/// An insert is recorded as a `get` that found nothing and a `put`, which is equivalent if the transaction commits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
 pub enum Step {
@@ -226,7 +222,7 @@ pub enum Step {
     Get {
         /// The key.
         key: Blob,
-        /// What it held; `None` if it did not exist.
+        /// The value read; `None` if the key did not exist.
         #[serde(deserialize_with = "present")]
         value: Option<Blob>,
     },
@@ -234,7 +230,7 @@ pub enum Step {
     Put {
         /// The key.
         key: Blob,
-        /// What it holds from then on.
+        /// The value written.
         value: Blob,
     },
     /// A deletion.
@@ -257,16 +253,16 @@ pub enum Step {
         /// Oldest first.
         elements: Vec<u64>,
     },
-    /// A read of all registers of a span, those that do not exist included.
+    /// A read of all registers in a span, including the absent ones.
     Scan {
-        /// The first key that it may give.
+        /// The inclusive start of the span.
         start: Blob,
-        /// The first key behind the span. A scan that was cut short tells of the keys up to its last one only.
+        /// The exclusive end of the span. For a scan that reached its limit, the span ends with the last key returned.
         end: Blob,
-        /// What exists there.
+        /// The rows returned.
         rows: BTreeMap<Blob, Blob>,
     },
-    /// Nobody else may write the key between the transaction's reads and its commit. Nothing is written.
+    /// Prevents other transactions from writing the key between this one's reads and its commit. Writes nothing.
     Lock {
         /// The key.
         key: Blob,
@@ -274,7 +270,7 @@ pub enum Step {
 }
 
 impl Step {
-    /// The key that it is about; `None` for a scan.
+    /// The step's key; `None` for a scan.
     pub(crate) fn key(&self) -> Option<&Blob> {
         match self {
             Step::Get { key, .. }
@@ -288,15 +284,14 @@ impl Step {
     }
 }
 
-/// A field that must be there, even if it is null. Plain `Option` would take a forgotten field for an
-/// absent key.
+/// Deserializes a required field that may be null. A plain `Option` would treat a missing field as an absent key.
 pub(crate) fn present<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Blob>, D::Error> {
     Option::deserialize(deserializer)
 }
 
-/// A field that says nothing when it is left out, and something when it is null.
+/// Deserializes an optional field for which null differs from omitted.
 fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<Blob>>, D::Error> {
     Option::deserialize(deserializer).map(Some)
 }
@@ -308,17 +303,17 @@ pub struct History {
 }
 
 impl History {
-    /// Reads JSON lines; the operation of line `n` gets the index `n - 1`.
+    /// Reads JSON lines. The operation on line `n` gets the index `n - 1`.
     ///
     /// # Errors
-    /// The first line that is not of the format or says what cannot be, an empty line included.
+    /// At the first line that is empty, malformed or impossible.
     pub fn read(input: impl std::io::BufRead) -> Result<Self, CheckerError> {
         let mut history = Self::default();
         read_lines(input, |_, operation| history.push(operation))?;
         Ok(history)
     }
 
-    /// Writes JSON lines, one an operation.
+    /// Writes JSON lines, one per operation.
     ///
     /// # Errors
     /// Those of `output`.
@@ -329,7 +324,7 @@ impl History {
     /// Adds an operation.
     ///
     /// # Errors
-    /// [`CheckerError::Invalid`] if it says what cannot be; it is not added then.
+    /// [`CheckerError::Invalid`] if the operation is impossible. It is not added then.
     pub fn push(&mut self, operation: Operation) -> Result<(), CheckerError> {
         match operation.flaw() {
             Some(why) => Err(CheckerError::Invalid { line: self.operations.len() + 1, why }),
@@ -340,7 +335,7 @@ impl History {
         }
     }
 
-    /// All of them; the position of one is its index.
+    /// All operations, by index.
     pub fn operations(&self) -> &[Operation] {
         &self.operations
     }
@@ -350,12 +345,12 @@ impl History {
         self.operations.get(index)
     }
 
-    /// How many there are.
+    /// The number of operations.
     pub fn len(&self) -> usize {
         self.operations.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no operations.
     pub fn is_empty(&self) -> bool {
         self.operations.is_empty()
     }
@@ -365,7 +360,7 @@ impl History {
         self.operations.iter().enumerate()
     }
 
-    /// The acknowledged reads after everything has healed.
+    /// The acknowledged final reads.
     pub fn finals(&self) -> impl Iterator<Item = (usize, &Operation)> {
         self.iter().filter(|(_, operation)| operation.is_final && operation.is_ok())
     }

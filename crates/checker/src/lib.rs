@@ -1,23 +1,25 @@
-//! One format for histories of what clients did, and the checkers that judge them.
+//! A format for histories of client operations, and the checkers that verify them.
 //!
-//! The simulator, the chaos run on real processes and the benchmarks record the same [`History`]: JSON
-//! lines, an [`Operation`] each, with its begin, its end and its outcome, which may be unknown.
-//! [`check_all`] runs the checkers that apply; each gives a [`Verdict`] with the operations that show
-//! what is wrong. A checker that gives up says so, and that is not a pass.
+//! The simulator, the chaos tests and the benchmarks record the same [`History`]: JSON lines with one [`Operation`]
+//! each. An operation has an invocation time, a completion time and an outcome, which may be unknown. [`check_all`]
+//! runs the checkers that apply. Each returns a [`Verdict`] that names the operations behind each violation. A checker
+//! that exhausts its budget reports that, and it does not count as a pass.
 //!
 //! | checker | what must hold |
 //! | --- | --- |
-//! | [`linearizable`] | raw operations on each key |
-//! | [`append`] | isolation of list-append transactions |
-//! | [`bank`] | totals of all balances |
+//! | [`linearizable`] | raw operations on each key are linearizable |
+//! | [`append`] | list-append transactions keep their isolation level |
+//! | [`bank`] | the total of all balances is constant |
 //! | [`long_fork`] | reads agree on the order of writes |
-//! | [`acknowledged`] | what was acknowledged is there in the end |
-//! | [`replay`] | transactions against all versions of a [`Dump`] |
-//! | [`timestamps`] | unique and rising |
-//! | [`watermark`] | numbers that never fall |
-//! | [`fingerprints`] | replicas are equal |
+//! | [`acknowledged`] | acknowledged writes are in the final state |
+//! | [`replay`] | transactions match the versions in a [`Dump`] |
+//! | [`timestamps`] | timestamps are unique and increasing |
+//! | [`watermark`] | observed numbers never decrease |
+//! | [`fingerprints`] | replicas have equal checksums |
 //!
-//! Pure: no clock, no threads, no randomness; the same history gives the same report, byte for byte.
+//! The root modules define the formats. The folder `checkers` has one module per checker.
+//!
+//! The crate is pure: it uses no clock, threads or randomness, so the same history always gives the same report.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]

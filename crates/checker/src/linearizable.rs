@@ -1,12 +1,11 @@
 //! Linearizability of raw operations, key by key.
 //!
-//! The algorithm is the search of Wing and Gong (J. Parallel Distrib. Comput. 1993) for an order of
-//! the operations that respects real time and the semantics of a register, with the memory of Lowe
-//! (Testing for linearizability, 2016): a set of placed operations that left the register in the same
-//! state once before is not searched again. Linearizability is local (Herlihy and Wing, TOPLAS 1990),
-//! so keys are independent.
+//! The algorithm is Wing and Gong's search (J. Parallel Distrib. Comput. 1993) for an order of the operations that
+//! respects real time and register semantics. It uses Lowe's memoization (Testing for linearizability, 2016): a set of
+//! placed operations with a given register state is searched only once. Linearizability is local (Herlihy and Wing,
+//! TOPLAS 1990), so keys are independent.
 //!
-//! Data flow: [`calls`] turns the operations of a key into calls on a register, [`search`] places them.
+//! Data flow: [`calls`] turns the operations of a key into calls on a register, and [`search`] orders them.
 
 mod calls;
 mod search;
@@ -18,9 +17,9 @@ use crate::{Blob, History, Op, Options, Verdict};
 use calls::{Calls, OTHER, Value};
 use search::Ended;
 
-/// Checks that get, put, delete and compare-and-swap of each key are linearizable, a key being absent
-/// at first. Items: operations that take part, which is all but the failed ones and the reads without
-/// answer. Gives up on a key after [`Options::steps_max`] steps.
+/// Checks that get, put, delete and compare-and-swap on each key are linearizable. Keys are initially absent. Items:
+/// all operations except failed ones and reads without a response. Gives up on a key after [`Options::steps_max`]
+/// steps.
 pub fn linearizable(history: &History, options: &Options) -> Verdict {
     let mut verdict = Verdict::new("linearizable");
     let mut keys: BTreeMap<&Blob, Vec<usize>> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! How the list of an append workload lies in the store.
+//! How the append workload encodes a list as a value.
 
 /// The value that holds `elements`: decimal numbers joined by commas; no bytes for an empty list.
 pub fn encode_list(elements: &[u64]) -> Vec<u8> {

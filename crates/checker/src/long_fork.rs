@@ -1,8 +1,8 @@
 //! Long forks: two reads that disagree about the order of two writes.
 //!
-//! One read sees a write of `x` and not yet one of `y`, the other the write of `y` and not yet the one
-//! of `x`. Snapshot isolation forbids it, because snapshots are states of one sequence; parallel
-//! snapshot isolation allows it (Sovran et al., SOSP 2011).
+//! One read sees a write of `x` but not one of `y`, and the other sees the write of `y` but not that of `x`. Snapshot
+//! isolation forbids this, because all snapshots come from one sequence of states. Parallel snapshot isolation allows
+//! it (Sovran et al., SOSP 2011).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,16 +11,14 @@ use crate::{Blob, History, Options, Outcome, Step, Txn, Verdict};
 /// A read of two keys: their ranks, and the index of the transaction.
 type PairRead = (u64, u64, usize);
 
-/// A write: what it leaves, and its commit timestamp if known.
+/// A write: its value, and its commit timestamp if known.
 type Write<'a> = (Option<&'a Blob>, Option<u64>);
 
-/// Checks pairs of reads of the same two registers by acknowledged transactions. Items: pairs of keys
-/// that one transaction read, one for each transaction; more than [`Options::steps_max`] are not looked
-/// at, and the verdict is exhausted then.
+/// Checks pairs of reads of the same two registers by acknowledged transactions. Items: pairs of keys that one
+/// transaction read. After [`Options::steps_max`] pairs it stops, and the verdict is exhausted.
 ///
-/// Versions of a key are ordered by the commit timestamps of their writers; keys with a single writer
-/// need none. A read of a value that two writes wrote, or whose writer's timestamp is unknown, is left
-/// out, and so is a read after the transaction's own write.
+/// Versions of a key are ordered by commit timestamp; a key with a single writer needs none. A read is skipped if two
+/// writes wrote its value, if its writer's timestamp is unknown, or if it follows the transaction's own write.
 pub fn long_fork(history: &History, options: &Options) -> Verdict {
     let mut verdict = Verdict::new("long-fork");
     let ranks = ranks(history);
@@ -48,8 +46,7 @@ pub fn long_fork(history: &History, options: &Options) -> Verdict {
     verdict
 }
 
-/// Of reads sorted by their rank of `x`, two of which the one with the higher rank of `x` has the lower
-/// rank of `y`.
+/// Finds two reads of which one has the higher rank of `x` and the lower rank of `y`. `reads` must be sorted.
 fn fork(reads: &[PairRead]) -> Option<(usize, usize)> {
     // Among the reads with a lower rank of `x`: the highest rank of `y`.
     let mut highest: Option<(u64, usize)> = None;

@@ -1,27 +1,25 @@
-//! What the checkers are told beside the history.
+//! Options of the checkers.
 
 use std::collections::BTreeSet;
 
 /// Options of all checkers; the defaults suit a run on an empty cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Most steps that [`linearizable`](crate::linearizable) takes for one key, and most pairs of reads
-    /// that [`long_fork`](crate::long_fork) looks at. A step is one attempt to place one operation,
-    /// a few microseconds; a history that fits takes about as many as it has operations, unless many
-    /// (a dozen) are under way on one key at a time.
+    /// Most steps that [`linearizable`](crate::linearizable) takes for one key, and most pairs of reads that
+    /// [`long_fork`](crate::long_fork) checks. A step is one attempt to place one operation, and takes a few
+    /// microseconds. A valid history takes about one step per operation, unless a dozen or more are in flight on one
+    /// key at a time.
     pub steps_max: u64,
-    /// Whether transactions must also fit real time: an acknowledged one counts as before every one
-    /// that began after its acknowledgement (strong snapshot isolation, strict serializability).
+    /// Whether transactions must also respect real time: an acknowledged transaction precedes every one that began
+    /// after its acknowledgement (strong snapshot isolation, strict serializability).
     pub strict: bool,
-    /// What all balances of the bank add up to; `None`: what the first read says.
+    /// The total of all bank balances; `None` to take it from the first read.
     pub bank_total: Option<i64>,
-    /// Versions below this timestamp may have been collected as garbage before the dump; 0: none were.
+    /// The GC safe point: older versions may be missing from the dump. Zero if there was no GC.
     pub gc_safe_point: u64,
-    /// Whether of two optimistic transactions that write the same key while both are under way only one may
-    /// commit.
+    /// Whether only one of two concurrent optimistic transactions that write the same key may commit.
     pub first_committer_wins: bool,
-    /// Names of checkers that must have judged something: without, a run whose recorder was cut off
-    /// passes.
+    /// Names of checkers that must have checked at least one item. Without this, a truncated history would pass.
     pub required: BTreeSet<String>,
 }
 

@@ -1,20 +1,20 @@
-//! The largest of what was complete before something began.
+//! Compares each observation with the largest one that completed before it began.
 
-/// Something with a number, seen between two instants.
+/// A range of numbers, observed between two instants.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sighting {
-    /// In the history.
+    /// Index in the history.
     pub(crate) index: usize,
     pub(crate) invoke: u64,
     pub(crate) complete: u64,
-    /// Compared with earlier ones.
+    /// The lowest number, which is compared with earlier observations.
     pub(crate) low: u64,
-    /// What later ones are compared with.
+    /// The highest number, which later observations are compared with.
     pub(crate) high: u64,
 }
 
-/// Calls `judge` for every sighting that anything preceded, with the preceding one of the largest
-/// `high`. With `touching` one that begins in the instant in which another ends counts as later.
+/// Calls `check` for every observation that has a predecessor, with the predecessor of the largest `high`. With
+/// `touching`, an observation that begins at the instant when another completes counts as later.
 pub(crate) fn for_each_preceded(
     sightings: &[Sighting],
     touching: bool,
@@ -30,7 +30,7 @@ pub(crate) fn for_each_preceded(
         let over = |earlier: &&&Sighting| {
             earlier.complete < sighting.invoke || touching && earlier.complete == sighting.invoke
         };
-        // One that begins and ends in this very instant is no predecessor of itself.
+        // An observation that begins and completes at the same instant does not precede itself.
         while let Some(earlier) =
             ended.next_if(|earlier| over(&earlier) && earlier.index != sighting.index)
         {

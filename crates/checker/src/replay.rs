@@ -1,12 +1,11 @@
-//! Replay against the versions that the cluster holds in the end.
+//! Replays transactions against the versions that the cluster holds at the end.
 //!
-//! The idea is that of CockroachDB's kvnemesis: with every version of every key in hand each
-//! transaction has one moment at which it must have happened, and nothing has to be searched. A
-//! transaction reads the newest versions that are no newer than its start timestamp, and its writes are
-//! exactly the versions that carry it.
+//! The idea comes from CockroachDB's kvnemesis: given every version of every key, each transaction has one known
+//! position in time, so no search is needed. A transaction reads the newest versions at or below its start timestamp,
+//! and its writes are exactly the versions that carry that timestamp.
 //!
-//! Data flow: [`versions`] looks at the dump alone, [`writes`] holds each transaction's writes against
-//! the dump, [`reads`] its reads.
+//! Data flow: [`versions`] checks the dump itself, [`writes`] compares each transaction's writes with the dump, and
+//! [`reads`] compares its reads.
 
 mod reads;
 mod versions;
@@ -16,22 +15,22 @@ use std::collections::BTreeMap;
 
 use crate::{Dump, History, Options, Verdict};
 
-/// Checks all transactions of a history against the versions of all their keys. Items: transactions
-/// with a start timestamp.
+/// Checks all transactions of a history against the versions of all their keys. Items: transactions with a start
+/// timestamp.
 ///
-/// * Of the versions of a key no two share a commit or a start timestamp, and each is committed after
-///   its start; with [`Options::first_committer_wins`] also before the start of the next, unless that is of a
-///   pessimistic transaction.
-/// * An acknowledged transaction has left what it wrote, all of it at its commit timestamp. One of
-///   unknown outcome has left all of it at one timestamp, or nothing; a failed one nothing.
-/// * What an acknowledged transaction read is what lies at its start timestamp, with its own earlier
-///   writes on top. What it also wrote or locked, and if it is serializable all of it, is what lies at its commit
-///   timestamp, too; if it is pessimistic, only there.
-/// * A scan has read every register of its span, those included that did not exist: so phantoms show.
-/// * A list that a transaction appended to is the version before it with its elements at the end.
-/// * Versions of keys of the history are of its transactions, or older than all of these.
+/// * No two versions of a key share a commit or a start timestamp, and each commits after its start. With
+///   [`Options::first_committer_wins`], it also commits before the next version's start, unless that version comes from
+///   a pessimistic transaction.
+/// * All writes of an acknowledged transaction are present, at its commit timestamp. A transaction with an unknown
+///   outcome has all its writes at one timestamp, or none. A failed one has none.
+/// * An acknowledged transaction read the state at its start timestamp, overlaid with its own earlier writes. Reads of
+///   keys that it also wrote or locked, and all reads of a serializable transaction, also match the state at its commit
+///   timestamp. For a pessimistic transaction they need to match only there.
+/// * A scan reads every register of its span, including absent ones, so phantoms are detected.
+/// * After an append, a list is its previous version followed by the transaction's elements.
+/// * Every version of a key in the history comes from one of its transactions, or is older than all of them.
 ///
-/// Below [`Options::gc_safe_point`] old versions may be missing.
+/// Below [`Options::gc_safe_point`], old versions may be missing.
 pub fn replay(history: &History, dump: &Dump, options: &Options) -> Verdict {
     let mut verdict = Verdict::new("replay");
     let mut by_start: BTreeMap<u64, usize> = BTreeMap::new();

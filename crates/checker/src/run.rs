@@ -1,4 +1,4 @@
-//! All checkers that apply, and their verdicts together.
+//! Runs all checkers that apply, and combines their verdicts.
 
 use std::io::Write;
 
@@ -15,15 +15,14 @@ use crate::{
 pub struct Report {
     /// Verdicts of the checkers that apply, in a fixed order.
     pub verdicts: Vec<Verdict>,
-    /// Checkers that had nothing to look at, in the same order.
+    /// Checkers that had nothing to check, in the same order.
     pub skipped: Vec<&'static str>,
-    /// Names in [`Options::required`] without a verdict on at least one item. A name that no checker
-    /// has is always among them.
+    /// Names in [`Options::required`] that checked no item. An unknown name is always listed.
     pub missing: Vec<String>,
 }
 
 impl Report {
-    /// Whether every verdict is, and nothing that was required is missing.
+    /// Whether every verdict is ok, and no required checker is missing.
     pub fn ok(&self) -> bool {
         self.missing.is_empty() && self.verdicts.iter().all(Verdict::ok)
     }

@@ -1,10 +1,10 @@
-//! Timestamps of the oracle: unique, and rising in real time.
+//! Timestamps from the oracle are unique, and increase in real time.
 
 use crate::realtime::{Sighting, for_each_preceded};
 use crate::{History, Op, Options, Verdict};
 
-/// Checks acknowledged answers of the timestamp oracle: no timestamp is in two of them, and all of one
-/// that began after another was complete are higher. Items: acknowledged answers.
+/// Checks acknowledged responses of the timestamp oracle. No timestamp appears in two of them, and a request that began
+/// after another completed gets only higher timestamps. Items: acknowledged responses.
 pub fn timestamps(history: &History, _options: &Options) -> Verdict {
     let mut verdict = Verdict::new("timestamps");
     let mut answers = Vec::new();
@@ -19,7 +19,7 @@ pub fn timestamps(history: &History, _options: &Options) -> Verdict {
     verdict.checked = answers.len() as u64;
     for_each_preceded(&answers, false, |earlier, later| {
         if later.low <= earlier.high {
-            let what = format!("not rising: {} after {}", later.low, earlier.high);
+            let what = format!("not increasing: {} after {}", later.low, earlier.high);
             verdict.violation(what, [earlier.index, later.index]);
         }
     });

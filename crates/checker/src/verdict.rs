@@ -1,31 +1,31 @@
-//! What a checker found.
+//! The result of a checker.
 
 use serde::Serialize;
 
 /// Most violations that one verdict lists; [`Verdict::unlisted`] counts the others.
 pub const VIOLATIONS_MAX: usize = 100;
 
-/// Something that must not be.
+/// A violation of a checked property.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Violation {
-    /// What, in words: first the name of the rule or anomaly, then the evidence.
+    /// The description: first the name of the rule or anomaly, then the evidence.
     pub what: String,
-    /// The operations that show it: their indexes in the history. In a file, the line is one more.
+    /// The history indexes of the operations involved. In a file, the line number is the index plus one.
     pub ops: Vec<usize>,
 }
 
-/// What one checker found.
+/// The result of one checker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Verdict {
     /// Name of the checker.
     pub checker: &'static str,
-    /// How many items it could judge; each checker says what an item is. Zero proves nothing.
+    /// The number of items checked; each checker defines its items. Zero proves nothing.
     pub checked: u64,
-    /// What is wrong, at most [`VIOLATIONS_MAX`].
+    /// The violations, at most [`VIOLATIONS_MAX`].
     pub violations: Vec<Violation>,
-    /// How many more are wrong.
+    /// The number of further violations.
     pub unlisted: u64,
-    /// Whether it gave up for lack of budget. Nothing is proved then.
+    /// Whether it exhausted its budget, in which case it proves nothing.
     pub exhausted: bool,
 }
 
@@ -34,7 +34,7 @@ impl Verdict {
         Self { checker, checked: 0, violations: Vec::new(), unlisted: 0, exhausted: false }
     }
 
-    /// Whether nothing is wrong and everything was looked at.
+    /// Whether the check was complete and found no violation.
     pub fn ok(&self) -> bool {
         self.violations.is_empty() && !self.exhausted
     }

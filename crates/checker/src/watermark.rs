@@ -1,12 +1,12 @@
-//! Numbers that must not fall.
+//! Numbers that must never decrease.
 
 use std::collections::BTreeMap;
 
 use crate::realtime::{Sighting, for_each_preceded};
 use crate::{History, Op, Options, Verdict};
 
-/// Checks acknowledged sightings of numbers: those of one name and owner by one process never fall.
-/// Items: acknowledged sightings.
+/// Checks acknowledged observations of numbers: those of one name and owner by one process never decrease. Items:
+/// acknowledged observations.
 pub fn watermark(history: &History, _options: &Options) -> Verdict {
     let mut verdict = Verdict::new("watermark");
     let mut series: BTreeMap<(u64, &str, &str), Vec<Sighting>> = BTreeMap::new();
@@ -20,11 +20,11 @@ pub fn watermark(history: &History, _options: &Options) -> Verdict {
         }
     }
     for ((process, name, of), sightings) in series {
-        // A process does one thing after the other, so what begins when another ends comes later.
+        // A process is sequential, so an observation that begins when another completes comes later.
         for_each_preceded(&sightings, true, |earlier, later| {
             if later.low < earlier.high {
                 let what = format!(
-                    "fell: {name} of {of}, as process {process} saw it, from {} to {}",
+                    "decreased: {name} of {of}, as process {process} saw it, from {} to {}",
                     earlier.high, later.low
                 );
                 verdict.violation(what, [earlier.index, later.index]);

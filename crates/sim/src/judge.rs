@@ -165,7 +165,8 @@ fn gap(mut spans: Vec<&KeyRange>) -> Option<String> {
         }
         if span.end.is_empty() {
             let left = spans.len() - number - 1;
-            return (left > 0).then(|| format!("{left} ranges start after the end of the keyspace"));
+            return (left > 0)
+                .then(|| format!("{left} ranges start after the end of the keyspace"));
         }
         at = span.end.clone();
     }

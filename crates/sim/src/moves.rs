@@ -131,7 +131,9 @@ async fn leave(
     let to = others[number as usize / 3 % others.len()];
     match replica.transfer_leader(to).await {
         Ok(()) => leaving.lock().push((replica.range_id(), own)),
-        Err(error) => tracing::info!(range = %replica.range_id(), %error, "leadership transfer failed"),
+        Err(error) => {
+            tracing::info!(range = %replica.range_id(), %error, "leadership transfer failed")
+        }
     }
 }
 

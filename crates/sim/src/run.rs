@@ -153,7 +153,8 @@ impl Run<'_> {
                 match unsettled {
                     Ok(None) => break,
                     Ok(Some(why)) if self.cluster.now() > deadline => {
-                        self.watch.found("settle", format!("timed out after {SETTLE_MAX:?}: {why}"));
+                        self.watch
+                            .found("settle", format!("timed out after {SETTLE_MAX:?}: {why}"));
                         break;
                     }
                     Ok(Some(_)) => {}

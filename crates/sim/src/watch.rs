@@ -95,7 +95,10 @@ impl Watch {
             }
             if host.is_refused() {
                 let why = host.fatal().unwrap_or_default();
-                self.found("copies", format!("{now:?}: {} was wrongly rejected as a copy: {why}", host.name));
+                self.found(
+                    "copies",
+                    format!("{now:?}: {} was wrongly rejected as a copy: {why}", host.name),
+                );
             }
             self.look(number, &host, now, &mut leases, note.then_some(recorder));
             if logs {
@@ -118,8 +121,10 @@ impl Watch {
             let (Some(multi), Some(own)) = (copy.multi(), copy.store()) else { continue };
             let mut others = cluster.hosts.iter().filter_map(|host| host.store());
             if let Some(other) = others.find(|store| *store != own && multi.store_is_live(*store)) {
-                let what =
-                    format!("{:?}: a copy of store {own} receives messages from store {other}", cluster.now());
+                let what = format!(
+                    "{:?}: a copy of store {own} receives messages from store {other}",
+                    cluster.now()
+                );
                 self.found("copies", what);
             }
         }
@@ -221,7 +226,9 @@ impl Watch {
             match has_open_split(&*snapshot, *range) {
                 Ok(false) => {}
                 Ok(true) => {
-                    let what = format!("{now:?}: store {here} would serve lease reads of range {range} during a split");
+                    let what = format!(
+                        "{now:?}: store {here} would serve lease reads of range {range} during a split"
+                    );
                     self.found("split-fence", what);
                 }
                 Err(error) => self.found("log", format!("{now:?}: store {here}: {error}")),
@@ -275,13 +282,17 @@ impl Watch {
         let (range, applied) = (leader.range_id(), leader.applied_index());
         let first = *self.leaders.entry((range, term)).or_insert(store);
         if first != store {
-            let what = format!("{now:?}: stores {first} and {store} both lead range {range} in term {term}");
+            let what = format!(
+                "{now:?}: stores {first} and {store} both lead range {range} in term {term}"
+            );
             self.found("one-leader-a-term", what);
         }
         let served = self.served.entry(range).or_default();
         let (earlier, reached) = std::mem::replace(served, (*served).max((term, applied)));
         if earlier < term && applied < reached {
-            let what = format!("{now:?}: store {store} serves range {range} at index {applied}, below {reached}");
+            let what = format!(
+                "{now:?}: store {store} serves range {range} at index {applied}, below {reached}"
+            );
             self.found("leader-completeness", what);
         }
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Blob, History, Outcome, Step, Verdict};
 
-/// Who appended the elements of a key, and what became of them.
+/// For each key and element, the operation that appended it and its outcome.
 type Appends<'a> = BTreeMap<&'a Blob, BTreeMap<u64, (usize, Outcome)>>;
 
 pub(super) fn check(history: &History, verdict: &mut Verdict) {
@@ -48,16 +48,16 @@ fn one_read(
     let mut found = BTreeSet::new();
     for &element in elements {
         if !found.insert(element) {
-            let what = format!("twice in the end: element {element} of list {key}");
+            let what = format!("duplicated: element {element} of list {key}");
             verdict.violation(what, [index]);
         }
         match appends.get(&element) {
             None => {
-                let what = format!("from nowhere: element {element} of list {key}");
+                let what = format!("never written: element {element} of list {key}");
                 verdict.violation(what, [index]);
             }
             Some((writer, Outcome::Failed)) => {
-                let what = format!("failed but there: element {element} of list {key}");
+                let what = format!("failed but present: element {element} of list {key}");
                 verdict.violation(what, [*writer, index]);
             }
             Some(_) => {}

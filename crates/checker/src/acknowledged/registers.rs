@@ -7,13 +7,13 @@ use crate::{Blob, History, Operation, Outcome, Verdict};
 
 use super::{Events, Write, is_certain};
 
-/// The writes of one register, and what the acknowledged ones have overtaken.
+/// The writes of one register, and the bounds that rule out superseded ones.
 #[derive(Debug, Default)]
 struct Register<'a> {
     writes: Vec<Write<'a>>,
-    /// The latest beginning of a write that certainly happened.
+    /// The latest invocation of a write that certainly took effect.
     latest_invoke: Option<u64>,
-    /// The highest commit timestamp of a write that certainly happened.
+    /// The highest commit timestamp of a write that certainly took effect.
     highest_commit: Option<u64>,
     any_certain: Option<usize>,
 }
@@ -43,7 +43,7 @@ impl<'a> Register<'a> {
     }
 }
 
-/// Checks the registers of which `events` tells.
+/// Checks the registers whose writes and final reads `events` extracts.
 pub(super) fn check<'a>(
     history: &'a History,
     events: impl Fn(usize, &'a Operation) -> Events<'a>,
@@ -92,7 +92,7 @@ fn one_read(
     let text = shown(value);
     match (same.next(), register.any_certain) {
         (Some(write), _) => {
-            let what = format!("overwritten or failed, but there in the end: {key} holds {text}");
+            let what = format!("overwritten or failed, but present: {key} holds {text}");
             verdict.violation(what, [write.index, index]);
         }
         (None, Some(lost)) => {
@@ -100,7 +100,7 @@ fn one_read(
             verdict.violation(what, [lost, index]);
         }
         (None, None) => {
-            let what = format!("from nowhere: {key} holds {text}");
+            let what = format!("never written: {key} holds {text}");
             verdict.violation(what, [index]);
         }
     }

@@ -1,4 +1,4 @@
-//! Cycles of dependencies, the most severe first, and their names.
+//! Finds and classifies dependency cycles, the most severe first.
 
 use std::collections::BTreeSet;
 
@@ -8,8 +8,8 @@ use crate::{Isolation, Verdict};
 use super::dependencies::{REALTIME, RW, WR, WW};
 use super::view::View;
 
-/// Reports one cycle for each strongly connected component that must not be: the most severe one, and
-/// none of a component that shares a transaction with one that was reported as worse.
+/// Reports the most severe forbidden cycle of each strongly connected component. Skips a component that shares a
+/// transaction with one that is already reported.
 pub(super) fn check(view: &View<'_>, graph: &Graph, strict: bool, verdict: &mut Verdict) {
     let mut finder = Finder { view, graph, verdict, reported: BTreeSet::new() };
     finder.round("", 0);
@@ -27,7 +27,7 @@ struct Finder<'a> {
 }
 
 impl Finder<'_> {
-    /// Looks for every kind of cycle, `extra` edges allowed anywhere.
+    /// Searches for every class of cycle, allowing `extra` edges anywhere.
     fn round(&mut self, suffix: &str, extra: Kinds) {
         let graph = self.graph;
         for (name, kinds) in [("G0", WW), ("G1c", WW | WR)] {
@@ -42,8 +42,8 @@ impl Finder<'_> {
         self.serializable(suffix, WW | WR | RW | extra);
     }
 
-    /// Cycles with rw edges of which no two follow each other. They are plain cycles of a graph of two
-    /// layers: an rw edge leads from the lower to the upper one, any other edge leads down.
+    /// Finds cycles with rw edges of which no two are consecutive. They are the plain cycles of a two-layer graph, in
+    /// which an rw edge leads from the lower layer to the upper one and any other edge leads to the lower one.
     fn without_adjacent_rw(&mut self, suffix: &str, base: Kinds) {
         let graph = self.graph;
         let layered = |place: usize| {

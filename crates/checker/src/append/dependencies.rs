@@ -12,12 +12,12 @@ use super::view::View;
 pub(super) const WW: Kinds = 1;
 /// The second read what the first appended.
 pub(super) const WR: Kinds = 2;
-/// The second appended what the first did not see yet.
+/// The second appended an element that the first had not seen.
 pub(super) const RW: Kinds = 4;
 /// The first was acknowledged before the second began.
 pub(super) const REALTIME: Kinds = 8;
 
-/// Draws it; nodes are positions in [`View::transactions`].
+/// Builds the graph. Its nodes are positions in [`View::transactions`].
 pub(super) fn graph(
     history: &History,
     view: &View<'_>,
@@ -53,13 +53,13 @@ pub(super) fn graph(
     graph
 }
 
-/// Links transactions in real time, leaving out what follows from other links: only those of the
-/// frontier, acknowledged and not followed by another acknowledged one yet, precede a new one directly.
+/// Adds real-time edges, omitting those that follow by transitivity. A new transaction is linked only from the
+/// frontier: the acknowledged transactions that no other acknowledged one follows yet.
 fn link_realtime(history: &History, view: &View<'_>, graph: &mut Graph) {
     let mut events = Vec::new();
     for (node, transaction) in view.transactions.iter().enumerate() {
         if let Some(operation) = history.get(transaction.index) {
-            // At one instant what begins comes first: it counts as concurrent with what ends.
+            // At the same instant, invocations sort before completions, so they count as concurrent.
             events.push((operation.invoke, false, node));
             if let Some(complete) = operation.complete.filter(|_| operation.is_ok()) {
                 events.push((complete, true, node));

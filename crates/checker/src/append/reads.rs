@@ -1,4 +1,4 @@
-//! Anomalies that one read shows by itself, and lost updates.
+//! Anomalies that a single read reveals, and lost updates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,12 +34,13 @@ fn elements_of(
         }
         match view.writers.get(&(key, element)) {
             None => {
-                let what = format!("unwritten-element: nobody appended {element} to key {key}");
+                let what =
+                    format!("unwritten-element: no transaction appended {element} to key {key}");
                 verdict.violation(what, [reader]);
             }
             Some(writer) if writer.failed => {
                 let what =
-                    format!("G1a: element {element} of key {key} is of a failed transaction");
+                    format!("G1a: element {element} of key {key} comes from a failed transaction");
                 verdict.violation(what, [reader, writer.index]);
             }
             Some(_) => {}
@@ -51,12 +52,12 @@ fn elements_of(
         && writer.index != reader
     {
         let what =
-            format!("G1b: key {key} is read amid the appends of a transaction: {elements:?}");
+            format!("G1b: key {key} is read between the appends of one transaction: {elements:?}");
         verdict.violation(what, [reader, writer.index]);
     }
 }
 
-/// What a transaction must find in a key after what it did to it.
+/// What a transaction must read from a key, given its own earlier steps.
 enum Expected {
     Exactly(Vec<u64>),
     EndingWith(Vec<u64>),
@@ -104,8 +105,8 @@ fn internal(transaction: &Transaction<'_>) -> Option<String> {
     None
 }
 
-/// Transactions that read the same list and then appended to it: all but one of them overwrote what
-/// they did not see. The graph does not show it if no read saw any of their elements.
+/// Finds transactions that read the same list and then appended to it: all but one overwrote an append that they did
+/// not see. The graph misses this if no read saw any of their elements.
 fn lost_updates(view: &View<'_>, verdict: &mut Verdict) {
     let mut updates: BTreeMap<(&Blob, &[u64]), Vec<usize>> = BTreeMap::new();
     for transaction in &view.transactions {

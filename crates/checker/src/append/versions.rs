@@ -1,4 +1,4 @@
-//! The order in which the elements of each key were appended, as far as reads tell.
+//! The version order of each key, as far as reads reveal it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,8 +51,8 @@ impl<'a> Versions<'a> {
         self.orders.insert(key, order);
     }
 
-    /// The element before `element` in `key`; `None` if it is the first. An element that no read saw
-    /// was appended, if at all, after all that some read saw, because that is a prefix.
+    /// The element before `element` in `key`; `None` if it is the first. Every read is a prefix of the list, so an
+    /// element that no read saw can only follow all the elements that were seen.
     pub(super) fn before(&self, key: &Blob, element: u64) -> Option<u64> {
         let order = self.orders.get(key)?;
         match self.positions.get(&(key, element)) {

@@ -1,4 +1,4 @@
-//! The transactions on lists that count, and who appended what.
+//! The committed list transactions, and the writer of each element.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ pub(super) enum ListStep<'a> {
 /// A transaction that counts as committed.
 #[derive(Debug)]
 pub(super) struct Transaction<'a> {
-    /// In the history.
+    /// Index in the history.
     pub(super) index: usize,
     pub(super) isolation: Isolation,
     pub(super) steps: Vec<ListStep<'a>>,
@@ -41,24 +41,24 @@ impl<'a> Transaction<'a> {
 /// One element of one key.
 pub(super) type Element<'a> = (&'a Blob, u64);
 
-/// Who appended an element.
+/// The transaction that appended an element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Writer {
-    /// Position in [`View::transactions`]; `None` if the transaction failed, or nobody saw of it.
+    /// Position in [`View::transactions`]; `None` if the transaction does not count as committed.
     pub(super) node: Option<usize>,
-    /// In the history.
+    /// Index in the history.
     pub(super) index: usize,
     pub(super) failed: bool,
-    /// Whether the transaction appended to the same key once more.
+    /// Whether the transaction later appended to the same key again.
     pub(super) intermediate: bool,
 }
 
-/// What the checker looks at.
+/// The part of a history that the checker uses.
 #[derive(Debug, Default)]
 pub(super) struct View<'a> {
     pub(super) transactions: Vec<Transaction<'a>>,
     pub(super) writers: BTreeMap<Element<'a>, Writer>,
-    /// Elements that are appended more than once, with the operations that do.
+    /// Elements that are appended more than once, with the operations that append them.
     pub(super) repeated: BTreeMap<Element<'a>, Vec<usize>>,
 }
 

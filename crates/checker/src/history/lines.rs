@@ -1,4 +1,4 @@
-//! JSON lines: one JSON value a line, nothing else.
+//! JSON lines: exactly one JSON value per line.
 
 use std::io::{BufRead, Read, Write};
 
@@ -10,7 +10,7 @@ use crate::CheckerError;
 /// Longest line that is read, in bytes: far beyond what a client may put into one transaction.
 const LINE_BYTES_MAX: u64 = 64 << 20;
 
-/// Hands every line, with its number counted from 1, to `take`.
+/// Passes every line to `take`, with its number counted from 1.
 pub(crate) fn read_lines<T: DeserializeOwned>(
     mut input: impl BufRead,
     mut take: impl FnMut(usize, T) -> Result<(), CheckerError>,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Blob, History, Op, Operation, Outcome};
 
-/// A value of the register by number; [`ABSENT`] if the key does not exist.
+/// An interned register value; [`ABSENT`] if the key does not exist.
 pub(super) type Value = u32;
 
 /// The value of a key that does not exist.
@@ -13,18 +13,18 @@ pub(super) const ABSENT: Value = 0;
 /// Any value that no call names.
 pub(super) const OTHER: Value = Value::MAX;
 
-/// What a call does, given its answer.
+/// The effect of a call, given its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Effect {
-    /// Needs this value, leaves it.
+    /// Requires this value, and keeps it.
     Read(Value),
-    /// Needs any other value, leaves it: a compare-and-swap that lost and does not say to whom.
+    /// Requires any other value, and keeps it: a failed compare-and-swap that does not report the value it found.
     ReadOther(Value),
-    /// Needs nothing, leaves this value.
+    /// Requires nothing, and writes this value.
     Write(Value),
-    /// Needs the first value, leaves the second.
+    /// Requires the first value, and writes the second.
     Swap(Value, Value),
-    /// Leaves the second value if it finds the first: a compare-and-swap that does not say.
+    /// Writes the second value if it finds the first: a *silent* compare-and-swap, which does not report its result.
     Either(Value, Value),
 }
 
@@ -45,7 +45,7 @@ impl Effect {
         matches!(self, Effect::Read(_) | Effect::ReadOther(_))
     }
 
-    /// Whether it is the same whatever the value was.
+    /// Whether it is a blind write, which does not depend on the value.
     pub(super) fn is_blind(self) -> bool {
         matches!(self, Effect::Write(_))
     }
@@ -54,10 +54,10 @@ impl Effect {
 /// One call.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Call {
-    /// In the history.
+    /// Index in the history.
     pub(super) index: usize,
     pub(super) invoke: u64,
-    /// `u64::MAX` if it has no end.
+    /// `u64::MAX` if its outcome is unknown.
     pub(super) complete: u64,
     pub(super) effect: Effect,
 }
@@ -65,20 +65,20 @@ pub(super) struct Call {
 /// The calls of one key.
 #[derive(Debug, Default)]
 pub(super) struct Calls<'a> {
-    /// Those that happened, by invocation.
+    /// Calls that took effect, sorted by invocation.
     pub(super) required: Vec<Call>,
-    /// Those that may have happened, by invocation: writes and swaps.
+    /// Writes and swaps that may have taken effect, sorted by invocation.
     pub(super) optional: Vec<Call>,
-    /// Answers that no register gives, whatever else happens.
+    /// Responses that contradict themselves, whatever the order.
     pub(super) absurd: Vec<(&'static str, usize)>,
-    /// How many operations were looked at.
+    /// The number of operations checked.
     pub(super) taking_part: usize,
     values: Vec<&'a Blob>,
     numbers: BTreeMap<&'a Blob, Value>,
 }
 
 impl<'a> Calls<'a> {
-    /// The calls of the operations at `indexes`, which are of one key.
+    /// The calls of the operations at `indexes`, which all have the same key.
     pub(super) fn new(history: &'a History, indexes: &[usize]) -> Self {
         let mut calls = Self::default();
         for &index in indexes {
@@ -125,7 +125,7 @@ impl<'a> Calls<'a> {
         }
     }
 
-    /// `None` if the operation says nothing and does nothing.
+    /// `None` if the operation neither observes nor changes the value.
     fn effect(&mut self, index: usize, op: &'a Op, known: bool) -> Option<Effect> {
         match op {
             Op::Get { value, .. } if known => Some(Effect::Read(self.number(value.as_ref()))),
@@ -136,7 +136,7 @@ impl<'a> Calls<'a> {
                 let value = self.number(Some(value));
                 let found = previous.as_ref().map(|found| self.number(found.as_ref()));
                 if !known {
-                    // That it did not swap is the same as that it never happened.
+                    // Not swapping is equivalent to never taking effect.
                     return (expected != value).then_some(Effect::Swap(expected, value));
                 }
                 match (*swapped, found) {
@@ -159,17 +159,15 @@ impl<'a> Calls<'a> {
         }
     }
 
-    /// Drops calls that may have happened and leave a value that nothing can have seen.
+    /// Drops optional calls that write a value that no call can have observed.
     ///
-    /// Sound: take any order that is a witness, and let such a call that leaves `v` be in it. What comes
-    /// after it, up to the next blind write or the end, looks at no value: a read or a swap would have
-    /// to name `v`, one that takes "any other" would have to name another value than `v`, and then `v`
-    /// counts as seen. That leaves [`Effect::Either`], which fits any value. So all that comes in
-    /// between, and the blind write after it, are as legal without the call. Removed, the rest is a
-    /// witness still. Deletions leave [`ABSENT`]; an optional swap that went takes with it what only it
-    /// can have seen, hence the loop.
+    /// This is sound. Take a witness (a valid order) that contains such a call, writing `v`. No call between it and the
+    /// next blind write depends on the value: a read or a swap would have to name `v`, and an [`Effect::ReadOther`]
+    /// would have to name a different value, and in both cases `v` counts as observed. That leaves [`Effect::Either`],
+    /// which fits any value. So the order is still a witness without the call. Deletions write [`ABSENT`]. Dropping an
+    /// optional swap can leave the value that it expected unobserved, hence the loop.
     ///
-    /// A value that is seen only as "any other" is as good as any such value: it becomes [`OTHER`].
+    /// Values that only an [`Effect::ReadOther`] can observe are interchangeable, and become [`OTHER`].
     fn drop_unseen(&mut self) {
         loop {
             let mut named = BTreeSet::new();
@@ -192,7 +190,7 @@ impl<'a> Calls<'a> {
                 };
                 let is_other = others.len() > 1 || others.iter().any(|other| other != value);
                 if !named.contains(value) && is_other {
-                    // Nobody names it, and only who is no other names what is not other.
+                    // No call requires this value. It stays distinct only if a `ReadOther` excludes it.
                     *value = if others.contains(value) { *value } else { OTHER };
                 }
                 named.contains(value) || is_other

@@ -1,17 +1,17 @@
-//! The search for an order of the calls of one key.
+//! The search for a linearization of the calls of one key.
 //!
-//! Depth first. Four observations keep it short; each says of a witness, an order that respects real
-//! time and the register, that another witness exists which the search does visit.
+//! The search is depth-first. A *witness* is an order that respects real time and register semantics. Four rules prune
+//! the search. Each is sound: if a witness exists, the pruned search still visits one.
 //!
-//! 1. A call may come next if no call that is not placed yet ended before it began. Sorted by
-//!    invocation these are a prefix of what is left, cut off at the earliest end.
-//! 2. A call that only reads and may come next and fits the value is placed at once, without
-//!    alternative: moved to the front it still fits, and nothing after it notices.
-//! 3. A call that may never have happened is placed only where it changes the value and something wants
-//!    the new one ([`Wanted`]). If a blind write follows it, the order without it is a witness too; so
-//!    what follows looks at the value, and is either required or again such a call. Of several that do
-//!    the same only the earliest is tried: it can stand in for the rest.
-//! 4. What is placed and which value that left is remembered (Lowe's memory).
+//! 1. A call may come next only if no unplaced call completed before it began. Sorted by invocation, these calls are a
+//!    prefix of the remaining ones, up to the earliest completion.
+//! 2. A read-only call that may come next and fits the value is placed at once, without alternatives. Moving it to the
+//!    front keeps it valid and affects no later call.
+//! 3. An optional call is placed only where it changes the value and another call needs the new one ([`Wanted`]). If a
+//!    blind write follows it, the order without it is a witness too. So the next call depends on the value, and is
+//!    either required or another such optional call. Of several with the same effect only the earliest is tried,
+//!    because it can replace the others.
+//! 4. Each combination of placed calls and register value is visited once (Lowe's memoization).
 
 use std::collections::{BTreeSet, HashSet};
 use std::hash::{BuildHasherDefault, DefaultHasher};
@@ -23,20 +23,20 @@ use super::calls::{ABSENT, Call, Calls, Effect, Value};
 pub(super) enum Ended {
     /// An order was found.
     Linearized,
-    /// There is none.
+    /// No valid order exists.
     Stuck {
         /// Most required calls that any attempt placed.
         placed: usize,
         /// The value after them.
         state: Value,
-        /// Indexes of the required calls of which none could come next.
+        /// Indexes of the required calls that were candidates, none of which could come next.
         waiting: Vec<usize>,
     },
-    /// Too many steps.
+    /// The step budget is exhausted.
     Exhausted,
 }
 
-/// Searches; every call tried at a place is a step.
+/// Searches for a linearization. Each attempt to place a call is one step.
 pub(super) fn search(calls: &Calls<'_>, steps_max: u64) -> Ended {
     Search::new(calls).run(steps_max)
 }
@@ -48,7 +48,7 @@ enum Place {
     Optional(usize),
 }
 
-/// A point in the search with the choices that are left there.
+/// A branch point in the search, with its remaining choices.
 struct Fork {
     choices: Vec<Place>,
     /// Length of the trail when the point was reached.
@@ -57,13 +57,13 @@ struct Fork {
     lowest: usize,
 }
 
-/// The values that a call which may come next looks at.
+/// The values that the candidate calls depend on.
 #[derive(Debug, Default)]
 struct Wanted {
     values: BTreeSet<Value>,
-    /// Each of them wants any value but this.
+    /// For each of these, a call needs any other value.
     others: BTreeSet<Value>,
-    /// What silent swaps look for.
+    /// The values that silent swaps expect.
     silent: BTreeSet<Value>,
 }
 
@@ -76,7 +76,7 @@ impl Wanted {
             Effect::ReadOther(value) => {
                 self.others.insert(value);
             }
-            // It fits every value. Where it does nothing, it fits before the optional call too.
+            // It fits every value. Where it has no effect, it also fits before the optional call.
             Effect::Either(value, _) => {
                 self.values.insert(value);
                 self.silent.insert(value);
@@ -85,7 +85,7 @@ impl Wanted {
         }
     }
 
-    /// Swaps that may never have happened want a value only if theirs is wanted in turn.
+    /// An optional swap needs its expected value only if the value that it writes is needed in turn.
     fn by_swaps(&mut self, mut swaps: Vec<Effect>) {
         loop {
             let before = self.values.len();
@@ -109,26 +109,26 @@ impl Wanted {
             || self.others.iter().any(|other| *other != value)
     }
 
-    /// Whether the call, which may never have happened, is worth placing at `state`.
+    /// Whether an optional call is worth placing at `state`.
     fn wants(&self, effect: Effect, state: Value) -> bool {
-        // A swap can keep the value from a silent one, which cannot go first then.
+        // A swap can take the value before a silent swap does, so the silent one cannot simply go first.
         let competes = !effect.is_blind() && self.silent.contains(&state);
         effect.apply(state).is_some_and(|after| after != state && (competes || self.has(after)))
     }
 }
 
-/// What determines all that can follow: where the placed calls end, those placed beyond, the optional
-/// ones placed, and the value.
+/// The search state: the length of the fully placed prefix, the required calls placed beyond it, the optional calls
+/// placed, and the value.
 type Seen = (usize, Vec<usize>, Vec<u64>, Value);
 
-/// Only membership is asked, so the order of the set decides nothing; the hasher has no random key.
+/// Only membership is tested, so the set's order has no effect. The hasher has no random key.
 type Memory = HashSet<Seen, BuildHasherDefault<DefaultHasher>>;
 
 struct Search<'a> {
     required: &'a [Call],
     optional: &'a [Call],
     placed: Vec<bool>,
-    /// Bit `i` of the words: whether `optional[i]` is placed.
+    /// Bit `i` is set if `optional[i]` is placed.
     taken: Vec<u64>,
     /// All required calls before this one are placed.
     lowest: usize,
@@ -137,7 +137,7 @@ struct Search<'a> {
     state: Value,
     trail: Vec<Place>,
     memory: Memory,
-    /// The most that was placed, the value then, and what waited.
+    /// The best attempt so far: the number of calls placed, the value, and the candidates.
     best: (usize, Value, Vec<usize>),
 }
 
@@ -186,7 +186,7 @@ impl<'a> Search<'a> {
         Ended::Linearized
     }
 
-    /// Places what only reads, then says what else may come next.
+    /// Places the read-only calls that fit, and returns the remaining choices.
     fn fork(&mut self) -> Fork {
         let candidates = self.read();
         if self.count > self.best.0 || self.best.2.is_empty() {
@@ -229,8 +229,8 @@ impl<'a> Search<'a> {
         candidates
     }
 
-    /// What may come next and fits, the most promising last: required calls by their ends, then, to be
-    /// tried when those fail, calls that may never have happened.
+    /// The calls that may come next and fit. They are tried from the end: first required calls by completion time, then
+    /// optional calls.
     fn choices(&self, candidates: &[usize]) -> Vec<Place> {
         let mut choices = self.optional_choices(candidates);
         let mut fitting: Vec<usize> = candidates
@@ -288,7 +288,7 @@ impl<'a> Search<'a> {
         self.trail.push(place);
     }
 
-    /// Takes back everything since the trail was `length` long.
+    /// Backtracks until the trail has `length` entries.
     fn undo(&mut self, length: usize, state: Value, lowest: usize) {
         for place in self.trail.drain(length..) {
             match place {
@@ -303,7 +303,7 @@ impl<'a> Search<'a> {
         self.lowest = lowest;
     }
 
-    /// Whether this point is new.
+    /// Memoizes the search state. Returns whether it is new.
     fn remember(&mut self) -> bool {
         let mut beyond = Vec::new();
         let mut rest = self.count - self.lowest;

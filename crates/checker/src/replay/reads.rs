@@ -1,4 +1,4 @@
-//! The reads of each transaction against the dump.
+//! Compares the reads of each transaction with the dump.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +18,8 @@ pub(super) fn check(history: &History, dump: &Dump, options: &Options, verdict: 
     }
 }
 
-/// What was read must have been there when the transaction began. A pessimistic one that has locked something may
-/// have read that later; what only its scans have met is not locked.
+/// Reads must match the state at the start timestamp. A pessimistic transaction may have read the keys that it locked
+/// later. Keys that it only scanned are not locked.
 fn at_start(txn: &Txn, dump: &Dump) -> Option<String> {
     let named: BTreeSet<&Blob> = match txn.pessimistic && txn.commit_ts.is_some() {
         true => txn.steps.iter().filter_map(Step::key).collect(),
@@ -29,8 +29,9 @@ fn at_start(txn: &Txn, dump: &Dump) -> Option<String> {
     wrong_read(txn, dump, stored, |_, key| !named.contains(key))
 }
 
-/// What was read must still be there when the transaction commits: of a serializable one all of it, of another what
-/// it also writes or locks. That does not go for scans of the latter, which show a locked key as it was before.
+/// Reads must still hold at the commit timestamp: all reads of a serializable transaction, otherwise those of keys that
+/// it also writes or locks. Scans under snapshot isolation are exempt, because they may show a locked key's earlier
+/// value.
 fn at_commit(txn: &Txn, dump: &Dump) -> Option<String> {
     let commit_ts = txn.commit_ts?;
     let keeps = |step: &&Step| !matches!(step, Step::Get { .. } | Step::List { .. });
@@ -48,7 +49,7 @@ fn at_commit(txn: &Txn, dump: &Dump) -> Option<String> {
     Some(format!("{what}, when it commits at {commit_ts}"))
 }
 
-/// The first read of a key that is `judged` which is not what was `stored` under the transaction's own writes.
+/// The first read selected by `applies` that differs from `stored`, overlaid with the transaction's own writes.
 fn wrong_read<'a>(
     txn: &'a Txn,
     dump: &'a Dump,

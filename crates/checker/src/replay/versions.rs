@@ -1,4 +1,4 @@
-//! What holds of the versions of every key.
+//! Invariants of the versions of each key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +31,8 @@ pub(super) fn check(
                 verdict.violation(format!("key {key}: committed twice: {start}"), ops());
             }
             if touched.contains(key) && !by_start.contains_key(&start) && commit >= earliest {
-                let what = format!("key {key}: nobody wrote the version of {start} at {commit}");
+                let what =
+                    format!("key {key}: no transaction wrote the version of {start} at {commit}");
                 verdict.violation(what, []);
             }
         }
@@ -46,7 +47,7 @@ pub(super) fn check(
                 && !pessimistic.contains(&newer.start_ts)
             {
                 let what = format!(
-                    "key {key}: the version of {} at {} does not exclude that of {} at {}",
+                    "key {key}: the version of {} at {} conflicts with that of {} at {}",
                     older.start_ts, older.commit_ts, newer.start_ts, newer.commit_ts
                 );
                 verdict.violation(what, both());

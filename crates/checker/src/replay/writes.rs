@@ -1,15 +1,15 @@
-//! The writes of each transaction against the dump.
+//! Compares the writes of each transaction with the dump.
 
 use std::collections::BTreeMap;
 
 use crate::blob::shown;
 use crate::{Blob, Dump, History, Options, Outcome, Txn, Verdict, Version, decode_list};
 
-/// What a transaction leaves in a key.
+/// What a transaction writes to a key.
 enum Left<'a> {
     /// A register's value; `None` if deleted.
     Value(Option<&'a Blob>),
-    /// The end of a list.
+    /// The elements appended to a list.
     Elements(Vec<u64>),
 }
 
@@ -32,7 +32,7 @@ pub(super) fn check(history: &History, dump: &Dump, options: &Options, verdict: 
     }
 }
 
-/// When each key was deleted, as far as may be; the largest number if nobody knows when.
+/// The commit timestamps of each key's possible deletions; `u64::MAX` where one is unknown.
 fn deletions(history: &History) -> BTreeMap<&Blob, Vec<u64>> {
     let mut deletions: BTreeMap<&Blob, Vec<u64>> = BTreeMap::new();
     for (_, operation, txn) in history.transactions() {
@@ -67,7 +67,7 @@ impl Writer<'_> {
         }
     }
 
-    /// The transaction has committed: so its client says, or one of its versions.
+    /// Checks a transaction that has committed, according to its client or to one of its versions.
     fn committed(&mut self, found: &[(&Blob, &Version)]) {
         let commit_ts = self.txn.commit_ts.or(found.first().map(|(_, version)| version.commit_ts));
         let versions: BTreeMap<&Blob, &Version> = found.iter().copied().collect();
@@ -86,7 +86,7 @@ impl Writer<'_> {
         }
         for (&key, left) in left.iter().filter(|(key, _)| !versions.contains_key(*key)) {
             if !self.collected(key, commit_ts, left) {
-                self.tell(format!("committed, but its write of key {key} is not there"));
+                self.tell(format!("committed, but its write of key {key} is missing"));
             }
         }
     }
@@ -121,13 +121,13 @@ impl Writer<'_> {
         }
     }
 
-    /// Whether the version may have been garbage: overwritten, or a deletion, by the safe point.
+    /// Whether GC may have removed the version: it is at or below the safe point, and is a deletion or was overwritten.
     fn collected(&self, key: &Blob, commit_ts: Option<u64>, left: &Left<'_>) -> bool {
         let safe_point = self.options.gc_safe_point;
         commit_ts.is_some_and(|commit_ts| {
             let hidden = match self.dump.version_at(key, safe_point) {
                 Some(newer) => newer.commit_ts > commit_ts,
-                // A deletion that hid it, and that is gone with all that it hid.
+                // A later deletion may have hidden it, and GC removes a deletion with all that it hides.
                 None => {
                     self.deletions.get(key).is_some_and(|at| at.iter().any(|at| *at > commit_ts))
                 }

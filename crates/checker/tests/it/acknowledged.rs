@@ -1,4 +1,4 @@
-//! What was acknowledged is there in the end.
+//! Acknowledged writes are in the final state.
 
 use cribwork_checker::{
     Blob, Isolation, Op, Operation, Options, Outcome, Step, Verdict, acknowledged,
@@ -44,7 +44,7 @@ fn the_last_write_stays() {
         &[("overwritten or failed", &[0, 2])],
     );
     raw(&[], "null", &[]);
-    raw(&[], r#""c""#, &[("from nowhere", &[0])]);
+    raw(&[], r#""c""#, &[("never written", &[0])]);
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn txn(head: &str, start: u64, commit: &str, steps: &str) -> String {
 #[test]
 fn transactions_are_ordered_by_commit() {
     let put = |value| format!(r#"{{"kind":"put","key":"k","value":"{value}"}}"#);
-    // The one that answers first commits last.
+    // The transaction that completes first has the higher commit timestamp.
     let first = txn("1 0-1 ok", 1, "9", &put("a"));
     let second = txn("2 2-3 ok", 4, "5", &put("b"));
     for (value, fine) in [("a", true), ("b", false)] {
@@ -110,9 +110,9 @@ fn lists_hold_what_was_appended() {
     assert_found(&with("1"), &[]);
     assert_found(&with("1,3"), &[]);
     assert_found(&with("3"), &[("acknowledged but lost: element 1", &[0, 3])]);
-    assert_found(&with("1,2"), &[("failed but there: element 2", &[1, 3])]);
-    assert_found(&with("1,1"), &[("twice in the end: element 1", &[3])]);
-    assert_found(&with("1,7"), &[("from nowhere: element 7", &[3])]);
+    assert_found(&with("1,2"), &[("failed but present: element 2", &[1, 3])]);
+    assert_found(&with("1,1"), &[("duplicated: element 1", &[3])]);
+    assert_found(&with("1,7"), &[("never written: element 7", &[3])]);
     let unread = txn("2 8-9 ok final", 9, "null", r#"{"kind":"list","key":"m","elements":[]}"#);
     assert_found(&check(&[&lines[0], &unread]), &[("no final read of list l", &[0])]);
 }
@@ -146,7 +146,7 @@ proptest! {
         }
     }
 
-    /// A value that a final read gives cannot be of a failed write, for values are unique.
+    /// Values are unique, so a final read cannot return the value of a failed write.
     #[test]
     fn a_failed_write_that_stays_is_noticed(seed: u64) {
         let mut operations = registers::simulate(seed, raw_load(seed)).operations().to_vec();

@@ -1,16 +1,13 @@
-//! A second opinion on list-append histories: the crate `adya`, another native take on Elle.
+//! Cross-checks list-append histories with the crate `adya`, another native implementation of Elle.
 //!
-//! Random histories, most of them with a mistake put in, get the same answer from both. Where the two
-//! differ on purpose:
+//! Both must agree on random histories, most of which have an injected error. They differ on purpose in these cases:
 //!
-//! * An element that nobody appended is a violation here; adya ignores it. No mistake of this test puts
-//!   one in.
-//! * Reads of a transaction of unknown outcome count here only if it is known to have committed. So
-//!   adya is shown none of the others, and failed transactions without their reads.
-//! * A history without any dependency is "unknown" to adya; here it passes, with the number of
-//!   transactions it was judged by.
-//! * A lost update needs the transactions of adya to be acknowledged; here they must have committed. The
-//!   graph shows it to both once anybody reads.
+//! * An element that no transaction appended is a violation here, and adya ignores it. This test injects none.
+//! * Reads of a transaction with an unknown outcome count here only if it is known to have committed. So adya is given
+//!   no other such reads, and no reads of failed transactions.
+//! * A history without any dependency is "unknown" to adya. Here it passes, with the number of transactions checked.
+//! * For a lost update, adya needs the transactions to be acknowledged, while here they need only have committed. Both
+//!   find it in the graph once a transaction reads the list.
 
 use cribwork_checker::{History, Isolation, Op, Operation, Options, Outcome, Step, append};
 
@@ -18,7 +15,7 @@ use crate::rng::Rng;
 use crate::second_opinion::{adya_says, lists, translate};
 use crate::store::{Load, simulate};
 
-/// Puts one mistake in.
+/// Injects one error.
 fn damage(history: &History, rng: &mut Rng) -> History {
     let mut operations = history.operations().to_vec();
     let of_lists = |operation: &Operation| match &operation.op {
@@ -40,7 +37,7 @@ fn damage(history: &History, rng: &mut Rng) -> History {
         2 => {
             let length = operations[at].complete.unwrap() - operations[at].invoke;
             let invoke = rng.below(operations.len() * 6) as u64;
-            // Halves of a tick exist only here, so that no two events are at one instant.
+            // Doubles all times and gives this operation odd ones, so that no two events coincide.
             operations.iter_mut().for_each(|operation| {
                 operation.invoke *= 2;
                 operation.complete = operation.complete.map(|complete| complete * 2);

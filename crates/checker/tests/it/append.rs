@@ -1,4 +1,4 @@
-//! Isolation of list-append transactions: one history by hand for each anomaly.
+//! Isolation of list-append transactions: one explicit history for each anomaly.
 
 use cribwork_checker::{History, Isolation, Options, Verdict, append};
 use proptest::prelude::*;
@@ -38,7 +38,7 @@ fn check(isolation: &str, strict: bool, lines: &[&str]) -> Verdict {
     append(&txns(isolation, lines), &Options { strict, ..Options::default() })
 }
 
-/// All at the same time unless the times say otherwise; the same under both promises.
+/// Expects the same violations under both isolation levels, ignoring real time.
 #[track_caller]
 fn always(lines: &[&str], expected: &[(&str, &[usize])]) {
     for isolation in ["snapshot", "serializable"] {
@@ -162,7 +162,7 @@ proptest! {
     }
 }
 
-/// A store that only keeps snapshots is told from a serializable one.
+/// The checker distinguishes a store with snapshot isolation from a serializable one.
 #[test]
 fn write_skew_shows_in_simulated_histories() {
     let caught = (0..50).filter(|&seed| {

@@ -29,7 +29,7 @@ fn every_kind_comes_back_byte_for_byte() {
         Op::Cas { previous, .. } => previous.clone(),
         _ => unreachable!(),
     };
-    assert_eq!((found(3), found(4)), (Some(None), None), "null is an answer, absence is none");
+    assert_eq!((found(3), found(4)), (Some(None), None), "null differs from an omitted field");
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn simulated_histories_and_dumps_come_back() {
     assert_eq!(Dump::read(&text[..]).unwrap(), dump);
 }
 
-/// What reading the good text fails with when one line of it is changed.
+/// Asserts the error that reading `EVERY_KIND` gives after `from` is replaced by `to`.
 #[track_caller]
 fn refused(from: &str, to: &str, line: usize, why: &str) {
     assert!(EVERY_KIND.contains(from), "{from}");
@@ -74,7 +74,7 @@ fn garbage_is_refused_with_its_line() {
     refused("{\"process\":1,\"invoke\":2,\"complete\":null", "x", 2, "expected value");
     refused("\n", "\n\n", 2, "EOF");
     refused("\"kind\":\"put\"", "\"kind\":\"pot\"", 2, "unknown variant `pot`");
-    refused("%FF", "%ff", 2, "not how bytes are written");
+    refused("%FF", "%ff", 2, "not canonical percent-encoding");
     refused(",\"value\":null", "", 1, "missing field `value`");
     refused(",\"expected\":null", "", 4, "missing field `expected`");
     refused("\"ok\"", "\"okay\"", 1, "unknown variant `okay`");

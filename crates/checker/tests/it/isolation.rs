@@ -1,19 +1,19 @@
-//! Which faults each isolation allows: histories with exactly one, judged by this crate and by `adya`.
+//! The anomalies that each isolation level allows: histories with exactly one, checked by this crate and by `adya`.
 
 use cribwork_checker::{Isolation, Options, append};
 
 use crate::append::txns;
 use crate::second_opinion::adya_says;
 
-/// Transactions side by side, the last of which sees all appends; how the one fault is called; whether snapshot
-/// isolation allows it.
+/// Concurrent transactions, the last of which sees all appends; the name of the anomaly; whether snapshot isolation
+/// allows it.
 const FAULTS: [(&[&str], &str, bool); 7] = [
     // Two transactions read what the other one writes.
     (&["x= y+1", "y= x+1", "x=1 y=1"], "G2-item", true),
     (&["x= y= x+1", "x= y= y+1", "x=1 y=1"], "G2-item", true),
     (&["x= y+1", "y= z+1", "z= x+1", "x=1 y=1 z=1"], "G2-item", true),
-    // The third one, which only reads, makes it a fault (Fekete et al., SIGMOD Record 2004): x was written
-    // without knowledge of y, and yet y is seen without x.
+    // The read-only third transaction makes it an anomaly (Fekete et al., SIGMOD Record 2004): x was written without
+    // seeing y, and yet y is seen without x.
     (&["x= y= x+1", "y= y+1", "x= y=1", "x=1 y=1"], "G2-item", true),
     // Long fork: the readers disagree about which of two writes came first.
     (&["x+1", "y+1", "x=1 y=", "x= y=1", "x=1 y=1"], "G-nonadjacent", false),

@@ -34,7 +34,7 @@ fn passes(operations: &[(&str, &str)]) -> bool {
 #[test]
 fn one_after_the_other() {
     assert!(passes(&[("1 0-1 ok", GET_NONE), ("1 2-3 ok", PUT_A), ("1 4-5 ok", GET_A)]));
-    assert!(!passes(&[("1 0-1 ok", GET_A)]), "a value from nowhere");
+    assert!(!passes(&[("1 0-1 ok", GET_A)]), "never written");
     assert!(!passes(&[("1 0-1 ok", PUT_A), ("1 2-3 ok", PUT_B), ("1 4-5 ok", GET_A)]), "stale");
     assert!(!passes(&[("1 0-1 ok", PUT_A), ("1 2-3 ok", GET_NONE)]), "lost");
     assert!(!passes(&[("1 0-1 ok", PUT_A), ("1 2-3 ok", DELETE), ("1 4-5 ok", GET_A)]), "undead");
@@ -126,7 +126,7 @@ fn ten_thousand_operations_take_few_steps() {
     let history = simulate(1, LARGE);
     let unknown = history.operations().iter().filter(|op| op.outcome == Outcome::Unknown).count();
     assert!((400..700).contains(&unknown), "{unknown}");
-    // A key has about 310 operations; every step beyond is a choice that was taken back.
+    // A key has about 310 operations. Every further step is a backtrack.
     let options = Options { steps_max: 400, ..Options::default() };
     let verdict = linearizable(&history, &options);
     assert!(verdict.ok(), "{verdict:?}");
@@ -140,7 +140,7 @@ fn small() -> impl Strategy<Value = (u64, Load)> {
     })
 }
 
-/// Tries every order of every choice of unknown operations; nothing is left out but what was tried.
+/// Tries every order of every subset of the unknown operations, skipping only states that it has visited.
 fn brute_force(history: &History) -> bool {
     let operations: Vec<&Operation> =
         history.operations().iter().filter(|op| op.outcome != Outcome::Failed).collect();
@@ -180,7 +180,7 @@ fn place(
     false
 }
 
-/// The value after the operation, given its answer; none if it cannot happen.
+/// The value after the operation, given its response; `None` if it cannot happen.
 fn step(operation: &Operation, state: &Option<Blob>) -> Option<Option<Blob>> {
     let known = operation.is_ok();
     match &operation.op {
@@ -198,7 +198,7 @@ fn step(operation: &Operation, state: &Option<Blob>) -> Option<Option<Blob>> {
     }
 }
 
-/// Changes an answer, a time or an outcome, at random.
+/// Changes a response, a time or an outcome, at random.
 fn damage(history: &History, seed: u64) -> History {
     let mut rng = Rng::new(seed);
     let mut operations = history.operations().to_vec();
@@ -236,7 +236,7 @@ fn break_a_read(history: &History, seed: u64) -> Option<History> {
         .collect();
     let at = rng.pick(&reads)?;
     if let Op::Get { value, .. } = &mut operations[at].op {
-        *value = Some(Blob::from("nobody wrote this"));
+        *value = Some(Blob::from("never written"));
     }
     Some(operations.try_into().unwrap())
 }
@@ -259,8 +259,7 @@ proptest! {
         prop_assert!(!verdict.ok());
     }
 
-    /// With one client at a time an acknowledged write that is not there is always noticed by the final
-    /// read, if it was the last.
+    /// With a single client, the final read always detects the loss of the last acknowledged write.
     #[test]
     fn a_lost_last_write_is_noticed(seed: u64) {
         let load = Load { operations: 40, keys: 2, clients: 1, unknown_percent: 0, few_values: false };
@@ -278,7 +277,7 @@ proptest! {
     }
 }
 
-/// Takes answers of compare-and-swap away, so that they only may have swapped.
+/// Removes the results of some compare-and-swap operations, so that they may or may not have swapped.
 fn silence(history: &History, rng: &mut Rng) -> History {
     let mut operations = history.operations().to_vec();
     for operation in &mut operations {
@@ -291,7 +290,7 @@ fn silence(history: &History, rng: &mut Rng) -> History {
     operations.try_into().unwrap()
 }
 
-/// Both answers must occur often, or the comparison means little.
+/// Both verdicts must occur often, or the comparison means little.
 #[test]
 fn a_search_without_cleverness_agrees() {
     let (mut good, mut bad) = (0, 0);

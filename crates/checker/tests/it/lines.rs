@@ -1,4 +1,4 @@
-//! Short ways to write histories by hand.
+//! Shorthand for writing histories in tests.
 
 use cribwork_checker::{Dump, History, Verdict};
 
@@ -31,7 +31,7 @@ fn expand(line: &str) -> String {
     ) + "\n"
 }
 
-/// Asserts that the verdict has exactly these violations, given by how they begin and their operations.
+/// Asserts that the verdict has exactly these violations, given by their text prefix and their operations.
 #[track_caller]
 pub(crate) fn assert_found(verdict: &Verdict, expected: &[(&str, &[usize])]) {
     let found = &verdict.violations;

@@ -1,4 +1,4 @@
-//! Tests of the crate from outside: histories written by hand, and simulated ones with mistakes put in.
+//! Tests of the public API: explicit histories, and simulated ones with injected errors.
 
 #![allow(clippy::unwrap_used, reason = "the lint exempts test functions but not their helpers")]
 

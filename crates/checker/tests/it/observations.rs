@@ -1,4 +1,4 @@
-//! Checkers that look at one kind of observation: bank, long forks, timestamps, watermarks, fingerprints.
+//! Checkers of one kind of observation: bank, long forks, timestamps, watermarks, fingerprints.
 
 use cribwork_checker::{
     Blob, History, Isolation, Op, Options, Step, VIOLATIONS_MAX, Verdict, bank, fingerprints,
@@ -30,7 +30,7 @@ fn money_is_conserved() {
     check(&at(2, r#"{"a":0,"b":100}"#), &[]);
     check(&at(2, r#"{"a":60,"b":41}"#), &[("wrong total: 101 instead of 100", &[1])]);
     check(&at(2, r#"{"a":-1,"b":101}"#), &[("negative balance: a has -1", &[1])]);
-    check(&at(2, r#"{"a":100}"#), &[("other accounts", &[0, 1])]);
+    check(&at(2, r#"{"a":100}"#), &[("accounts differ", &[0, 1])]);
     check(&at(1, r#"{"a":50,"b":50}"#), &[("two states at timestamp 1", &[0, 1])]);
     check(&at(2, r#"{"a":1,"b":1}"#).replace("ok", "unknown"), &[]);
     let options = Options { bank_total: Some(99), ..Options::default() };
@@ -105,10 +105,10 @@ fn timestamps_are_unique_and_rise() {
     };
     check(&answer("2-3", 15, 1), &[]);
     check(&answer("1-3", 9, 1), &[]);
-    check(&answer("2-3", 9, 1), &[("not rising: 9 after 14", &[0, 1])]);
+    check(&answer("2-3", 9, 1), &[("not increasing: 9 after 14", &[0, 1])]);
     check(&answer("1-3", 14, 1), &[("not unique: 14", &[0, 1])]);
     check(&answer("1-3", 6, 5), &[("not unique: 10", &[1, 0])]);
-    // One that contains a later-numbered one and reaches beyond it.
+    // The first response overlaps both of the others.
     let (wide, inside, touching) = (answer("0-9", 1, 9), answer("0-9", 2, 1), answer("0-9", 9, 1));
     found(
         timestamps,
@@ -117,7 +117,7 @@ fn timestamps_are_unique_and_rise() {
     );
     // The predecessor with the highest number counts, not the latest.
     let (high, low, last) = (answer("0-1", 50, 1), answer("0-2", 20, 1), answer("3-4", 30, 1));
-    found(timestamps, &[&high, &low, &last], &[("not rising: 30 after 50", &[0, 2])]);
+    found(timestamps, &[&high, &low, &last], &[("not increasing: 30 after 50", &[0, 2])]);
 }
 
 #[test]
@@ -132,8 +132,8 @@ fn watermarks_do_not_fall_within_a_life() {
         found(watermark, &[&first, other], expected);
     };
     check(&seen(1, "2-3", "range 7", 5), &[]);
-    check(&seen(1, "2-3", "range 7", 4), &[("fell: commit of range 7", &[0, 1])]);
-    check(&seen(1, "1-1", "range 7", 4), &[("fell", &[0, 1])]);
+    check(&seen(1, "2-3", "range 7", 4), &[("decreased: commit of range 7", &[0, 1])]);
+    check(&seen(1, "1-1", "range 7", 4), &[("decreased", &[0, 1])]);
     check(&seen(2, "2-3", "range 7", 4), &[]);
     check(&seen(1, "2-3", "range 8", 4), &[]);
     let instants = [seen(1, "4-4", "r", 1), seen(1, "4-4", "r", 2), seen(1, "4-4", "r", 3)];
@@ -204,7 +204,7 @@ proptest! {
         let (mut next, mut lines) = (1, Vec::new());
         for at in 0..50_usize {
             let count = 1 + rng.below(5);
-            // Under way from up to 20 ns before its moment until up to 20 ns after.
+            // In flight from up to 20 ns before it takes effect until up to 20 ns after.
             let (invoke, complete) = (100 + 4 * at - rng.below(20), 100 + 4 * at + rng.below(20));
             lines.push(format!(
                 r#"{at} {invoke}-{complete} ok {{"kind":"timestamps","first":{next},"count":{count}}}"#
@@ -217,7 +217,7 @@ proptest! {
         };
         let verdict = check(&lines);
         prop_assert!(verdict.ok(), "{verdict:?}");
-        // An answer is given again, to another client; or two far apart are swapped.
+        // Repeats a response for another client, or swaps two that are far apart.
         let mut repeated = lines.clone();
         repeated.push(lines[rng.below(lines.len())].clone());
         prop_assert!(!check(&repeated).ok());

@@ -1,5 +1,4 @@
-//! A linearizable store of registers under concurrent clients, some of which never learn what became of
-//! their operation.
+//! A linearizable register store with concurrent clients, some of which never learn the outcome of an operation.
 
 use cribwork_checker::{Blob, History, Op, Operation, Outcome};
 use std::collections::BTreeMap;
@@ -12,13 +11,13 @@ pub(crate) struct Load {
     pub(crate) operations: usize,
     pub(crate) keys: usize,
     pub(crate) clients: usize,
-    /// Operations in a hundred whose client gets no answer.
+    /// Percentage of operations whose client gets no response.
     pub(crate) unknown_percent: usize,
-    /// Whether values are few and come again; else every write has its own.
+    /// Whether a few values repeat. Otherwise every write has a unique value.
     pub(crate) few_values: bool,
 }
 
-/// One operation under way.
+/// One operation in flight.
 struct Flight {
     process: u64,
     invoke: u64,
@@ -38,9 +37,9 @@ struct Simulation {
     history: History,
 }
 
-/// A history that is linearizable by construction: each operation has its effect at one moment between
-/// its begin and its end, or, without an answer, at one moment after its begin, or never. Ends with
-/// final reads of all keys.
+/// A history that is linearizable by construction. Each operation takes effect at one instant between its invocation
+/// and completion. One without a response takes effect at any time after its invocation, or never. Ends with final
+/// reads of all keys.
 pub(crate) fn simulate(seed: u64, load: Load) -> History {
     let mut simulation = Simulation {
         rng: Rng::new(seed),
@@ -73,7 +72,7 @@ impl Simulation {
             }
             let at = self.rng.below(clients.len());
             if clients[at].silent {
-                // The client gives up and is another process from then on.
+                // The client times out, and continues as a new process.
                 let process = self.next_process;
                 self.next_process += 1;
                 let next = self.begin(process);
@@ -94,7 +93,7 @@ impl Simulation {
                 clients[at].op = op;
             }
         }
-        // Whoever is under way gets no answer any more.
+        // Operations still in flight get no response.
         for flight in clients {
             self.record(&flight, Outcome::Unknown);
         }
@@ -120,7 +119,7 @@ impl Simulation {
         Flight { process, invoke: self.now, op, done: false, silent }
     }
 
-    /// Has its effect and gets its answer.
+    /// Applies the operation and fills in its response.
     fn effect(&mut self, op: &mut Op) {
         match op {
             Op::Get { key, value } => *value = self.state.get(key).cloned(),
@@ -136,7 +135,7 @@ impl Simulation {
                 if swaps {
                     self.state.insert(key.clone(), value.clone());
                 }
-                // Answers say both, one, or nothing.
+                // A response reports both fields, one, or neither.
                 let says = self.rng.below(10);
                 *swapped = (says != 0).then_some(swaps);
                 *previous = (says > 3).then_some(found);

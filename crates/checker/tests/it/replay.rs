@@ -1,4 +1,4 @@
-//! Replay of transactions against a dump, and mistakes in either.
+//! Replay of transactions against a dump, with errors in either.
 
 use cribwork_checker::{
     Blob, Dump, History, Isolation, Op, Options, Outcome, Step, Verdict, Version, replay,
@@ -64,8 +64,7 @@ fn reads_are_of_the_start() {
     );
 }
 
-/// Does `reads` from 10 on, and writes `c` at 20. Meanwhile somebody else has written `a`, and `d`, which was absent,
-/// at 15.
+/// Runs `reads` at start timestamp 10, and writes `c` at 20. Another transaction overwrites `a` and inserts `d` at 15.
 fn meanwhile(isolation: &str, pessimistic: bool, reads: &str) -> Verdict {
     let text = format!(
         r#"1 0-9 ok {{"kind":"txn","start_ts":10,"commit_ts":20,"isolation":"{isolation}","pessimistic":{pessimistic},
@@ -101,7 +100,7 @@ fn reads_of_serializable_transactions_last_until_the_commit() {
     let stale = [("transaction 10: read \"old\" of key a, not \"new\", when it commits", &[0][..])];
     assert_found(&overtaken("serializable", false, "old"), &stale);
     assert_found(&overtaken("serializable", true, "old"), &stale);
-    // Who locked the key may have read it late.
+    // A pessimistic transaction may have read the key when it locked it.
     assert_found(&overtaken("serializable", true, "new"), &[]);
     assert_found(&overtaken("snapshot", true, "new"), &[]);
     assert_found(&overtaken("snapshot", false, "new"), &[("transaction 10: read \"new\"", &[0])]);
@@ -164,13 +163,13 @@ fn who_locks_first_may_begin_early() {
         replay(&of(&[WRITER, &text]), &dump(&versions), &Options::default())
     };
     assert_found(&second(true), &[]);
-    let excluded = "key a: the version of 10 at 12 does not exclude that of 11 at 20";
+    let excluded = "key a: the version of 10 at 12 conflicts with that of 11 at 20";
     assert_found(&second(false), &[(excluded, &[0, 1]), ("transaction 11: read", &[1])]);
 }
 
 #[test]
 fn writes_are_where_they_were_promised() {
-    let lost = &[("transaction 10: committed, but its write of key a is not there", &[0][..])];
+    let lost = &[("transaction 10: committed, but its write of key a is missing", &[0][..])];
     let gone = r#",{"commit_ts":12,"start_ts":10,"value":"1"}"#;
     let verdict = replay(&of(&[WRITER]), &dump(&DUMP.replace(gone, "")), &Options::default());
     assert_found(&verdict, lost);
@@ -235,8 +234,8 @@ fn versions_of_a_key() {
         r#""commit_ts":5,"start_ts":4"#,
         r#""commit_ts":11,"start_ts":4"#,
         &[
-            ("key a: nobody wrote the version of 4 at 11", &[]),
-            ("key a: the version of 4 at 11 does not exclude that of 10 at 12", &[0]),
+            ("key a: no transaction wrote the version of 4 at 11", &[]),
+            ("key a: the version of 4 at 11 conflicts with that of 10 at 12", &[0]),
             ("transaction 10: read", &[0]),
         ],
     );
@@ -244,7 +243,7 @@ fn versions_of_a_key() {
         r#"{"commit_ts":5,"start_ts":4,"value":"0"}"#,
         r#"{"commit_ts":12,"start_ts":4,"value":"0"}"#,
         &[
-            ("key a: nobody wrote", &[]),
+            ("key a: no transaction wrote", &[]),
             ("key a: two versions at 12", &[0]),
             ("transaction 10: read", &[0]),
         ],
@@ -254,7 +253,7 @@ fn versions_of_a_key() {
         r#"{"commit_ts":5,"start_ts":4,"value":"0"},{"commit_ts":14,"start_ts":10,"value":"1"},"#,
         &[
             ("key a: committed twice: 10", &[0]),
-            ("key a: the version of 10 at 12 does not exclude that of 10 at 14", &[0, 0]),
+            ("key a: the version of 10 at 12 conflicts with that of 10 at 14", &[0, 0]),
             ("transaction 10: key a is committed at 14", &[0]),
         ],
     );
@@ -286,12 +285,12 @@ fn garbage_may_be_gone_but_nothing_else() {
     let lost = ("transaction 10: committed, but its write of key a", &[0][..]);
     assert_found(&replay(&history, &swept, &options(14)), &[lost]);
     assert!(!replay(&history, &swept, &options(0)).ok());
-    // A deletion goes with all that it hides.
+    // GC removes a deletion with all that it hides.
     let deleter =
         overwriter.replace(r#""kind":"put","key":"a","value":"2""#, r#""kind":"delete","key":"a""#);
     let (deleted, empty) = (of(&[WRITER, &deleter]), dump(r#"{"key":"a","versions":[]}"#));
     assert_found(&replay(&deleted, &empty, &options(20)), &[]);
-    assert!(!replay(&history, &empty, &options(20)).ok(), "nobody has deleted it");
+    assert!(!replay(&history, &empty, &options(20)).ok(), "no transaction deleted it");
 }
 
 #[test]
@@ -351,7 +350,7 @@ proptest! {
         prop_assert!(verdict.ok(), "{verdict:?}");
     }
 
-    /// The final transaction reads every key, so whatever is done to a newest version shows.
+    /// The final transaction reads every key, so any change to a newest version is detected.
     #[test]
     fn a_change_of_a_version_is_noticed(seed: u64, kind in 0..5_usize) {
         let (history, dump) = simulate(seed, load(seed, Isolation::Snapshot));

@@ -45,7 +45,7 @@ fn what_is_required_must_have_judged_something() {
     let report = check_all(&empty, None, &requiring(&["linearizable"]));
     assert!(!report.ok());
     assert_eq!(report.missing, ["linearizable"]);
-    // It applies, and yet has nothing to judge.
+    // The checker applies, but has nothing to check.
     let failed = short(&[r#"1 0-1 failed {"kind":"put","key":"k","value":"a"}"#]);
     assert!(!check_all(&failed, None, &requiring(&["linearizable"])).ok());
     let done = short(&[r#"1 0-1 ok {"kind":"put","key":"k","value":"a"}"#]);

@@ -1,4 +1,4 @@
-//! A transactional store of versions under concurrent clients, with a dump at the end.
+//! A multi-version transactional store with concurrent clients, and a dump at the end.
 
 use cribwork_checker::{
     Blob, Dump, History, Isolation, Op, Operation, Outcome, Step, Txn, Version, decode_list,
@@ -15,13 +15,13 @@ pub(crate) struct Load {
     pub(crate) keys: usize,
     pub(crate) clients: usize,
     pub(crate) isolation: Isolation,
-    /// Transactions in a hundred whose client gets no answer to the commit.
+    /// Percentage of transactions whose client gets no response to the commit.
     pub(crate) unknown_percent: usize,
-    /// Registers beside the lists.
+    /// Whether to use registers as well as lists.
     pub(crate) registers: bool,
 }
 
-/// One transaction under way.
+/// One transaction in flight.
 struct Flight {
     invoke: u64,
     start_ts: u64,
@@ -42,8 +42,8 @@ struct Simulation {
     history: History,
 }
 
-/// A history with the promised isolation by construction, and the versions of all keys. Ends with a
-/// final transaction that reads all of them.
+/// A history that has the given isolation level by construction, and the versions of all keys. Ends with a final
+/// transaction that reads all keys.
 pub(crate) fn simulate(seed: u64, load: Load) -> (History, Dump) {
     let mut simulation = Simulation {
         rng: Rng::new(seed),
@@ -132,7 +132,7 @@ impl Simulation {
         flight.steps.push(step);
     }
 
-    /// Commits unless another transaction came first, in the sense of the isolation.
+    /// Commits unless the isolation level finds a conflict.
     fn end(&mut self, flight: Flight) {
         let writes = !flight.own.is_empty();
         let mut excluded: BTreeSet<&Blob> = flight.own.keys().collect();
