@@ -27,30 +27,15 @@
 )]
 
 mod args;
-mod clock;
 mod cluster;
-mod damage;
-mod disk;
-mod eio;
-mod gaps;
-mod health;
-mod html;
 mod kind;
 mod load;
 mod nemesis;
-mod network;
-mod nft;
-mod node;
 mod power_cuts;
-mod probe;
-mod process;
 mod report;
 mod run;
-mod schedule;
-mod shell;
-mod stop;
-mod stores;
-mod throttle;
-mod timeline;
+mod setup;
+mod system;
+mod verdict;
 
 pub use run::main;

@@ -8,8 +8,8 @@ use anyhow::{Context, bail};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::process::{Process, words};
-use crate::stop::Stop;
+use crate::system::process::{Process, words};
+use crate::system::stop::Stop;
 
 /// Time limit for a workload's set-up.
 const BEGIN_LIMIT: Duration = Duration::from_secs(120);

@@ -9,15 +9,15 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::args::{Format, PowerCuts};
+use crate::cluster::stores::{Compared, compare};
 use crate::cluster::{Cluster, READY_LIMIT};
-use crate::eio::Failing;
 use crate::kind::Kind;
 use crate::load::{Load, options};
 use crate::nemesis::{cut, unix_ms};
-use crate::report::Verdict;
-use crate::run::{keep_logs, possible, shape};
-use crate::stop::Stop;
-use crate::stores::{Compared, compare};
+use crate::setup::{keep_logs, possible, shape};
+use crate::system::eio::Failing;
+use crate::system::stop::Stop;
+use crate::verdict::Verdict;
 
 /// Duration of the load around one cut.
 const LOAD: Duration = Duration::from_secs(8);

@@ -9,18 +9,21 @@ use clap::Parser;
 use cribwork_checker::History;
 use serde_json::{Value, json};
 
-use crate::args::{Cli, Command, Common, Format, Run};
-use crate::cluster::{Cluster, READY_LIMIT, Shape, default_binary};
-use crate::gaps::Seen;
+use crate::args::{Cli, Command, Format, Run};
+use crate::cluster::stores::compare;
+use crate::cluster::{Cluster, READY_LIMIT, Shape};
 use crate::kind::{KINDS, Kind};
 use crate::load::{Ended, Load, history_path, options};
+use crate::nemesis::schedule::Schedule;
 use crate::nemesis::{Done, strike, unix_ms};
-use crate::probe::Capabilities;
-use crate::report::{Findings, Report, Skipped, Verdict};
-use crate::schedule::Schedule;
-use crate::stop::Stop;
-use crate::stores::compare;
-use crate::{html, power_cuts};
+use crate::power_cuts;
+use crate::report::gaps::Seen;
+use crate::report::html;
+use crate::report::{Findings, Report};
+use crate::setup::{keep_logs, possible, shape};
+use crate::system::probe::Capabilities;
+use crate::system::stop::Stop;
+use crate::verdict::Verdict;
 
 /// Load after the last fault, so that its recovery is seen.
 const TAIL: Duration = Duration::from_secs(10);
@@ -93,39 +96,6 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
-}
-
-/// Probes what `kinds` require, and prints the unsupported ones. Returns the supported and the skipped kinds.
-pub(crate) fn possible(
-    kinds: &[Kind],
-    directory: &Path,
-) -> (Capabilities, Vec<Kind>, Vec<Skipped>) {
-    let can = Capabilities::probe(kinds, directory);
-    let (mut left, mut skipped) = (Vec::new(), Vec::new());
-    for kind in kinds {
-        match can.of(*kind) {
-            Ok(()) => left.push(*kind),
-            Err(reason) => {
-                eprintln!("SKIP {}: {reason}", kind.name());
-                skipped.push(Skipped { kind: *kind, reason });
-            }
-        }
-    }
-    (can, left, skipped)
-}
-
-/// Creates the run's directory with `data` in it. Returns it, and the cluster's parameters.
-pub(crate) fn shape(common: &Common) -> anyhow::Result<(PathBuf, Shape)> {
-    let binary = common.binary.clone().map_or_else(default_binary, Ok)?;
-    let binary = binary.canonicalize().with_context(|| format!("{}", binary.display()))?;
-    let name = format!("cribwork-chaos-{}", unix_ms() as u64 / 1000);
-    let out = common.out.clone().unwrap_or_else(|| std::env::temp_dir().join(name));
-    std::fs::create_dir(&out).with_context(|| format!("cannot create {}", out.display()))?;
-    let out = out.canonicalize()?;
-    let directory = out.join("data");
-    std::fs::create_dir(&directory)?;
-    let nodes = common.nodes as usize;
-    Ok((out, Shape { binary, directory, nodes, ranges: common.ranges }))
 }
 
 fn run(options: &Run, stop: &Stop) -> anyhow::Result<Verdict> {
@@ -245,18 +215,6 @@ fn tell(done: &Done, begun_unix_ms: f64) {
     }
     for problem in &done.problems {
         eprintln!("          PROBLEM: {problem}");
-    }
-}
-
-/// Moves the nodes' logs out of the data directory.
-pub(crate) fn keep_logs(data: &Path, out: &Path) {
-    let Ok(entries) = std::fs::read_dir(data) else { return };
-    for entry in entries.flatten() {
-        let path = entry.path();
-        if path.extension().is_some_and(|ending| ending == "err") {
-            // A log that cannot be moved stays where it is, with the data.
-            let _ = std::fs::rename(&path, out.join(entry.file_name()));
-        }
     }
 }
 

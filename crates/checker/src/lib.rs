@@ -24,42 +24,27 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]
 
-mod acknowledged;
-mod append;
-mod bank;
 mod blob;
+mod checkers;
 mod dump;
 mod error;
-mod fingerprints;
 #[cfg(test)]
 mod fuzz;
-mod graph;
 mod history;
-mod linearizable;
 mod list_value;
-mod long_fork;
 mod options;
-mod realtime;
-mod replay;
 mod run;
-mod timestamps;
 mod verdict;
-mod watermark;
 
-pub use acknowledged::acknowledged;
-pub use append::append;
-pub use bank::bank;
 pub use blob::Blob;
+pub use checkers::{
+    acknowledged, append, bank, fingerprints, linearizable, long_fork, replay, timestamps,
+    watermark,
+};
 pub use dump::{Dump, Version};
 pub use error::CheckerError;
-pub use fingerprints::fingerprints;
 pub use history::{History, Isolation, Op, Operation, Outcome, Step, Txn};
-pub use linearizable::linearizable;
 pub use list_value::{decode_list, encode_list};
-pub use long_fork::long_fork;
 pub use options::Options;
-pub use replay::replay;
 pub use run::{Report, check_all};
-pub use timestamps::timestamps;
 pub use verdict::{VIOLATIONS_MAX, Verdict, Violation};
-pub use watermark::watermark;

@@ -28,34 +28,26 @@
     reason = "the clock, tasks and timers that it uses are the simulated ones"
 )]
 
+mod checks;
 mod client_go;
-mod clock;
 mod cluster;
-mod disk;
 pub mod entropy;
+mod env;
 mod faults;
-mod host;
-mod judge;
 mod minimize;
-mod mishaps;
-mod moves;
 mod mutants;
-mod network;
 mod plan;
 mod random;
 mod recorder;
 mod report;
 mod run;
 mod score_table;
-mod spare;
-mod store;
 mod traffic;
-mod watch;
 
+pub use env::store::StoreKind;
 pub use minimize::{Minimized, minimize};
 pub use mutants::{Mutant, mutants};
 pub use plan::{FaultKind, Plan, Theme};
 pub use report::{Found, Report};
 pub use run::run;
 pub use score_table::ScoreTable;
-pub use store::StoreKind;

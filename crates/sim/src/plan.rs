@@ -9,8 +9,8 @@ use cribwork_types::quirk::Quirk;
 use cribwork_types::seeded::Bug;
 use serde::{Deserialize, Serialize};
 
+use crate::env::store::StoreKind;
 use crate::random::Random;
-use crate::store::StoreKind;
 
 /// A fault, or an admin operation that runs concurrently with faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -8,14 +8,15 @@ use std::time::{Duration, Instant};
 use cribwork_checker::{Op, Outcome};
 use cribwork_types::{quirk, seeded};
 
+use crate::checks::final_state;
+use crate::checks::invariants::Watch;
 use crate::cluster::Cluster;
+use crate::entropy;
 use crate::faults::Faults;
 use crate::plan::Plan;
 use crate::recorder::Recorder;
 use crate::report::{Found, Report};
 use crate::traffic::{self, Judged, Phase, Shared};
-use crate::watch::Watch;
-use crate::{entropy, judge};
 
 /// Simulated time limit for bootstrapping the cluster and loading the initial data.
 const SETUP_MAX: Duration = Duration::from_secs(60);
@@ -142,11 +143,11 @@ impl Run<'_> {
         loop {
             if self.cluster.now() >= next {
                 next = self.cluster.now() + SETTLE_PERIOD;
-                let now = judge::shape(&self.cluster);
+                let now = final_state::shape(&self.cluster);
                 if now != shape {
                     (shape, since) = (now, self.cluster.now());
                 }
-                let unsettled = judge::unsettled(&self.cluster).map(|why| {
+                let unsettled = final_state::unsettled(&self.cluster).map(|why| {
                     let moving = self.cluster.now() < since + REST;
                     why.or(moving.then(|| "ranges keep changing".to_owned()))
                 });
@@ -165,7 +166,7 @@ impl Run<'_> {
                 return;
             }
         }
-        match judge::inspect(&self.cluster, &self.recorder) {
+        match final_state::inspect(&self.cluster, &self.recorder) {
             Ok((ranges, found)) => {
                 self.ranges = ranges;
                 self.watch.found.extend(found);
@@ -185,7 +186,7 @@ impl Run<'_> {
     }
 
     fn report(mut self, plan: &Plan, begun: Instant) -> Report {
-        let dump = match judge::dump(&self.cluster) {
+        let dump = match final_state::dump(&self.cluster) {
             Ok(dump) => Some(dump),
             Err(error) => {
                 self.watch.found("dump", error.to_string());
@@ -198,9 +199,9 @@ impl Run<'_> {
         for host in &self.cluster.hosts {
             trace.note(&host.disk.syncs().to_be_bytes());
         }
-        let safe_point = judge::safe_point(&self.cluster);
+        let safe_point = final_state::safe_point(&self.cluster);
         let (mut checked, judged) =
-            judge::judge(&history, dump.as_ref().filter(|_| settled), safe_point);
+            final_state::judge(&history, dump.as_ref().filter(|_| settled), safe_point);
         let mut violations = std::mem::take(&mut self.watch.found);
         violations.extend(judged);
         let Judged { answers, wrong } = std::mem::take(&mut *self.shared.judged.lock());

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tonic::transport::Endpoint;
 
-use crate::network::SimNetwork;
+use crate::env::network::SimNetwork;
 
 /// The server distinguishes client-go from our own client by this header.
 const USER_AGENT: &str = "grpc-go/1.54.0";

@@ -8,7 +8,7 @@ use cribwork_client::{ClientError, Transaction};
 use cribwork_types::Timestamp;
 
 use super::Worker;
-use super::terms::{Terms, commit, read};
+use super::txn_mode::{Terms, commit, read};
 
 pub(super) const KEYS: Range<u64> = 0..10;
 

@@ -8,7 +8,7 @@ use cribwork_checker::{Blob, Op, Step};
 use cribwork_client::{ClientError, Transaction};
 use cribwork_types::Timestamp;
 
-use super::terms::{Terms, commit, read};
+use super::txn_mode::{Terms, commit, read};
 use super::{Worker, insist};
 use crate::random::Random;
 

@@ -8,9 +8,9 @@ use cribwork_checker::{Blob, Isolation, Op, Outcome, Step, Txn, decode_list, enc
 use cribwork_client::Connector;
 
 use super::scan::Scan;
-use super::{Phase, Shared, Worker, append, bank, register, straggler};
+use super::{Phase, Shared, Worker, append, bank, register, slow_txn};
 use crate::client_go::{Generation, GoClient, GoError, Options, Transaction};
-use crate::host::address;
+use crate::env::network::address;
 use crate::random::Random;
 use crate::recorder::Begun;
 
@@ -144,7 +144,7 @@ async fn transact(worker: &mut Worker, client: &Arc<GoClient>) -> bool {
     let steps = draw_steps(worker, options);
     // These keys lie in the first and the last range, and most of them are absent.
     let checks = !options.pessimistic && worker.random.chance(40);
-    let checked = some_of(&mut worker.random, straggler::keys(), 1).pop().filter(|_| checks);
+    let checked = some_of(&mut worker.random, slow_txn::keys(), 1).pop().filter(|_| checks);
     let death = draw_death(worker, checks && options.async_commit);
     let begun = worker.begin();
     let mut transaction = match Transaction::begin(client, options).await {

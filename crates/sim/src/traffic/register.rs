@@ -11,7 +11,7 @@ use cribwork_types::Timestamp;
 
 use super::Worker;
 use super::scan::Scan;
-use super::terms::{Terms, commit, read};
+use super::txn_mode::{Terms, commit, read};
 
 pub(super) const KEYS: Range<u64> = 0..12;
 

@@ -1,0 +1,18 @@
+//! The operating system's resources that faults use. Each has an owner that removes it when dropped.
+//!
+//! - `process`, `shell`, `stop`: child processes, system commands, and interruption.
+//! - `disk`, `eio`, `throttle`: a node's file system, I/O errors, and I/O rate limits.
+//! - `network`, `nft`: network namespaces and packet filter rules.
+//! - `clock`: a node's wall clock.
+//! - `probe`: tests which of these the machine supports.
+
+pub(crate) mod clock;
+pub(crate) mod disk;
+pub(crate) mod eio;
+pub(crate) mod network;
+pub(crate) mod nft;
+pub(crate) mod probe;
+pub(crate) mod process;
+mod shell;
+pub(crate) mod stop;
+pub(crate) mod throttle;

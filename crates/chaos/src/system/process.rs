@@ -1,0 +1,87 @@
+//! One child process with its output in files. Killed when dropped.
+
+use std::fs::OpenOptions;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+
+use anyhow::Context;
+
+use crate::system::shell;
+
+/// A child process.
+#[derive(Debug)]
+pub(crate) struct Process {
+    child: Child,
+    stdout: PathBuf,
+    stderr: PathBuf,
+}
+
+impl Process {
+    /// Starts `command`; its output is appended to `NAME.out` and `NAME.err` in `directory`.
+    pub(crate) fn start(
+        mut command: Command,
+        directory: &Path,
+        name: &str,
+    ) -> anyhow::Result<Self> {
+        let (stdout, stderr) =
+            (directory.join(format!("{name}.out")), directory.join(format!("{name}.err")));
+        let append = |path: &Path| OpenOptions::new().create(true).append(true).open(path);
+        command.stdin(Stdio::null()).stdout(append(&stdout)?).stderr(append(&stderr)?);
+        // Its own process group keeps Ctrl-C from it: the harness stops its children in its own order.
+        command.process_group(0);
+        // The user's settings must not affect the run.
+        for (name, _) in std::env::vars_os() {
+            if name.to_str().is_some_and(|name| name.starts_with("CRIBWORK_")) {
+                command.env_remove(name);
+            }
+        }
+        let child = command.spawn().with_context(|| format!("cannot start {command:?}"))?;
+        Ok(Self { child, stdout, stderr })
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// The exit status, if it has exited.
+    pub(crate) fn ended(&mut self) -> anyhow::Result<Option<ExitStatus>> {
+        Ok(self.child.try_wait()?)
+    }
+
+    /// Sends a signal: `KILL`, `STOP`, `CONT` or `TERM`.
+    pub(crate) fn signal(&self, name: &str) -> anyhow::Result<()> {
+        let pid = self.pid().to_string();
+        shell::words(&["sh", "-c", "kill -s \"$0\" \"$1\"", name, &pid], "").map(|_| ())
+    }
+
+    /// Kills it, and waits until it has exited.
+    pub(crate) fn kill9(&mut self) {
+        // It may have exited already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+
+    pub(crate) fn stdout(&self) -> String {
+        String::from_utf8_lossy(&std::fs::read(&self.stdout).unwrap_or_default()).into_owned()
+    }
+
+    pub(crate) fn stderr(&self) -> String {
+        String::from_utf8_lossy(&std::fs::read(&self.stderr).unwrap_or_default()).into_owned()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.kill9();
+    }
+}
+
+/// Describes an exit status.
+pub(crate) fn words(status: ExitStatus) -> String {
+    match (status.code(), status.signal()) {
+        (Some(code), _) => format!("exit status {code}"),
+        (None, Some(signal)) => format!("signal {signal}"),
+        (None, None) => "unknown exit status".to_owned(),
+    }
+}

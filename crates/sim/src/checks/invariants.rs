@@ -1,0 +1,349 @@
+//! Invariants that must hold throughout a run, checked from outside the nodes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cribwork_checker::Op;
+use cribwork_multiraft::{Replica, SavedVote, has_open_split, stored_logs, tombstones};
+use cribwork_types::{KeyRange, RangeEpoch, RangeId, ReplicaId, StoreId};
+
+use crate::cluster::Cluster;
+use crate::cluster::host::Host;
+use crate::recorder::Recorder;
+use crate::report::Found;
+
+/// Interval at which applied indexes are recorded in the history.
+const NOTE_PERIOD: Duration = Duration::from_secs(1);
+/// Interval between checks of the Raft logs on disk.
+const LOG_PERIOD: Duration = Duration::from_millis(250);
+/// Interval between checks for lease reads during an unapplied split.
+const SPLIT_PERIOD: Duration = Duration::from_millis(20);
+/// Most violations that are kept.
+const FOUND_MAX: usize = 20;
+
+/// A replica's state at the last check.
+#[derive(Clone, Copy, Default)]
+struct Seen {
+    life: u64,
+    applied: u64,
+    epoch: RangeEpoch,
+    joint: bool,
+    /// Whether its range has a single voter.
+    alone: bool,
+    term: u64,
+    /// The last durable vote, in any incarnation.
+    vote: Option<SavedVote>,
+    /// The term and index up to which it has acknowledged its log to the leader as durable.
+    acknowledged: Option<(u64, u64)>,
+}
+
+/// How far one replica's term may exceed those of all the others. With pre-vote, a candidate gets ahead by one or two
+/// terms. Without it, an isolated candidate gains one term with each attempt.
+const TERMS_AHEAD_MAX: u64 = 5;
+
+/// The stores that would serve lease reads, each with the range and its keys.
+type Leases = Vec<(StoreId, RangeId, KeyRange)>;
+
+/// Checks the invariants of all replicas after each step.
+#[derive(Default)]
+pub(crate) struct Watch {
+    next_note: Duration,
+    next_logs: Duration,
+    next_splits: Duration,
+    /// For each host, the last incarnation whose disk was checked after it stopped.
+    buried: BTreeMap<usize, u64>,
+    /// The store on which each entry (range, term, index) was first seen, and its checksum.
+    entries: BTreeMap<(RangeId, u64, u64), (StoreId, u32)>,
+    /// The leader of each range in each term.
+    leaders: BTreeMap<(RangeId, u64), StoreId>,
+    /// The last term in which a range was served, and how far its leader had applied.
+    served: BTreeMap<RangeId, (u64, u64)>,
+    seen: BTreeMap<(usize, RangeId, ReplicaId), Seen>,
+    pub(crate) found: Vec<Found>,
+}
+
+impl Watch {
+    /// Terms that had a leader.
+    pub(crate) fn elections(&self) -> u64 {
+        self.leaders.len() as u64
+    }
+
+    pub(crate) fn step(&mut self, cluster: &mut Cluster<'_>, recorder: &Recorder) {
+        let now = cluster.now();
+        let note = now >= self.next_note;
+        if note {
+            self.next_note = now + NOTE_PERIOD;
+        }
+        let logs = now >= self.next_logs;
+        if logs {
+            self.next_logs = now + LOG_PERIOD;
+        }
+        let splits = now >= self.next_splits;
+        if splits {
+            self.next_splits = now + SPLIT_PERIOD;
+        }
+        let mut leases = Leases::new();
+        for number in 0..cluster.hosts.len() {
+            let host = cluster.hosts[number].clone();
+            if !cluster.is_up(number) {
+                self.look_at_remains(number, &host, now);
+                continue;
+            }
+            if host.disk.is_copy() {
+                continue;
+            }
+            if host.is_refused() {
+                let why = host.fatal().unwrap_or_default();
+                self.found(
+                    "copies",
+                    format!("{now:?}: {} was wrongly rejected as a copy: {why}", host.name),
+                );
+            }
+            self.look(number, &host, now, &mut leases, note.then_some(recorder));
+            if logs {
+                self.look_at_logs(number, &host, now);
+            }
+            if splits {
+                self.look_at_splits(number, &host, now, &leases);
+            }
+        }
+        self.exclusive(now, &leases);
+        self.look_at_copies(cluster);
+        if logs {
+            self.terms_apart(now);
+        }
+    }
+
+    /// A node that runs on a copy of a disk gets no message from any other store.
+    fn look_at_copies(&mut self, cluster: &Cluster<'_>) {
+        for copy in cluster.hosts.iter().chain(&cluster.twin).filter(|host| host.disk.is_copy()) {
+            let (Some(multi), Some(own)) = (copy.multi(), copy.store()) else { continue };
+            let mut others = cluster.hosts.iter().filter_map(|host| host.store());
+            if let Some(other) = others.find(|store| *store != own && multi.store_is_live(*store)) {
+                let what = format!(
+                    "{:?}: a copy of store {own} receives messages from store {other}",
+                    cluster.now()
+                );
+                self.found("copies", what);
+            }
+        }
+    }
+
+    /// Log entries that a replica acknowledged as durable survive a crash of its node.
+    fn look_at_remains(&mut self, number: usize, host: &Arc<Host>, now: Duration) {
+        if self.buried.insert(number, host.life()) == Some(host.life()) {
+            return;
+        }
+        let store = StoreId(number as u64 + 1);
+        let snapshot = host.disk.engine().snapshot();
+        let read = stored_logs(&*snapshot).and_then(|logs| Ok((logs, tombstones(&*snapshot)?)));
+        let (logs, gone) = match read {
+            Ok(read) => read,
+            Err(error) => return self.found("log", format!("{now:?}: store {store}: {error}")),
+        };
+        let ends: BTreeMap<_, _> = logs.iter().map(|log| (log.range, log.end())).collect();
+        // A replaced disk is exempt: the other replicas have its data.
+        let is_new = host.disk.take_new();
+        let mut lost = Vec::new();
+        for ((at, range, replica), seen) in &mut self.seen {
+            let Some(acknowledged) = seen.acknowledged.take_if(|_| *at == number) else { continue };
+            if is_new || gone.get(range).is_some_and(|gone| gone >= replica) {
+                continue;
+            }
+            let end = ends.get(range).copied().flatten();
+            if end < Some(acknowledged) {
+                lost.push(format!("{now:?}: range {range} on store {store} acknowledged {acknowledged:?}, but its log ends at {end:?}"));
+            }
+        }
+        lost.into_iter().for_each(|what| self.found("durability", what));
+    }
+
+    /// A candidate that cannot win an election does not keep raising its term.
+    fn terms_apart(&mut self, now: Duration) {
+        let mut terms: BTreeMap<RangeId, Vec<(u64, bool)>> = BTreeMap::new();
+        for ((_, range, _), seen) in &self.seen {
+            terms.entry(*range).or_default().push((seen.term, seen.alone));
+        }
+        for (range, mut terms) in terms {
+            terms.sort_unstable();
+            // A sole voter elects itself at every start, while `seen` may still hold removed replicas.
+            if let [.., (second, _), (first, false)] = terms[..]
+                && first > second + TERMS_AHEAD_MAX
+            {
+                self.found("terms", format!("{now:?}: range {range}: one replica is at term {first}, the next at {second}"));
+            }
+        }
+    }
+
+    /// No two stores hold a leader lease for the same key, even through different ranges.
+    fn exclusive(&mut self, now: Duration, leases: &Leases) {
+        for (at, (store, range, span)) in leases.iter().enumerate() {
+            for (other, its_range, its_span) in &leases[at + 1..] {
+                if store != other && (range == its_range || span.overlaps(its_span)) {
+                    let what = format!(
+                        "{now:?}: overlapping leases: store {store} for range {range}, store {other} for range {its_range}"
+                    );
+                    self.found("lease-exclusivity", what);
+                }
+            }
+        }
+    }
+
+    /// Each Raft log on disk is well-formed, and matches those of the other replicas.
+    fn look_at_logs(&mut self, number: usize, host: &Arc<Host>, now: Duration) {
+        let store = StoreId(number as u64 + 1);
+        let logs = match stored_logs(&*host.disk.engine().snapshot()) {
+            Ok(logs) => logs,
+            Err(error) => return self.found("log", format!("{now:?}: store {store}: {error}")),
+        };
+        for log in logs {
+            let range = log.range;
+            if let Some(flaw) = log.flaw() {
+                self.found("log", format!("{now:?}: range {range} on store {store}: {flaw}"));
+            }
+            if let Some(flaw) = log.members {
+                self.found("members", format!("{now:?}: range {range} on store {store}: {flaw}"));
+            }
+            for entry in log.entries {
+                let at = (range, entry.term, entry.index);
+                let (first, sum) = *self.entries.entry(at).or_insert((store, entry.sum));
+                if sum != entry.sum {
+                    let (index, term) = (entry.index, entry.term);
+                    let which = format!("entry {index} of term {term}, range {range}");
+                    let what = format!("{now:?}: stores {first} and {store} differ in {which}");
+                    self.found("log-matching", what);
+                }
+            }
+        }
+    }
+
+    /// No store serves lease reads for a range with a split that may be committed but is not applied.
+    fn look_at_splits(&mut self, number: usize, host: &Host, now: Duration, leases: &Leases) {
+        let here = StoreId(number as u64 + 1);
+        let snapshot = host.disk.engine().snapshot();
+        for (_, range, _) in leases.iter().filter(|(store, _, _)| *store == here) {
+            match has_open_split(&*snapshot, *range) {
+                Ok(false) => {}
+                Ok(true) => {
+                    let what = format!(
+                        "{now:?}: store {here} would serve lease reads of range {range} during a split"
+                    );
+                    self.found("split-fence", what);
+                }
+                Err(error) => self.found("log", format!("{now:?}: store {here}: {error}")),
+            }
+        }
+    }
+
+    fn look(
+        &mut self,
+        number: usize,
+        host: &Arc<Host>,
+        now: Duration,
+        leases: &mut Leases,
+        note: Option<&Recorder>,
+    ) {
+        let Some(multi) = host.multi() else { return };
+        let store = StoreId(number as u64 + 1);
+        for replica in multi.replicas().iter() {
+            let (range, view) = (replica.range_id(), replica.leader());
+            if view.is_self {
+                self.look_at_leader(store, replica, view.term, now);
+            }
+            if replica.lease_term().is_some() {
+                let span = match range {
+                    // An empty span: the placement group holds no keys.
+                    RangeId::PLACEMENT => KeyRange::new("a", "a"),
+                    _ => replica.descriptor().span.clone(),
+                };
+                leases.push((store, range, span));
+            }
+            let next = self.see(number, host.life(), replica);
+            let before =
+                self.seen.insert((number, range, replica.replica_id()), next).unwrap_or_default();
+            let whose = || format!("{now:?}: range {range} on store {store}");
+            if before.life == next.life {
+                self.compare(&whose(), before, next);
+            }
+            self.compare_votes(&whose(), before, next);
+            if let Some(recorder) = note {
+                let id = replica.replica_id();
+                let of = format!("replica {id} of range {range} on store {store}");
+                let process = 1_000_000 + number as u64 * 10_000 + next.life;
+                let (name, value) = ("applied-index".to_owned(), next.applied);
+                recorder.observed(now, process, Op::Watermark { name, of, value });
+            }
+        }
+    }
+
+    /// Each term has one leader. A leader that serves has applied everything that earlier leaders applied.
+    fn look_at_leader(&mut self, store: StoreId, leader: &Replica, term: u64, now: Duration) {
+        let (range, applied) = (leader.range_id(), leader.applied_index());
+        let first = *self.leaders.entry((range, term)).or_insert(store);
+        if first != store {
+            let what = format!(
+                "{now:?}: stores {first} and {store} both lead range {range} in term {term}"
+            );
+            self.found("one-leader-a-term", what);
+        }
+        let served = self.served.entry(range).or_default();
+        let (earlier, reached) = std::mem::replace(served, (*served).max((term, applied)));
+        if earlier < term && applied < reached {
+            let what = format!(
+                "{now:?}: store {store} serves range {range} at index {applied}, below {reached}"
+            );
+            self.found("leader-completeness", what);
+        }
+    }
+
+    fn see(&self, number: usize, life: u64, replica: &Replica) -> Seen {
+        let before = self.seen.get(&(number, replica.range_id(), replica.replica_id()));
+        Seen {
+            life,
+            applied: replica.applied_index(),
+            epoch: replica.descriptor().epoch,
+            joint: replica.descriptor().is_joint(),
+            alone: replica.descriptor().voters().count() == 1,
+            term: replica.leader().term,
+            vote: replica.saved_vote().or(before.and_then(|before| before.vote)),
+            acknowledged: replica
+                .acknowledged_log()
+                .or(before.filter(|before| before.life == life).and_then(|it| it.acknowledged)),
+        }
+    }
+
+    /// A durable vote survives a restart, and a replica votes for only one candidate in a term.
+    fn compare_votes(&mut self, whose: &str, before: Seen, next: Seen) {
+        let Some(SavedVote { term, candidate, leads }) = before.vote else { return };
+        if before.life != next.life && next.term < term {
+            self.found("votes", format!("{whose}: its vote in term {term} was lost"));
+        }
+        let another = |vote: &SavedVote| vote.term == term && vote.candidate != candidate;
+        if next.vote.is_some_and(|vote| another(&vote) && (leads || !vote.leads)) {
+            self.found("votes", format!("{whose}: two candidates got its vote in term {term}"));
+        }
+    }
+
+    fn compare(&mut self, whose: &str, before: Seen, next: Seen) {
+        let falls = [
+            ("applied index", next.applied < before.applied),
+            ("term", next.term < before.term),
+            ("version", next.epoch.version < before.epoch.version),
+        ];
+        for (what, _) in falls.into_iter().filter(|(_, falls)| *falls) {
+            self.found("monotonic", format!("{whose}: the {what} decreased"));
+        }
+        let same_members = next.epoch.conf_ver == before.epoch.conf_ver;
+        if next.epoch.version > before.epoch.version && same_members && next.joint {
+            let what = format!("{whose}: it was split in a joint configuration");
+            self.found("split-while-joint", what);
+        }
+    }
+
+    pub(crate) fn found(&mut self, checker: &str, what: String) {
+        if self.found.len() < FOUND_MAX {
+            self.found.push(Found { checker: checker.to_owned(), what });
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! A simulated machine, and the successive incarnations of the node that runs on it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cribwork_multiraft::MultiRaft;
+use cribwork_server::{Config, Node, NodeOptions, RaftConfig, RunningNode};
+use cribwork_types::StoreId;
+use parking_lot::Mutex;
+
+use crate::cluster::conf_change::{self, Leaving};
+use crate::env::clock::{HostClock, SimRuntime, SimTime};
+use crate::env::disk::{Mounted, SimDisk};
+use crate::env::network::{PORT, SimNetwork, address, name};
+use crate::plan::Plan;
+use crate::random::Random;
+
+/// Interval at which a host polls for requested conf changes.
+const CHANGES_PERIOD: std::time::Duration = std::time::Duration::from_millis(50);
+
+/// A machine.
+pub(crate) struct Host {
+    pub(crate) number: usize,
+    pub(crate) name: String,
+    pub(crate) clock: Arc<HostClock>,
+    pub(crate) disk: Arc<SimDisk>,
+    /// Initial size of the cluster.
+    nodes: usize,
+    log_entries_max: u64,
+    seed: u64,
+    life: Mutex<Life>,
+    /// Conf changes for this node to propose while it is up. Each number seeds one change.
+    pub(crate) changes: Mutex<Vec<u64>>,
+    /// Shared by all hosts.
+    leaving: Leaving,
+    /// Counters of past incarnations.
+    counters: Mutex<BTreeMap<String, u64>>,
+}
+
+#[derive(Default)]
+struct Life {
+    /// Incarnations so far.
+    number: u64,
+    node: Option<RunningNode>,
+    /// The fatal error that ends this incarnation, such as a storage failure.
+    fatal: Option<String>,
+}
+
+impl Host {
+    /// # Errors
+    /// If its disk cannot be created.
+    pub(crate) fn new(
+        number: usize,
+        plan: &Plan,
+        stepped: SimTime,
+        leaving: Leaving,
+    ) -> anyhow::Result<Arc<Self>> {
+        // A host that joins later has exact clocks.
+        let of = |all: &[i64]| all.get(number - 1).copied().unwrap_or_default();
+        Ok(Arc::new(Self {
+            number,
+            name: name(number),
+            clock: HostClock::new(stepped, of(&plan.drift), of(&plan.wall_off_ms)),
+            disk: SimDisk::new(plan.store)?,
+            nodes: plan.nodes,
+            log_entries_max: plan.log_entries_max,
+            seed: plan.seed,
+            life: Mutex::default(),
+            changes: Mutex::default(),
+            leaving,
+            counters: Mutex::default(),
+        }))
+    }
+
+    /// Runs one incarnation of the node, until the host crashes.
+    pub(crate) async fn live(self: Arc<Self>) -> turmoil::Result {
+        let life = {
+            let mut life = self.life.lock();
+            *life = Life { number: life.number + 1, ..Life::default() };
+            life.number
+        };
+        let config = Config {
+            listen: format!("0.0.0.0:{PORT}"),
+            http: "0.0.0.0:20180".to_owned(),
+            advertise: Some(address(self.number)),
+            join: (1..=self.nodes).map(address).collect(),
+            raft: RaftConfig {
+                log_entries_max: self.log_entries_max,
+                log_entries_kept: self.log_entries_max / 3,
+                ..RaftConfig::default()
+            },
+            ..Config::default()
+        };
+        let seed = Random::new(self.seed, (self.number as u64) << 32 | life);
+        let host = self.clone();
+        let options = NodeOptions {
+            config,
+            runtime: SimRuntime::new(self.clock.clone(), seed),
+            network: Arc::new(SimNetwork),
+            engine: Some(Mounted::new(self.disk.clone())),
+            on_fatal: Some(Arc::new(move |error| {
+                host.life.lock().fatal.get_or_insert_with(|| error.to_string());
+            })),
+        };
+        match Node::start(options).await {
+            Ok(node) => self.life.lock().node = Some(node),
+            // A disk failure at startup is handled like a later one.
+            Err(error) => self.life.lock().fatal = Some(error.to_string()),
+        }
+        loop {
+            tokio::time::sleep(CHANGES_PERIOD).await;
+            let changes = std::mem::take(&mut *self.changes.lock());
+            let parts = self.life.lock().node.as_ref().and_then(|it| it.multi().zip(it.place()));
+            let Some((multi, place)) = parts else { continue };
+            conf_change::see_off(&multi, &self.leaving);
+            for number in changes {
+                let (multi, place, leaving) = (multi.clone(), place.clone(), self.leaving.clone());
+                tokio::spawn(conf_change::change_one(multi, place, number, self.nodes, leaving));
+            }
+        }
+    }
+
+    /// Drops the node after its machine has stopped, and keeps its counters.
+    pub(crate) fn forget(&self) {
+        let node = self.life.lock().node.take();
+        if let Some(node) = node {
+            add_counters(&node, &mut self.counters.lock());
+        }
+    }
+
+    /// The node's counters by name, summed over all labels and incarnations.
+    pub(crate) fn counters(&self) -> BTreeMap<String, u64> {
+        let mut counters = self.counters.lock().clone();
+        if let Some(node) = &self.life.lock().node {
+            add_counters(node, &mut counters);
+        }
+        counters
+    }
+
+    /// The fatal error of this incarnation, if any.
+    pub(crate) fn fatal(&self) -> Option<String> {
+        self.life.lock().fatal.clone()
+    }
+
+    /// Whether this incarnation has ended because the node's disk is an outdated copy or a duplicate.
+    pub(crate) fn is_refused(&self) -> bool {
+        self.fatal().is_some_and(|why| why.contains("this data directory cannot run as store"))
+    }
+
+    /// The node's Raft groups, once it has joined the cluster.
+    pub(crate) fn multi(&self) -> Option<MultiRaft> {
+        self.life.lock().node.as_ref()?.multi()
+    }
+
+    /// The node's store id, once it has joined the cluster.
+    pub(crate) fn store(&self) -> Option<StoreId> {
+        self.life.lock().node.as_ref()?.identity().map(|(_, store)| store)
+    }
+
+    /// Whether all of the node's replicas have a leader, and the placement driver responds.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.life.lock().node.as_ref().is_some_and(|node| node.readiness().is_ok())
+    }
+
+    /// The incarnation number, from 1; 0 before the first start.
+    pub(crate) fn life(&self) -> u64 {
+        self.life.lock().number
+    }
+}
+
+/// Prefixes of the counters that show which code paths a run covered.
+const FAMILIES: [&str; 5] = [
+    "cribwork_raft_",
+    "cribwork_kv_",
+    "cribwork_placement_",
+    "cribwork_autosplit_",
+    "cribwork_verify_",
+];
+
+fn add_counters(node: &RunningNode, counters: &mut BTreeMap<String, u64>) {
+    let mut text = String::new();
+    let registry = node.registry();
+    if prometheus_client::encoding::text::encode(&mut text, &registry.lock()).is_err() {
+        return;
+    }
+    for line in text.lines().filter(|line| !line.starts_with('#')) {
+        let Some((series, value)) = line.rsplit_once(' ') else { continue };
+        let name = series.split('{').next().unwrap_or(series);
+        let Some(name) = name.strip_suffix("_total") else { continue };
+        let ours = FAMILIES.iter().any(|family| name.starts_with(family));
+        if let Some(value) = value.parse::<u64>().ok().filter(|value| ours && *value > 0) {
+            *counters.entry(name.to_owned()).or_default() += value;
+        }
+    }
+}

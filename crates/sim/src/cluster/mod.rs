@@ -1,0 +1,145 @@
+//! The simulated cluster: its hosts, the network between them, and the reference clock.
+//!
+//! - `conf_change`: random conf changes, proposed directly on a range's leader.
+//! - `host`: one machine and the node that runs on it.
+
+mod conf_change;
+pub(crate) mod host;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use crate::cluster::conf_change::Leaving;
+use crate::cluster::host::Host;
+use crate::env::clock::SimTime;
+use crate::env::network::CLIENTS;
+use crate::env::store::Store;
+use crate::plan::{FaultKind, Plan};
+use crate::random::Random;
+
+/// Simulated time per step. Packets are delivered between steps.
+const TICK: Duration = Duration::from_millis(2);
+/// Most packets in flight on one TCP connection. A simulated sender that exceeds it panics.
+const TCP_CAPACITY: usize = 64 * 1024;
+
+pub(crate) struct Cluster<'s> {
+    pub(crate) sim: turmoil::Sim<'s>,
+    pub(crate) hosts: Vec<Arc<Host>>,
+    /// The host that [`Self::join`] adds.
+    newcomer: Option<Arc<Host>>,
+    /// The host that runs duplicates of stores, if the plan has that fault.
+    pub(crate) twin: Option<Arc<Host>>,
+    stepped: SimTime,
+}
+
+impl Cluster<'_> {
+    /// # Errors
+    /// If a disk cannot be created.
+    pub(crate) fn new(plan: &Plan, limit: Duration) -> anyhow::Result<Self> {
+        let mut random = Random::new(plan.seed, 2);
+        let sim = turmoil::Builder::new()
+            .rng_seed(random.next())
+            .simulation_duration(limit)
+            .tick_duration(TICK)
+            .min_message_latency(Duration::from_micros(500))
+            .max_message_latency(random.millis(2..12))
+            .tcp_capacity(TCP_CAPACITY)
+            .enable_random_order()
+            .build();
+        let stepped = SimTime::default();
+        let leaving = Leaving::default();
+        let host = |number| Host::new(number, plan, stepped.clone(), leaving.clone());
+        let hosts = (1..=plan.nodes).map(host).collect::<anyhow::Result<Vec<_>>>()?;
+        let joins = plan.has(FaultKind::JoinStore);
+        let newcomer = joins.then(|| host(plan.nodes + 1)).transpose()?;
+        let twin = plan.has(FaultKind::DuplicateStore).then(|| host(plan.nodes + 2)).transpose()?;
+        let mut cluster = Self { sim, hosts: Vec::new(), newcomer, twin, stepped };
+        if let Some(twin) = cluster.twin.clone() {
+            let name = twin.name.clone();
+            cluster.sim.host(name, move || twin.clone().live());
+            cluster.stop_twin();
+        }
+        hosts.into_iter().for_each(|host| cluster.add(host));
+        Ok(cluster)
+    }
+
+    fn add(&mut self, host: Arc<Host>) {
+        let machine = host.clone();
+        self.sim.host(host.name.as_str(), move || machine.clone().live());
+        self.hosts.push(host);
+    }
+
+    /// Starts one additional node, unless it has started already. The node joins the cluster by itself.
+    pub(crate) fn join(&mut self) {
+        if let Some(newcomer) = self.newcomer.take() {
+            self.add(newcomer);
+        }
+    }
+
+    /// Starts the duplicate host on a copy of another node's disk.
+    pub(crate) fn start_twin(&mut self, copy: Store) {
+        self.stop_twin();
+        if let Some(twin) = &self.twin {
+            twin.disk.restore(copy);
+            self.sim.bounce(twin.name.as_str());
+        }
+    }
+
+    pub(crate) fn stop_twin(&mut self) {
+        if let Some(twin) = &self.twin {
+            self.sim.crash(twin.name.as_str());
+            twin.forget();
+        }
+    }
+
+    /// Advances by one step. Returns true once every client has finished.
+    pub(crate) fn step(&mut self) -> turmoil::Result<bool> {
+        let done = self.sim.step()?;
+        self.stepped.store(self.sim.elapsed().as_nanos() as u64, Ordering::Relaxed);
+        Ok(done)
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.sim.elapsed()
+    }
+
+    pub(crate) fn is_up(&mut self, host: usize) -> bool {
+        self.sim.is_host_running(self.hosts[host].name.as_str())
+    }
+
+    /// Kills a node's process. With `power`, the machine also loses power.
+    pub(crate) fn crash(&mut self, host: usize, power: Option<&mut Random>) {
+        let host = self.hosts[host].clone();
+        self.sim.crash(host.name.as_str());
+        host.forget();
+        host.clock.resume();
+        host.disk.crash(power);
+    }
+
+    /// Kills a node and replaces its disk with an empty one.
+    pub(crate) fn lose_disk(&mut self, host: usize) {
+        self.crash(host, None);
+        self.hosts[host].disk.exchange();
+    }
+
+    pub(crate) fn restart(&mut self, host: usize) {
+        if !self.is_up(host) {
+            let name = self.hosts[host].name.clone();
+            self.sim.bounce(name);
+        }
+    }
+
+    /// Ends all partitions and releases all held packets.
+    pub(crate) fn mend_network(&mut self) {
+        let names: Vec<String> = self.hosts.iter().map(|host| host.name.clone()).collect();
+        let all = names.iter().map(String::as_str).chain(CLIENTS);
+        let all: Vec<&str> = all.collect();
+        for (at, a) in all.iter().enumerate() {
+            for b in &all[at + 1..] {
+                self.sim.release(*a, *b);
+                self.sim.repair(*a, *b);
+            }
+        }
+    }
+}

@@ -1,0 +1,327 @@
+//! A simulated disk: it can lose unsynced writes, fail, fill up, and corrupt blocks.
+//!
+//! Writes consume no space: only faults change the free space that it reports.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+
+use bytes::Bytes;
+use cribwork_engine::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot};
+use cribwork_types::{Cf, KeyRange, WriteBatch};
+use parking_lot::Mutex;
+
+use crate::env::store::{Store, StoreKind};
+use crate::random::Random;
+
+/// The I/O fault that is active on a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum DiskFault {
+    /// No fault.
+    None,
+    /// Writes fail.
+    WriteFails,
+    /// Syncs fail, and the writes that they covered are lost at the next crash.
+    SyncFails,
+    /// Writes and syncs fail for lack of space, although the disk reported enough.
+    Full,
+}
+
+/// The disk of one host. It outlives the node.
+pub(crate) struct SimDisk {
+    kind: StoreKind,
+    /// The store that the current incarnation writes to. A crash may replace it.
+    store: Mutex<Store>,
+    /// Whether the store was replaced since the last [`Self::take_new`].
+    is_new: AtomicBool,
+    is_copy: AtomicBool,
+    fault: AtomicU8,
+    syncs: AtomicU64,
+    /// Whether a sync has failed. Until the machine restarts, no later write becomes durable, even if later syncs
+    /// succeed.
+    lost: AtomicBool,
+    /// The free space that the disk reports, bytes.
+    available_bytes: AtomicU64,
+    /// The corrupt block, or [`BLOCKS`] if there is none. A key's hash determines its block. Every read of the block
+    /// fails its checksum.
+    damaged: AtomicU64,
+}
+
+/// Number of blocks on a disk.
+const BLOCKS: u64 = 64;
+/// The capacity that the disk reports. Nodes keep 1 GiB of it free.
+const CAPACITY_BYTES: u64 = 100 << 30;
+
+impl SimDisk {
+    /// # Errors
+    /// If RocksDB cannot be created.
+    pub(crate) fn new(kind: StoreKind) -> anyhow::Result<Arc<Self>> {
+        Ok(Arc::new(Self {
+            kind,
+            store: Mutex::new(Store::new(kind)?),
+            is_new: AtomicBool::new(false),
+            is_copy: AtomicBool::new(false),
+            fault: AtomicU8::new(DiskFault::None as u8),
+            syncs: AtomicU64::new(0),
+            lost: AtomicBool::new(false),
+            available_bytes: AtomicU64::new(CAPACITY_BYTES / 2),
+            damaged: AtomicU64::new(BLOCKS),
+        }))
+    }
+
+    /// Simulates a process crash. With `power`, the machine also loses power, and only a prefix of the unsynced writes
+    /// survives.
+    pub(crate) fn crash(&self, power: Option<&mut Random>) {
+        let mut store = self.store.lock();
+        let crashed = match self.lost.swap(false, Ordering::Relaxed) {
+            true => store.lose_unsynced(),
+            false => store.crash(power),
+        };
+        if let Err(error) = crashed {
+            panic!("a store cannot be opened after a crash: {error:#}");
+        }
+    }
+
+    /// Replaces the contents with an empty store. The node must be down.
+    pub(crate) fn exchange(&self) {
+        self.replace(Store::new(self.kind).unwrap_or_else(no_room), false);
+    }
+
+    /// A copy of the current contents.
+    pub(crate) fn copy(&self) -> Store {
+        self.store.lock().copy().unwrap_or_else(no_room)
+    }
+
+    /// Replaces the contents with a copy that the cluster must reject. The node must be down.
+    pub(crate) fn restore(&self, copy: Store) {
+        self.replace(copy, true);
+    }
+
+    fn replace(&self, store: Store, is_copy: bool) {
+        *self.store.lock() = store;
+        self.is_new.store(true, Ordering::Relaxed);
+        self.is_copy.store(is_copy, Ordering::Relaxed);
+    }
+
+    /// Whether it holds a restored copy.
+    pub(crate) fn is_copy(&self) -> bool {
+        self.is_copy.load(Ordering::Relaxed)
+    }
+
+    /// Whether the contents were replaced since the last call.
+    pub(crate) fn take_new(&self) -> bool {
+        self.is_new.swap(false, Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_fault(&self, fault: DiskFault) {
+        self.fault.store(fault as u8, Ordering::Relaxed);
+    }
+
+    /// Sets the free space that the disk reports.
+    pub(crate) fn leave(&self, available_bytes: u64) {
+        self.available_bytes.store(available_bytes, Ordering::Relaxed);
+    }
+
+    /// Corrupts the block that `number` selects.
+    pub(crate) fn flip_a_bit(&self, number: u64) {
+        self.damaged.store(number % BLOCKS, Ordering::Relaxed);
+    }
+
+    /// Clears all faults, including corruption.
+    pub(crate) fn mend(&self) {
+        self.set_fault(DiskFault::None);
+        self.leave(CAPACITY_BYTES / 2);
+        self.damaged.store(BLOCKS, Ordering::Relaxed);
+    }
+
+    fn check_block(&self, cf: Cf, key: &[u8]) -> Result<(), EngineError> {
+        let damaged = self.damaged.load(Ordering::Relaxed);
+        if damaged == BLOCKS {
+            return Ok(());
+        }
+        let hash = key.iter().fold(cf as u64, |hash, byte| {
+            crate::random::mix(hash.wrapping_mul(31).wrapping_add(u64::from(*byte)))
+        });
+        match hash % BLOCKS == damaged {
+            true => {
+                let detail = "block checksum mismatch (simulated)".to_owned();
+                Err(EngineError::Corruption { what: "read", detail })
+            }
+            false => Ok(()),
+        }
+    }
+
+    /// Number of successful syncs. It is part of the trace hash.
+    pub(crate) fn syncs(&self) -> u64 {
+        self.syncs.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn engine(&self) -> Arc<dyn Engine> {
+        self.store.lock().engine()
+    }
+
+    fn check(&self, what: &'static str, failing: DiskFault) -> Result<(), EngineError> {
+        let fault = self.fault.load(Ordering::Relaxed);
+        let detail = "simulated".to_owned();
+        match fault {
+            _ if fault == failing as u8 => Err(EngineError::Io { what, detail }),
+            _ if fault == DiskFault::Full as u8 => Err(EngineError::DiskFull { what, detail }),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn no_room(error: anyhow::Error) -> Store {
+    panic!("cannot create another disk: {error:#}")
+}
+
+/// The disk as the engine of one incarnation of the node.
+pub(crate) struct Mounted {
+    disk: Arc<SimDisk>,
+    engine: Arc<dyn Engine>,
+}
+
+impl Mounted {
+    pub(crate) fn new(disk: Arc<SimDisk>) -> Arc<Self> {
+        let engine = disk.engine();
+        Arc::new(Self { disk, engine })
+    }
+}
+
+impl Engine for Mounted {
+    fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
+        self.disk.check("write", DiskFault::WriteFails)?;
+        self.engine.write(batch)
+    }
+
+    fn sync(&self) -> Result<(), EngineError> {
+        let checked = self.disk.check("sync", DiskFault::SyncFails);
+        if checked.is_err() {
+            self.disk.lost.store(true, Ordering::Relaxed);
+        }
+        checked?;
+        self.disk.syncs.fetch_add(1, Ordering::Relaxed);
+        match self.disk.lost.load(Ordering::Relaxed) {
+            true => Ok(()),
+            false => self.engine.sync(),
+        }
+    }
+
+    fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.disk.check_block(cf, key)?;
+        self.engine.get(cf, key)
+    }
+
+    fn snapshot(&self) -> Arc<dyn EngineSnapshot> {
+        Arc::new(View { disk: self.disk.clone(), snapshot: self.engine.snapshot() })
+    }
+
+    fn approximate_size_bytes(&self, cf: Cf, range: &KeyRange) -> u64 {
+        self.engine.approximate_size_bytes(cf, range)
+    }
+
+    fn used_bytes(&self) -> u64 {
+        self.engine.used_bytes()
+    }
+
+    fn disk_space(&self) -> DiskSpace {
+        let available_bytes = self.disk.available_bytes.load(Ordering::Relaxed);
+        DiskSpace { capacity_bytes: CAPACITY_BYTES, available_bytes }
+    }
+
+    fn flush(&self) -> Result<(), EngineError> {
+        self.sync()
+    }
+}
+
+/// A snapshot whose reads detect corrupt blocks.
+struct View {
+    disk: Arc<SimDisk>,
+    snapshot: Arc<dyn EngineSnapshot>,
+}
+
+impl EngineSnapshot for View {
+    fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.disk.check_block(cf, key)?;
+        self.snapshot.get(cf, key)
+    }
+
+    fn cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
+        Box::new(Head { disk: &self.disk, cf, cursor: self.snapshot.cursor(cf, range) })
+    }
+}
+
+/// A cursor whose reads detect corrupt blocks.
+struct Head<'a> {
+    disk: &'a SimDisk,
+    cf: Cf,
+    cursor: Box<dyn Cursor + Send + 'a>,
+}
+
+impl Head<'_> {
+    fn read(&self, landed: Result<bool, EngineError>) -> Result<bool, EngineError> {
+        let landed = landed?;
+        if landed {
+            self.disk.check_block(self.cf, self.cursor.key())?;
+        }
+        Ok(landed)
+    }
+}
+
+impl Cursor for Head<'_> {
+    fn seek_to_first(&mut self) -> Result<bool, EngineError> {
+        let landed = self.cursor.seek_to_first();
+        self.read(landed)
+    }
+
+    fn seek_to_last(&mut self) -> Result<bool, EngineError> {
+        let landed = self.cursor.seek_to_last();
+        self.read(landed)
+    }
+
+    fn seek(&mut self, key: &[u8]) -> Result<bool, EngineError> {
+        let landed = self.cursor.seek(key);
+        self.read(landed)
+    }
+
+    fn seek_for_prev(&mut self, key: &[u8]) -> Result<bool, EngineError> {
+        let landed = self.cursor.seek_for_prev(key);
+        self.read(landed)
+    }
+
+    fn next(&mut self) -> Result<bool, EngineError> {
+        let landed = self.cursor.next();
+        self.read(landed)
+    }
+
+    fn prev(&mut self) -> Result<bool, EngineError> {
+        let landed = self.cursor.prev();
+        self.read(landed)
+    }
+
+    fn key(&self) -> &[u8] {
+        self.cursor.key()
+    }
+
+    fn value(&self) -> &[u8] {
+        self.cursor.value()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_that_was_exchanged_is_empty_and_says_so_once() -> anyhow::Result<()> {
+        let disk = SimDisk::new(StoreKind::Memory)?;
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Raw, "k", "v");
+        disk.engine().write(&batch)?;
+        assert!(!disk.take_new());
+        disk.exchange();
+        assert_eq!(disk.engine().get(Cf::Raw, b"k")?, None);
+        assert_eq!((disk.take_new(), disk.take_new()), (true, false));
+        Ok(())
+    }
+}

@@ -1,0 +1,55 @@
+//! The final reads of every key, after all faults are healed.
+
+use cribwork_client::ClientError;
+use cribwork_types::Timestamp;
+
+use super::txn_mode::Terms;
+use super::{Worker, append, bank, delete_range, insist, raw, register, slow_txn, ttl};
+use cribwork_checker::Step;
+
+/// Reads every key that any worker may have written.
+pub(super) async fn read_everything(mut worker: Worker) {
+    let keys = raw::KEYS.map(raw::key).chain(raw::PLAIN.map(raw::plain));
+    for key in keys.chain(delete_range::KEYS.map(delete_range::key)) {
+        while !raw::get(&mut worker, key.clone()).await {}
+    }
+    while !bank::read_all(&mut worker).await {}
+    let shared = worker.shared.clone();
+    ttl::check_timestamps_advance(&worker).await;
+    insist(&shared, || lock_everything(&worker)).await;
+    insist(&shared, async || {
+        let begun = worker.begin();
+        let mut steps = Vec::new();
+        let result = read_transactional(&worker, &mut steps).await;
+        let start_ts = result.as_ref().copied().unwrap_or_default();
+        worker.record(begun, &result, Terms::default().record(start_ts, None, steps));
+        result
+    })
+    .await;
+    // The client's host stops after this, so background commits must finish now: nothing would retry them.
+    worker.client.settled().await;
+}
+
+/// Locks every transactional key, to resolve leftover locks. Reads alone would skip pessimistic locks.
+async fn lock_everything(worker: &Worker) -> Result<Timestamp, ClientError> {
+    let transaction = worker.client.begin().await?;
+    let registers = register::KEYS.map(register::key).chain(slow_txn::keys());
+    for key in append::KEYS.map(append::key).chain(registers).chain(bank::keys()) {
+        transaction.lock(key)?;
+    }
+    transaction.commit().await
+}
+
+async fn read_transactional(
+    worker: &Worker,
+    steps: &mut Vec<Step>,
+) -> Result<Timestamp, ClientError> {
+    let transaction = worker.client.begin().await?;
+    for number in append::KEYS {
+        append::list(&transaction, &append::key(number), false, steps).await?;
+    }
+    for key in register::KEYS.map(register::key).chain(slow_txn::keys()).chain(bank::keys()) {
+        register::get(&transaction, &key, false, steps).await?;
+    }
+    transaction.commit().await
+}

@@ -1,0 +1,448 @@
+//! The workloads: the real client library and a model of client-go, over the simulated network.
+//!
+//! - `raw`, `delete_range`, `ttl`: raw keys.
+//! - `append`, `register`, `scan`, `bank`, `slow_txn`: transactions, in the modes that `txn_mode` draws.
+//! - `go`: the same transactions through the client-go model.
+//! - `stores`: drain, scatter and decommission.
+//! - `final_reads`: reads of every key after the faults are healed.
+
+mod append;
+mod bank;
+mod delete_range;
+mod final_reads;
+mod go;
+mod raw;
+mod register;
+mod scan;
+mod slow_txn;
+mod stores;
+mod ttl;
+mod txn_mode;
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cribwork_checker::{Op, Outcome};
+use cribwork_client::{Client, ClientError, ClientOptions, GrpcConnector};
+use cribwork_types::StoreId;
+use parking_lot::Mutex;
+
+use crate::client_go::{Findings, GoClient};
+use crate::env::clock::{HostClock, SimRuntime, SimTime};
+use crate::env::network::{CLIENTS, SimNetwork, address};
+use crate::plan::{Modes, Plan};
+use crate::random::Random;
+use crate::recorder::{Begun, Recorder};
+
+pub(crate) use bank::TOTAL as BANK_TOTAL;
+pub(crate) use ttl::Judged;
+use ttl::Mortal;
+use txn_mode::Terms;
+
+/// Longest pause of a worker between two operations.
+const THINK_MAX: Duration = Duration::from_millis(160);
+/// Consecutive successes that a worker needs after all faults are healed.
+const CALM_SUCCESSES: u32 = 3;
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// An admin operation that the fault injector requests and a client executes. The number seeds its choices.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Order {
+    /// Split at a few keys.
+    Split(u64),
+    /// Merge a few ranges with their neighbours, or change the setting for automatic merges.
+    Merge(u64),
+    /// Transfer the leadership of a few ranges.
+    TransferLeader(u64),
+    /// Drain a store, or return the drained store to service.
+    Drain(u64),
+    /// Scatter a few ranges.
+    Scatter(u64),
+    /// Decommission a store.
+    Leave(u64),
+}
+
+/// The phase of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub(crate) enum Phase {
+    /// The cluster is being bootstrapped.
+    Setup,
+    /// Load, with faults.
+    Load,
+    /// All faults are healed, and every worker must make progress.
+    Calm,
+    /// The final reads.
+    Final,
+    /// Clients are done.
+    Done,
+}
+
+const PHASES: [Phase; 5] = [Phase::Setup, Phase::Load, Phase::Calm, Phase::Final, Phase::Done];
+
+/// State shared by the clients and the simulator.
+pub(crate) struct Shared {
+    phase: AtomicU8,
+    /// Workers that have not yet made progress in [`Phase::Recovery`].
+    pub(crate) struggling: AtomicU64,
+    pub(crate) recorder: Recorder,
+    /// Admin operations that wait to be executed.
+    pub(crate) orders: Mutex<Vec<Order>>,
+    /// The most recent error of any operation, for the report.
+    pub(crate) last_error: Mutex<String>,
+    /// The results of the TTL workload.
+    pub(crate) judged: Mutex<Judged>,
+    /// The counters and violations of the client-go model.
+    pub(crate) go_findings: Arc<Findings>,
+    /// The store that is, or may be, drained.
+    drained: Mutex<Option<StoreId>>,
+    /// [`Plan::wall_off_max_ms`].
+    wall_off_max_ms: u64,
+    seed: u64,
+    nodes: usize,
+    ranges: u32,
+    modes: Modes,
+    stepped: SimTime,
+}
+
+impl Shared {
+    pub(crate) fn new(plan: &Plan, recorder: Recorder) -> Arc<Self> {
+        Arc::new(Self {
+            phase: AtomicU8::new(Phase::Setup as u8),
+            struggling: AtomicU64::new(0),
+            recorder,
+            orders: Mutex::default(),
+            last_error: Mutex::default(),
+            judged: Mutex::default(),
+            go_findings: Arc::default(),
+            drained: Mutex::default(),
+            wall_off_max_ms: plan.wall_off_max_ms(),
+            seed: plan.seed,
+            nodes: plan.nodes,
+            ranges: plan.ranges,
+            modes: plan.modes,
+            stepped: SimTime::default(),
+        })
+    }
+
+    pub(crate) fn phase(&self) -> Phase {
+        PHASES[usize::from(self.phase.load(Ordering::Relaxed))]
+    }
+
+    pub(crate) fn enter(&self, phase: Phase) {
+        self.phase.store(phase as u8, Ordering::Relaxed);
+    }
+
+    /// A runtime for one client, with an exact clock.
+    fn runtime(&self, client: usize) -> Arc<SimRuntime> {
+        let clock = HostClock::new(self.stepped.clone(), 0, 0);
+        SimRuntime::new(clock, Random::new(self.seed, 1000 + client as u64))
+    }
+
+    /// Connects a client, retrying until it succeeds.
+    async fn connect(&self, client: usize) -> Client {
+        let runtime = self.runtime(client);
+        let mut options = ClientOptions::new((1..=self.nodes).map(address));
+        options.timeout = Duration::from_secs(5);
+        options.attempt_timeout = ATTEMPT_TIMEOUT;
+        options.connect_timeout = CONNECT_TIMEOUT;
+        options.lock_ttl = Duration::from_secs(1);
+        loop {
+            let connector = connector(runtime.clone());
+            let connected =
+                Client::connect_with(options.clone(), Arc::new(connector), runtime.clone()).await;
+            match connected {
+                Ok(client) => return client,
+                Err(error) => self.failed(&error),
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    fn failed(&self, error: &impl Display) {
+        *self.last_error.lock() = error.to_string();
+    }
+}
+
+/// Opens channels over the simulated network.
+fn connector(runtime: Arc<SimRuntime>) -> GrpcConnector {
+    GrpcConnector::new(runtime, CONNECT_TIMEOUT, ATTEMPT_TIMEOUT).with_dial(Arc::new(SimNetwork))
+}
+
+/// One sequential client process.
+struct Worker {
+    process: u64,
+    client: Client,
+    random: Random,
+    shared: Arc<Shared>,
+    /// Counter that makes written values unique.
+    count: u64,
+    /// The last known value of each key, for compare-and-swap.
+    known: BTreeMap<Bytes, Option<Bytes>>,
+    /// Keys with a TTL that only this worker writes.
+    mortals: Vec<Mortal>,
+    is_final: bool,
+    /// The model of client-go, if the worker uses that.
+    go: Option<Arc<GoClient>>,
+}
+
+impl Worker {
+    fn new(shared: &Arc<Shared>, client: &Client, process: u64) -> Self {
+        Self {
+            process,
+            client: client.clone(),
+            random: Random::new(shared.seed, 2000 + process),
+            shared: shared.clone(),
+            count: 0,
+            known: BTreeMap::new(),
+            mortals: Vec::new(),
+            is_final: false,
+            go: None,
+        }
+    }
+
+    /// Draws the mode of the next transaction.
+    fn terms(&mut self) -> Terms {
+        Terms::draw(self.shared.modes, &mut self.random)
+    }
+
+    fn begin(&self) -> Begun {
+        Begun::new(self.process, self.is_final)
+    }
+
+    /// A number that no other operation of this run gets.
+    fn unique(&mut self) -> u64 {
+        self.count += 1;
+        self.process * 1_000_000 + self.count
+    }
+
+    /// Records a completed call. Returns true if it succeeded.
+    fn record<T>(&self, begun: Begun, result: &Result<T, ClientError>, op: Op) -> bool {
+        let outcome = match result {
+            Ok(_) => Outcome::Ok,
+            Err(ClientError::Unknown { .. }) => Outcome::Unknown,
+            Err(_) => Outcome::Failed,
+        };
+        if let Err(error) = result {
+            self.shared.failed(error);
+        }
+        self.shared.recorder.ended(begun, outcome, op);
+        outcome == Outcome::Ok
+    }
+
+    /// Repeats `once` until the faults are healed and it has succeeded [`RECOVERY_SUCCESSES`] times in a row.
+    async fn run<F: AsyncFnMut(&mut Worker) -> bool>(mut self, mut once: F) {
+        let mut successes = 0;
+        loop {
+            let calm = self.shared.phase() >= Phase::Calm;
+            if calm && successes >= CALM_SUCCESSES {
+                break;
+            }
+            let succeeded = once(&mut self).await;
+            successes = if succeeded && calm { successes + 1 } else { 0 };
+            let think = self.random.below(THINK_MAX.as_millis() as u64);
+            tokio::time::sleep(Duration::from_millis(think)).await;
+        }
+        self.shared.struggling.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Retries `work` until it succeeds.
+async fn insist<T, Fut: Future<Output = Result<T, ClientError>>>(
+    shared: &Shared,
+    mut work: impl FnMut() -> Fut,
+) -> T {
+    loop {
+        match work().await {
+            Ok(value) => return value,
+            Err(error) => shared.failed(&error),
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Starts all clients on their hosts.
+pub(crate) fn start(sim: &mut turmoil::Sim<'_>, plan: &Plan, shared: &Arc<Shared>) {
+    let workers = plan.workers;
+    let always = workers.raw + workers.append + workers.register + workers.bank + 3;
+    let rare = workers.sweep + workers.mortal + workers.straggler + workers.client_go;
+    shared.struggling.store(always + rare, Ordering::Relaxed);
+    for (number, name) in CLIENTS.into_iter().enumerate() {
+        let shared = shared.clone();
+        sim.client(name, async move {
+            run_client(shared, number, workers).await;
+            Ok(())
+        });
+    }
+}
+
+async fn wait_for(shared: &Shared, phase: Phase) {
+    while shared.phase() < phase {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Workers) {
+    if number == 0 {
+        set_up(&shared, workers).await;
+        shared.enter(Phase::Load);
+    }
+    wait_for(&shared, Phase::Load).await;
+    let client = shared.connect(number).await;
+    let go = match workers.client_go {
+        0 => None,
+        _ => Some(go::connect(&shared, number).await),
+    };
+    let mut process = number as u64;
+    let mut tasks = Vec::new();
+    // The workers of each kind alternate between the client hosts.
+    let mut here = |kind: u64, count: u64| {
+        (0..count)
+            .filter(|at| (at + kind) % CLIENTS.len() as u64 == number as u64)
+            .map(|_| {
+                process += CLIENTS.len() as u64;
+                Worker::new(&shared, &client, process)
+            })
+            .collect::<Vec<_>>()
+    };
+    for worker in here(0, workers.raw) {
+        tasks.push(tokio::spawn(worker.run(raw::once)));
+    }
+    for worker in here(1, workers.append) {
+        tasks.push(tokio::spawn(worker.run(append::once)));
+    }
+    for worker in here(0, workers.register) {
+        tasks.push(tokio::spawn(worker.run(register::once)));
+    }
+    for worker in here(1, workers.bank) {
+        tasks.push(tokio::spawn(worker.run(bank::transfer)));
+    }
+    for worker in here(0, 1) {
+        tasks.push(tokio::spawn(worker.run(bank::read_all)));
+    }
+    for worker in here(0, 2) {
+        tasks.push(tokio::spawn(worker.run(register::timestamp)));
+    }
+    for worker in here(1, workers.sweep) {
+        tasks.push(tokio::spawn(worker.run(delete_range::once)));
+    }
+    for worker in here(1, workers.mortal) {
+        tasks.push(tokio::spawn(worker.run(ttl::once)));
+    }
+    for worker in here(0, workers.straggler) {
+        tasks.push(tokio::spawn(worker.run(slow_txn::once)));
+    }
+    for worker in here(0, workers.client_go) {
+        tasks.push(tokio::spawn(Worker { go: go.clone(), ..worker }.run(go::once)));
+    }
+    let administrator = tokio::spawn(administrate(shared.clone(), client.clone(), number));
+    for task in tasks {
+        // A worker that panics ends the simulation by itself.
+        let _ = task.await;
+    }
+    let _ = administrator.await;
+    if number == 0 {
+        wait_for(&shared, Phase::Final).await;
+        stores::come_to_rest(&shared, &client).await;
+        let mut reader = Worker::new(&shared, &client, 1_000);
+        reader.is_final = true;
+        final_reads::read_everything(reader).await;
+        shared.enter(Phase::Done);
+    }
+}
+
+async fn set_up(shared: &Arc<Shared>, workers: crate::plan::Workers) {
+    let runtime = shared.runtime(100);
+    let connector = connector(runtime.clone());
+    let admin = cribwork_client::AdminClient::with_connector(
+        ClientOptions::new([address(1)]),
+        Arc::new(connector),
+        runtime,
+    );
+    insist(shared, async || match admin.init(shared.ranges).await {
+        Err(error) if error.to_string().contains("already") => Ok(()),
+        other => other.map(|_| ()),
+    })
+    .await;
+    let client = shared.connect(101).await;
+    let keys = raw::KEYS.step_by(5).map(raw::key).chain(append::KEYS.step_by(4).map(append::key));
+    // Makes range deletions span several ranges.
+    let swept = delete_range::KEYS.step_by(3).filter(|_| workers.sweep > 0).map(delete_range::key);
+    let keys: Vec<_> = keys.chain(swept).collect();
+    insist(shared, || client.split(keys.clone())).await;
+    bank::open(&mut Worker::new(shared, &client, 1_001)).await;
+}
+
+/// Executes the queued admin operations. They may fail, because faults are active.
+async fn administrate(shared: Arc<Shared>, client: Client, number: usize) {
+    while number == 0 && shared.phase() < Phase::Calm {
+        let order = shared.orders.lock().pop();
+        match order {
+            None => tokio::time::sleep(Duration::from_millis(50)).await,
+            Some(order) => {
+                let limit = Duration::from_secs(6);
+                let done = tokio::time::timeout(limit, carry_out(&shared, &client, order)).await;
+                shared.recorder.note(&format!("{order:?} {done:?}"));
+            }
+        }
+    }
+}
+
+/// A split key selected by `number`. It lies among the workloads' keys, so writes are in flight on both sides.
+pub(crate) fn split_key(number: u64) -> Vec<u8> {
+    let near = match number % 5 {
+        4 => raw::plain(number / 5 % raw::PLAIN.end),
+        0 => raw::key(number / 4 % raw::KEYS.end),
+        1 => append::key(number / 4 % append::KEYS.end),
+        2 => register::key(number / 4 % register::KEYS.end),
+        3 if number.is_multiple_of(2) => delete_range::key(number / 4 % delete_range::KEYS.end),
+        _ => bank::key(number / 4 % 8),
+    };
+    [&near[..], &(number % 1000).to_string().into_bytes()[..]].concat()
+}
+
+async fn carry_out(shared: &Shared, client: &Client, order: Order) -> Result<(), ClientError> {
+    match order {
+        Order::Split(number) => {
+            let keys = (0..number % 3 + 1).map(|at| split_key(number / 3 + at));
+            client.split(keys).await.map(drop)
+        }
+        Order::Merge(number) if number.is_multiple_of(7) => {
+            // Makes automatic merges happen soon, or not within the run.
+            let after = if number.is_multiple_of(2) { "10s" } else { "60m" };
+            client.admin().config("merge_after", Some(after)).await.map(drop)
+        }
+        Order::Merge(number) => {
+            let ranges = client.ranges(cribwork_types::KeyRange::all(), 0).await?;
+            for at in 0..(number % 3 + 1).min(ranges.len() as u64) {
+                let range = ranges[(number / 5 + at * 2) as usize % ranges.len()].range.id;
+                // Many merges fail because the range has no neighbour or is busy.
+                let begun = client.admin().merge(range, None).await;
+                shared.recorder.note(&format!("merge {range} {begun:?}"));
+            }
+            Ok(())
+        }
+        Order::TransferLeader(number) => {
+            let ranges = client.ranges(cribwork_types::KeyRange::all(), 0).await?;
+            if ranges.is_empty() {
+                return Ok(());
+            }
+            let transfers = (0..number % 5 + 1).map(|at| {
+                let placed = &ranges[(number / 5 + at) as usize % ranges.len()];
+                let store = StoreId((number / 7 + at) % shared.nodes as u64 + 1);
+                let (admin, range) = (client.admin(), placed.range.id);
+                async move { admin.transfer_leader(range, store).await }
+            });
+            futures::future::join_all(transfers).await.into_iter().collect()
+        }
+        Order::Drain(number) => stores::drain(shared, client, number).await,
+        Order::Scatter(number) => stores::scatter(client, number).await,
+        Order::Leave(number) => stores::leave(client, number).await,
+    }
+}
