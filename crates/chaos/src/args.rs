@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_needs_no_word_and_takes_kinds() {
+    fn a_run_needs_no_subcommand_and_takes_kinds() {
         let cli = Cli::try_parse_from(["x", "--kinds", "pause,loss", "--duration", "90s"]).unwrap();
         assert!(cli.command.is_none());
         assert_eq!(cli.run.kinds, [Kind::Pause, Kind::Loss]);

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 /// A capability that a kind of fault requires of the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Need {
+pub(crate) enum Capability {
     /// Network namespaces with packet filter rules.
     Network,
     /// A separate file system for each node, on a loop device.
@@ -138,18 +138,18 @@ impl Kind {
     }
 
     /// The capabilities that it requires, in addition to processes and signals.
-    pub(crate) fn needs(self) -> &'static [Need] {
+    pub(crate) fn needs(self) -> &'static [Capability] {
         match self {
             Kind::KillOne | Kind::KillMajority | Kind::KillAll | Kind::Pause => &[],
             Kind::RollingRestart | Kind::Admin | Kind::BitFlipTable | Kind::BitFlipLog => &[],
             Kind::Partition | Kind::PartitionOneWay | Kind::PartitionLeader | Kind::Loss => {
-                &[Need::Network]
+                &[Capability::Network]
             }
-            Kind::ClockJump => &[Need::Clock],
-            Kind::SlowDisk => &[Need::Disk, Need::Throttle],
-            Kind::FailingDisk => &[Need::Eio],
-            Kind::DiskFull => &[Need::Disk],
-            Kind::PowerCutOne | Kind::PowerCutAll => &[Need::Disk, Need::PowerCut],
+            Kind::ClockJump => &[Capability::Clock],
+            Kind::SlowDisk => &[Capability::Disk, Capability::Throttle],
+            Kind::FailingDisk => &[Capability::Eio],
+            Kind::DiskFull => &[Capability::Disk],
+            Kind::PowerCutOne | Kind::PowerCutAll => &[Capability::Disk, Capability::PowerCut],
         }
     }
 }

@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::system::process::{Process, words};
+use crate::system::process::{Process, describe_status};
 use crate::system::stop::Stop;
 
 /// Time limit for a workload's set-up.
@@ -25,14 +25,14 @@ pub(crate) struct Load {
 
 /// The result of a workload.
 #[derive(Clone, Debug)]
-pub(crate) struct Ended {
+pub(crate) struct LoadResult {
     pub(crate) name: &'static str,
     /// Its exit status: 0 if its checks pass, 2 for a violation.
     pub(crate) code: Option<i32>,
     /// Its JSON report.
     pub(crate) report: Option<Value>,
     /// The tail of its stderr, if it failed.
-    pub(crate) said: String,
+    pub(crate) message: String,
 }
 
 impl Load {
@@ -58,7 +58,9 @@ impl Load {
                 return Ok(Ok(()));
             }
             match self.process.ended()? {
-                Some(status) => Ok(Err(format!("{}: {}", words(status), self.process.stderr()))),
+                Some(status) => {
+                    Ok(Err(format!("{}: {}", describe_status(status), self.process.stderr())))
+                }
                 None => bail!("the load has not started yet"),
             }
         });
@@ -66,12 +68,12 @@ impl Load {
     }
 
     /// Whether it is still running.
-    pub(crate) fn runs(&mut self) -> bool {
+    pub(crate) fn is_running(&mut self) -> bool {
         matches!(self.process.ended(), Ok(None))
     }
 
     /// Waits until it has checked its history and exited.
-    pub(crate) fn finish(mut self, stop: &Stop, limit: Duration) -> anyhow::Result<Ended> {
+    pub(crate) fn finish(mut self, stop: &Stop, limit: Duration) -> anyhow::Result<LoadResult> {
         let process = &mut self.process;
         let ended = stop.wait(self.name, limit, || process.ended()?.context("still running"));
         stop.check()?;
@@ -79,17 +81,17 @@ impl Load {
         let tail: Vec<_> = stderr.lines().filter(|line| !line.contains(PROGRESS)).collect();
         let tail = tail[tail.len().saturating_sub(8)..].join("\n");
         Ok(match ended {
-            Ok(status) => Ended {
+            Ok(status) => LoadResult {
                 name: self.name,
                 code: status.code(),
                 report: serde_json::from_str(self.process.stdout().trim()).ok(),
-                said: if status.success() { String::new() } else { tail },
+                message: if status.success() { String::new() } else { tail },
             },
-            Err(error) => Ended {
+            Err(error) => LoadResult {
                 name: self.name,
                 code: None,
                 report: None,
-                said: format!("{error:#}\n{tail}"),
+                message: format!("{error:#}\n{tail}"),
             },
         })
     }

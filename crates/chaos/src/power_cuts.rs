@@ -9,13 +9,13 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::args::{Format, PowerCuts};
-use crate::cluster::stores::{Compared, compare};
+use crate::cluster::stores::{Comparison, compare};
 use crate::cluster::{Cluster, READY_LIMIT};
 use crate::kind::Kind;
 use crate::load::{Load, options};
 use crate::nemesis::{cut, unix_ms};
-use crate::setup::{keep_logs, possible, shape};
-use crate::system::eio::Failing;
+use crate::setup::{keep_logs, probe_kinds, spec};
+use crate::system::eio::FailingDisk;
 use crate::system::stop::Stop;
 use crate::verdict::Verdict;
 
@@ -26,7 +26,7 @@ const WORKERS: u32 = 16;
 const CUT_MS: (u64, u64) = (500, 3500);
 /// How long the power stays off, milliseconds.
 const OFF_MS: (u64, u64) = (0, 1000);
-const JUDGE_LIMIT: Duration = Duration::from_secs(120);
+const CHECK_LIMIT: Duration = Duration::from_secs(120);
 
 /// One cut.
 #[derive(Clone, Debug, Serialize)]
@@ -39,7 +39,7 @@ struct Cut {
     /// The report of the bank workload.
     bank: Option<Value>,
     /// The comparison of the stores as the cut left them, before any node was restarted.
-    stores: Compared,
+    stores: Comparison,
     /// Violations.
     problems: Vec<String>,
 }
@@ -64,41 +64,45 @@ struct Summary {
     seed: u64,
     cuts: Vec<Cut>,
     /// The final comparison of the stores, after all nodes were stopped gracefully.
-    stores: Option<Compared>,
+    stores: Option<Comparison>,
 }
 
 /// Cuts the power the requested number of times, or until a check fails.
-pub(crate) fn run(asked: &PowerCuts, stop: &Stop) -> anyhow::Result<Verdict> {
-    let (out, shape) = shape(&asked.common)?;
+pub(crate) fn run(args: &PowerCuts, stop: &Stop) -> anyhow::Result<Verdict> {
+    let (out, spec) = spec(&args.common)?;
     let mut needed = vec![Kind::PowerCutAll];
-    if asked.lying_disk {
+    if args.lying_disk {
         // The lying disk uses the same library.
         needed.push(Kind::FailingDisk);
     }
-    let (can, kinds, skipped) = possible(&needed, &shape.directory);
+    let (capabilities, kinds, skipped) = probe_kinds(&needed, &spec.directory);
     let why = skipped.first().map_or("", |skipped| &skipped.reason);
     ensure!(kinds == needed, "not possible on this machine: {why}");
-    let seed = asked.common.seed.unwrap_or_else(rand::random);
+    let seed = args.common.seed.unwrap_or_else(rand::random);
     eprintln!("seed {seed}, output in {}", out.display());
     let mut random = StdRng::seed_from_u64(seed);
-    let mut cluster = Cluster::start(&shape, &can, stop)?;
-    if asked.lying_disk {
-        cluster.nodes.iter().filter_map(|node| node.failing.as_ref()).try_for_each(Failing::lie)?;
+    let mut cluster = Cluster::start(&spec, &capabilities, stop)?;
+    if args.lying_disk {
+        cluster
+            .nodes
+            .iter()
+            .filter_map(|node| node.failing.as_ref())
+            .try_for_each(FailingDisk::lie)?;
     }
     let mut cuts = Vec::new();
     let mut verdict = Verdict::Holds;
-    for number in 1..=asked.count {
+    for number in 1..=args.count {
         let more = options(LOAD, WORKERS, seed.wrapping_add(u64::from(number)));
-        let mut load = Load::start(&cluster, &shape.binary, &out, "bank", &more)?;
+        let mut load = Load::start(&cluster, &spec.binary, &out, "bank", &more)?;
         load.wait_begun(stop)?;
         stop.sleep(Duration::from_millis(random.random_range(CUT_MS.0..=CUT_MS.1)))?;
-        let cut = one(&mut cluster, number, random.random_range(OFF_MS.0..=OFF_MS.1), load)?;
+        let cut = cut_once(&mut cluster, number, random.random_range(OFF_MS.0..=OFF_MS.1), load)?;
         verdict = cut.verdict();
         eprintln!(
             "cut {number} of {}: {verdict:?}, recovered after {:.0} ms; {}",
-            asked.count,
+            args.count,
             cut.recovery_ms.unwrap_or(f64::NAN),
-            cut.stores.told()
+            cut.stores.summary()
         );
         cuts.push(cut);
         if verdict != Verdict::Holds {
@@ -118,18 +122,18 @@ pub(crate) fn run(asked: &PowerCuts, stop: &Stop) -> anyhow::Result<Verdict> {
         verdict = verdict.worse(compared.verdict());
         stores = Some(compared);
     }
-    keep_logs(&shape.directory, &out);
+    keep_logs(&spec.directory, &out);
     drop(cluster);
     let summary = Summary { ok: verdict == Verdict::Holds, verdict, seed, cuts, stores };
     std::fs::write(out.join("report.json"), serde_json::to_vec(&summary)?)?;
-    if summary.ok && !asked.common.keep_data {
-        std::fs::remove_dir_all(&shape.directory)?;
+    if summary.ok && !args.common.keep_data {
+        std::fs::remove_dir_all(&spec.directory)?;
     }
-    print(&summary, asked.common.output)?;
+    print(&summary, args.common.output)?;
     Ok(verdict)
 }
 
-fn one(cluster: &mut Cluster, number: u32, off_ms: u64, load: Load) -> anyhow::Result<Cut> {
+fn cut_once(cluster: &mut Cluster, number: u32, off_ms: u64, load: Load) -> anyhow::Result<Cut> {
     let all: Vec<_> = (0..cluster.nodes.len()).collect();
     cut(cluster, Duration::from_millis(off_ms), &all)?;
     let stores = compare(cluster)?;
@@ -146,13 +150,13 @@ fn one(cluster: &mut Cluster, number: u32, off_ms: u64, load: Load) -> anyhow::R
             None
         }
     };
-    let ended = load.finish(&cluster.stop, LOAD + JUDGE_LIMIT)?;
-    if !ended.said.is_empty() {
-        eprintln!("{}", ended.said);
+    let ended = load.finish(&cluster.stop, LOAD + CHECK_LIMIT)?;
+    if !ended.message.is_empty() {
+        eprintln!("{}", ended.message);
     }
     problems.extend(cluster.panics());
-    if !stores.said.is_empty() {
-        eprintln!("{}", stores.said);
+    if !stores.message.is_empty() {
+        eprintln!("{}", stores.message);
     }
     Ok(Cut { number, recovery_ms, exit: ended.code, bank: ended.report, stores, problems })
 }
@@ -178,15 +182,15 @@ fn print(summary: &Summary, format: Format) -> anyhow::Result<()> {
             field("acknowledged_lost"),
             field("ok")
         );
-        println!("cut {}: {}", cut.number, cut.stores.told());
+        println!("cut {}: {}", cut.number, cut.stores.summary());
         for problem in &cut.problems {
             println!("PROBLEM {problem}");
         }
     }
     if let Some(stores) = &summary.stores {
-        println!("final state: {}", stores.told());
-        if !stores.said.is_empty() {
-            println!("PROBLEM {}", stores.said);
+        println!("final state: {}", stores.summary());
+        if !stores.message.is_empty() {
+            println!("PROBLEM {}", stores.message);
         }
     }
     Ok(())

@@ -11,16 +11,16 @@ use serde_json::{Value, json};
 
 use crate::args::{Cli, Command, Format, Run};
 use crate::cluster::stores::compare;
-use crate::cluster::{Cluster, READY_LIMIT, Shape};
+use crate::cluster::{Cluster, ClusterSpec, READY_LIMIT};
 use crate::kind::{KINDS, Kind};
-use crate::load::{Ended, Load, history_path, options};
+use crate::load::{Load, LoadResult, history_path, options};
 use crate::nemesis::schedule::Schedule;
-use crate::nemesis::{Done, strike, unix_ms};
+use crate::nemesis::{FaultRecord, run_fault, unix_ms};
 use crate::power_cuts;
-use crate::report::gaps::Seen;
+use crate::report::gaps::Timings;
 use crate::report::html;
 use crate::report::{Findings, Report};
-use crate::setup::{keep_logs, possible, shape};
+use crate::setup::{keep_logs, probe_kinds, spec};
 use crate::system::probe::Capabilities;
 use crate::system::stop::Stop;
 use crate::verdict::Verdict;
@@ -28,10 +28,10 @@ use crate::verdict::Verdict;
 /// Load after the last fault, so that its recovery is seen.
 const TAIL: Duration = Duration::from_secs(10);
 /// Time allowed for injecting, healing and recovering from a fault, in addition to its duration.
-const ROOM: Duration = Duration::from_secs(5);
+const FAULT_OVERHEAD: Duration = Duration::from_secs(5);
 const DURATION_MIN: Duration = Duration::from_secs(30);
 /// Time limit for a workload to check its history after the load.
-const JUDGE_LIMIT: Duration = Duration::from_secs(240);
+const CHECK_LIMIT: Duration = Duration::from_secs(240);
 
 /// Runs the command that the process's arguments specify.
 pub fn main() -> ExitCode {
@@ -62,17 +62,17 @@ pub fn main() -> ExitCode {
 /// Prints the kinds of faults and the probe results.
 fn list(output: Format) -> anyhow::Result<()> {
     let scratch = Scratch::new()?;
-    let can = Capabilities::probe(&KINDS, &scratch.0);
-    let rows = KINDS.map(|kind| (kind, can.of(kind)));
+    let capabilities = Capabilities::probe(&KINDS, &scratch.0);
+    let rows = KINDS.map(|kind| (kind, capabilities.of(kind)));
     match output {
         Format::Json => {
-            let row = |(kind, can): (Kind, Result<(), String>)| json!({"kind": kind, "what": kind.what(), "skip": can.err()});
+            let row = |(kind, capabilities): (Kind, Result<(), String>)| json!({"kind": kind, "what": kind.what(), "skip": capabilities.err()});
             println!("{}", Value::from(rows.map(row).to_vec()));
         }
         Format::Table => {
-            for (kind, can) in rows {
+            for (kind, capabilities) in rows {
                 println!("{:18} {}", kind.name(), kind.what());
-                if let Err(reason) = can {
+                if let Err(reason) = capabilities {
                     println!("{:18} SKIP: {reason}", "");
                 }
             }
@@ -101,41 +101,41 @@ impl Drop for Scratch {
 fn run(options: &Run, stop: &Stop) -> anyhow::Result<Verdict> {
     let duration = options.duration;
     ensure!(duration >= DURATION_MIN, "--duration must be at least {DURATION_MIN:?}");
-    let (out, shape) = shape(&options.common)?;
+    let (out, spec) = spec(&options.common)?;
     let kinds = if options.kinds.is_empty() { KINDS.to_vec() } else { options.kinds.clone() };
-    let (can, kinds, skipped) = possible(&kinds, &shape.directory);
+    let (capabilities, kinds, skipped) = probe_kinds(&kinds, &spec.directory);
     ensure!(!kinds.is_empty(), "none of the kinds is possible on this machine");
     let seed = options.common.seed.unwrap_or_else(rand::random);
     eprintln!("seed {seed}, {} kinds of faults, output in {}", kinds.len(), out.display());
-    let mut cluster = Cluster::start(&shape, &can, stop)?;
-    eprintln!("{} nodes are ready: {}", shape.nodes, cluster.endpoints());
+    let mut cluster = Cluster::start(&spec, &capabilities, stop)?;
+    eprintln!("{} nodes are ready: {}", spec.nodes, cluster.endpoints());
 
-    let mut findings = Findings { seed, nodes: shape.nodes, skipped, kinds, ..Findings::default() };
-    let mut loads = start_loads(&cluster, &shape, &out, options, seed)?;
+    let mut findings = Findings { seed, nodes: spec.nodes, skipped, kinds, ..Findings::default() };
+    let mut loads = start_loads(&cluster, &spec, &out, options, seed)?;
     for load in &mut loads {
         load.wait_begun(stop)?;
     }
     findings.begun_unix_ms = unix_ms();
     findings.duration_s = duration.as_secs_f64();
-    let whole = torment(&mut cluster, &mut findings, &mut loads, options)?;
-    if whole && let Err(error) = cluster.wait_ready(READY_LIMIT) {
+    let recovered = inject_faults(&mut cluster, &mut findings, &mut loads, options)?;
+    if recovered && let Err(error) = cluster.wait_ready(READY_LIMIT) {
         findings.problems.push(format!("after the last fault: {error:#}"));
     }
     eprintln!("no more faults; waiting for the workloads to finish and check their histories");
-    let limit = duration + JUDGE_LIMIT;
-    let ended: anyhow::Result<Vec<Ended>> =
+    let limit = duration + CHECK_LIMIT;
+    let ended: anyhow::Result<Vec<LoadResult>> =
         loads.into_iter().map(|load| load.finish(stop, limit)).collect();
     findings.loads = ended?;
     findings.problems.extend(cluster.terminate());
     stop.check()?;
     compare_stores(&cluster, &mut findings);
     findings.problems.extend(cluster.panics());
-    keep_logs(&shape.directory, &out);
+    keep_logs(&spec.directory, &out);
     drop(cluster);
 
     let report = conclude(findings, &out)?;
     if report.ok && !options.common.keep_data {
-        std::fs::remove_dir_all(&shape.directory)?;
+        std::fs::remove_dir_all(&spec.directory)?;
     }
     print(&report, &out, options.common.output);
     Ok(report.verdict)
@@ -145,7 +145,7 @@ fn run(options: &Run, stop: &Stop) -> anyhow::Result<Verdict> {
 fn compare_stores(cluster: &Cluster, findings: &mut Findings) {
     match compare(cluster) {
         Ok(compared) => {
-            eprintln!("{}", compared.told());
+            eprintln!("{}", compared.summary());
             findings.stores = Some(compared);
         }
         Err(error) => findings.problems.push(format!("the stores cannot be compared: {error:#}")),
@@ -154,7 +154,7 @@ fn compare_stores(cluster: &Cluster, findings: &mut Findings) {
 
 fn start_loads(
     cluster: &Cluster,
-    shape: &Shape,
+    spec: &ClusterSpec,
     out: &Path,
     run: &Run,
     seed: u64,
@@ -162,7 +162,7 @@ fn start_loads(
     let common = options(run.duration, run.workers, seed);
     let history = |name| ["--history".to_owned(), history_path(out, name).display().to_string()];
     let start = |name, more: &[String]| {
-        Load::start(cluster, &shape.binary, out, name, &[&common, more].concat())
+        Load::start(cluster, &spec.binary, out, name, &[&common, more].concat())
     };
     Ok([
         start("bank", &[])?,
@@ -172,7 +172,7 @@ fn start_loads(
 }
 
 /// Injects faults until the time is nearly up. Returns false if the cluster did not recover from one.
-fn torment(
+fn inject_faults(
     cluster: &mut Cluster,
     findings: &mut Findings,
     loads: &mut [Load],
@@ -181,16 +181,16 @@ fn torment(
     let begun = std::time::Instant::now();
     for mut fault in Schedule::new(findings.seed, &findings.kinds) {
         fault.hold = run.hold.unwrap_or(fault.hold);
-        if begun.elapsed() + fault.pause + fault.hold + ROOM + TAIL > run.duration {
+        if begun.elapsed() + fault.pause + fault.hold + FAULT_OVERHEAD + TAIL > run.duration {
             break;
         }
         cluster.stop.sleep(fault.pause)?;
-        if !loads.iter_mut().all(Load::runs) {
+        if !loads.iter_mut().all(Load::is_running) {
             findings.problems.push("a workload exited early".to_owned());
             break;
         }
-        let done = strike(cluster, &fault)?;
-        tell(&done, findings.begun_unix_ms);
+        let done = run_fault(cluster, &fault)?;
+        print_fault(&done, findings.begun_unix_ms);
         let recovered = done.recovered;
         findings.done.push(done);
         if !recovered {
@@ -200,16 +200,16 @@ fn torment(
     Ok(true)
 }
 
-fn tell(done: &Done, begun_unix_ms: f64) {
+fn print_fault(done: &FaultRecord, begun_unix_ms: f64) {
     eprintln!(
         "{:6.1} s  {} {}: {:.1} s, recovered {:.1} s later",
         (done.begun_ms - begun_unix_ms) / 1e3,
         done.kind.name(),
         done.target,
-        (done.undone_ms - done.begun_ms) / 1e3,
-        (done.ready_ms - done.undone_ms) / 1e3
+        (done.healed_ms - done.begun_ms) / 1e3,
+        (done.ready_ms - done.healed_ms) / 1e3
     );
-    eprintln!("          health: {}", done.health.told());
+    eprintln!("          health: {}", done.health.summary());
     for note in &done.notes {
         eprintln!("          {note}");
     }
@@ -220,20 +220,20 @@ fn tell(done: &Done, begun_unix_ms: f64) {
 
 /// Computes the availability figures for each fault, and writes the report.
 fn conclude(mut findings: Findings, out: &Path) -> anyhow::Result<Report> {
-    let seen = match seen(&findings, out) {
-        Ok(seen) => seen,
+    let timings = match timings(&findings, out) {
+        Ok(timings) => timings,
         Err(error) => {
             findings.problems.push(format!("no history: {error:#}"));
-            Seen::default()
+            Timings::default()
         }
     };
-    let report = Report::new(findings, &seen);
+    let report = Report::new(findings, &timings);
     std::fs::write(out.join("report.json"), serde_json::to_vec(&report)?)?;
     std::fs::write(out.join("report.html"), html::page(&report))?;
     Ok(report)
 }
 
-fn seen(findings: &Findings, out: &Path) -> anyhow::Result<Seen> {
+fn timings(findings: &Findings, out: &Path) -> anyhow::Result<Timings> {
     let register = findings.loads.iter().find(|load| load.name == "register");
     let report = register
         .and_then(|load| load.report.as_ref())
@@ -242,7 +242,7 @@ fn seen(findings: &Findings, out: &Path) -> anyhow::Result<Seen> {
     let path = history_path(out, "register");
     let file = std::fs::File::open(&path).with_context(|| format!("{}", path.display()))?;
     let history = History::read(std::io::BufReader::new(file))?;
-    Ok(Seen::new(&history, zero, findings.begun_unix_ms))
+    Ok(Timings::new(&history, zero, findings.begun_unix_ms))
 }
 
 fn print(report: &Report, out: &Path, format: Format) {
@@ -268,17 +268,17 @@ fn print(report: &Report, out: &Path, format: Format) {
                     row.gap_ms_max,
                     row.slowest_ms_max,
                     row.recovery_ms_max,
-                    row.health.told()
+                    row.health.summary()
                 );
             }
             for skipped in &report.skipped {
                 println!("{:18} SKIP: {}", skipped.kind.name(), skipped.reason);
             }
             if let Some(stores) = &report.stores {
-                println!("{}", stores.told());
+                println!("{}", stores.summary());
             }
-            let unequal = report.stores.iter().map(|stores| &stores.said);
-            let unequal = unequal.filter(|said| !said.is_empty());
+            let unequal = report.stores.iter().map(|stores| &stores.message);
+            let unequal = unequal.filter(|message| !message.is_empty());
             for problem in report.problems.iter().chain(unequal) {
                 println!("PROBLEM {problem}");
             }
@@ -286,6 +286,6 @@ fn print(report: &Report, out: &Path, format: Format) {
         }
     }
     for load in report.loads.iter().filter(|load| load.exit != Some(0)) {
-        eprintln!("workload {}: {}", load.name, load.said);
+        eprintln!("workload {}: {}", load.name, load.message);
     }
 }

@@ -5,21 +5,21 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 
 use crate::args::Common;
-use crate::cluster::{Shape, default_binary};
+use crate::cluster::{ClusterSpec, default_binary};
 use crate::kind::Kind;
 use crate::nemesis::unix_ms;
 use crate::report::Skipped;
 use crate::system::probe::Capabilities;
 
 /// Probes what `kinds` require, and prints the unsupported ones. Returns the supported and the skipped kinds.
-pub(crate) fn possible(
+pub(crate) fn probe_kinds(
     kinds: &[Kind],
     directory: &Path,
 ) -> (Capabilities, Vec<Kind>, Vec<Skipped>) {
-    let can = Capabilities::probe(kinds, directory);
+    let capabilities = Capabilities::probe(kinds, directory);
     let (mut left, mut skipped) = (Vec::new(), Vec::new());
     for kind in kinds {
-        match can.of(*kind) {
+        match capabilities.of(*kind) {
             Ok(()) => left.push(*kind),
             Err(reason) => {
                 eprintln!("SKIP {}: {reason}", kind.name());
@@ -27,11 +27,11 @@ pub(crate) fn possible(
             }
         }
     }
-    (can, left, skipped)
+    (capabilities, left, skipped)
 }
 
 /// Creates the run's directory with `data` in it. Returns it, and the cluster's parameters.
-pub(crate) fn shape(common: &Common) -> anyhow::Result<(PathBuf, Shape)> {
+pub(crate) fn spec(common: &Common) -> anyhow::Result<(PathBuf, ClusterSpec)> {
     let binary = common.binary.clone().map_or_else(default_binary, Ok)?;
     let binary = binary.canonicalize().with_context(|| format!("{}", binary.display()))?;
     let name = format!("cribwork-chaos-{}", unix_ms() as u64 / 1000);
@@ -41,7 +41,7 @@ pub(crate) fn shape(common: &Common) -> anyhow::Result<(PathBuf, Shape)> {
     let directory = out.join("data");
     std::fs::create_dir(&directory)?;
     let nodes = common.nodes as usize;
-    Ok((out, Shape { binary, directory, nodes, ranges: common.ranges }))
+    Ok((out, ClusterSpec { binary, directory, nodes, ranges: common.ranges }))
 }
 
 /// Moves the nodes' logs out of the data directory.

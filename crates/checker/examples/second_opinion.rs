@@ -22,7 +22,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         _ => return Err("usage: second_opinion snapshot|serializable FILE".into()),
     };
     let history = History::read(BufReader::new(File::open(path)?))?;
-    let (valid, anomalies) = second_opinion::adya_says(&history, isolation, true);
+    let (valid, anomalies) = second_opinion::adya_verdict(&history, isolation, true);
     println!("{}", serde_json::json!({ "valid": valid, "anomalies": anomalies }));
     Ok(())
 }

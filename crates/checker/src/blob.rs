@@ -42,7 +42,7 @@ impl Blob {
 }
 
 /// Formats an optional value for a violation's text.
-pub(crate) fn shown(value: Option<&Blob>) -> String {
+pub(crate) fn describe_value(value: Option<&Blob>) -> String {
     value.map_or_else(|| "nothing".to_owned(), |value| format!("{value:?}"))
 }
 

@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_come_back_and_other_values_do_not() {
+    fn lists_round_trip_and_other_values_are_rejected() {
         for list in [&[][..], &[7], &[0, u64::MAX, 3]] {
             assert_eq!(decode_list(&encode_list(list)).as_deref(), Some(list));
         }

@@ -74,8 +74,8 @@ pub fn check_all(history: &History, dump: Option<&Dump>, options: &Options) -> R
         Some(dump) => report.verdicts.push(replay(history, dump, options)),
         None => report.skipped.push("replay"),
     }
-    let judged = |name: &str| report.verdict(name).is_some_and(|verdict| verdict.checked > 0);
-    report.missing = options.required.iter().filter(|name| !judged(name)).cloned().collect();
+    let has_checked = |name: &str| report.verdict(name).is_some_and(|verdict| verdict.checked > 0);
+    report.missing = options.required.iter().filter(|name| !has_checked(name)).cloned().collect();
     report
 }
 

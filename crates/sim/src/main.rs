@@ -27,11 +27,11 @@ const VIOLATION: u8 = 2;
 #[command(name = "cribwork-sim", version)]
 struct Cli {
     #[command(subcommand)]
-    command: What,
+    command: Subcommands,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum Subcommands {
     /// Run one seed, or many.
     Run(RunArgs),
     /// Search for fewer faults and a shorter run that still reproduce a seed's violation.
@@ -170,11 +170,11 @@ fn span(text: &str) -> Result<(u64, u64), String> {
 
 fn main() -> ExitCode {
     let done = match Cli::parse().command {
-        What::Run(args) => run_command(&args),
-        What::Minimize(args) => minimize_command(&args),
-        What::Mutants(args) => mutants_command(&args),
-        What::Nightly(args) => nightly_command(&args),
-        What::Bugs => bugs_command(),
+        Subcommands::Run(args) => run_command(&args),
+        Subcommands::Minimize(args) => minimize_command(&args),
+        Subcommands::Mutants(args) => mutants_command(&args),
+        Subcommands::Nightly(args) => nightly_command(&args),
+        Subcommands::Bugs => bugs_command(),
     };
     match done {
         Ok(true) => ExitCode::SUCCESS,

@@ -184,7 +184,7 @@ pub enum Theme {
     ClientGo,
     /// Disks are restored from copies or duplicated, and nodes start with wrong clocks: seeds 16n + 12. Only the
     /// placement driver makes conf changes, as in [`Theme::Stores`].
-    Mishaps,
+    OperatorErrors,
 }
 
 impl Theme {
@@ -196,7 +196,7 @@ impl Theme {
             2 => Theme::Garbage,
             3 => Theme::Snapshots,
             4 if seed % 16 == 4 => Theme::ClientGo,
-            4 => Theme::Mishaps,
+            4 => Theme::OperatorErrors,
             5 => Theme::Splits,
             7 => Theme::Transfers,
             6 if seed % 16 == 6 => Theme::Leases,
@@ -242,7 +242,7 @@ impl Theme {
             ],
             Theme::Transfers => &[(FaultKind::TransferLeader, 24), (FaultKind::Crash, 4)],
             Theme::ClientGo => &[(FaultKind::Deaf, 24), (FaultKind::Split, 12)],
-            Theme::Mishaps => &[
+            Theme::OperatorErrors => &[
                 (FaultKind::RestoreCopy, 16),
                 (FaultKind::DuplicateStore, 16),
                 (FaultKind::BootWrongClock, 20),
@@ -255,7 +255,7 @@ impl Theme {
     fn quirks(self) -> &'static [Quirk] {
         match self {
             Theme::Everything | Theme::Stores | Theme::ClientGo => &[],
-            Theme::Mishaps => &[Quirk::LeaveLocks],
+            Theme::OperatorErrors => &[Quirk::LeaveLocks],
             Theme::Members => &[Quirk::LeaveJoint, Quirk::HeldRead],
             Theme::Snapshots => &[Quirk::LosePart, Quirk::EmptyEntries],
             Theme::Splits => &[Quirk::SlowLog],
@@ -293,7 +293,9 @@ impl Theme {
                 plan.pause = random.millis(1500..2500);
             }
             Theme::Transfers => plan.workers.straggler = 1,
-            Theme::Mishaps => plan.faults.retain(|(kind, _)| *kind != FaultKind::ChangeMembers),
+            Theme::OperatorErrors => {
+                plan.faults.retain(|(kind, _)| *kind != FaultKind::ChangeMembers)
+            }
             Theme::Stores => {
                 plan.faults.retain(|(kind, _)| *kind != FaultKind::ChangeMembers);
                 // Re-replicating a whole store takes a while.
@@ -458,13 +460,13 @@ impl Plan {
         let mut random = Random::new(self.seed, 5);
         self.workers.sweep = if random.chance(40) { 2 } else { 0 };
         self.workers.mortal = u64::from(random.chance(40));
-        if self.theme == Theme::Mishaps {
+        if self.theme == Theme::OperatorErrors {
             self.workers.mortal = 2;
         }
         for kind in [FaultKind::Drain, FaultKind::Scatter] {
             let (comes, weight) = (random.chance(50), random.within(1..4));
             // A drained store accepts no replicas from stores that leave.
-            if comes && !matches!(self.theme, Theme::Stores | Theme::Mishaps) {
+            if comes && !matches!(self.theme, Theme::Stores | Theme::OperatorErrors) {
                 self.faults.push((kind, weight));
             }
         }
@@ -522,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_rare_is_there_in_some_runs_and_once() {
+    fn rare_features_occur_in_some_runs_and_no_fault_is_listed_twice() {
         let plans: Vec<Plan> = (0..64).map(plan).collect();
         let runs = |is: &dyn Fn(&Plan) -> bool| plans.iter().filter(|plan| is(plan)).count();
         for some in [
@@ -542,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn clocks_that_jump_are_wrong_by_more() {
+    fn clock_jumps_raise_the_offset_bound() {
         let calm = plan(1).without(FaultKind::ClockJump);
         let mut jumping = calm.clone();
         jumping.faults.push((FaultKind::ClockJump, 1));

@@ -33,7 +33,7 @@ struct State {
     history: History,
     trace: Trace,
     /// Recording errors, which indicate a bug in the simulator itself.
-    flaws: Vec<String>,
+    errors: Vec<String>,
 }
 
 /// Shared by all clients and the simulator.
@@ -46,13 +46,13 @@ pub(crate) fn now() -> Duration {
 }
 
 /// An operation in flight.
-pub(crate) struct Begun {
+pub(crate) struct Invocation {
     process: u64,
     invoke: u64,
     is_final: bool,
 }
 
-impl Begun {
+impl Invocation {
     pub(crate) fn new(process: u64, is_final: bool) -> Self {
         Self { process, invoke: now().as_nanos() as u64, is_final }
     }
@@ -60,8 +60,8 @@ impl Begun {
 
 impl Recorder {
     /// Records a completed operation.
-    pub(crate) fn ended(&self, begun: Begun, outcome: Outcome, op: Op) {
-        let Begun { process, invoke, is_final } = begun;
+    pub(crate) fn ended(&self, begun: Invocation, outcome: Outcome, op: Op) {
+        let Invocation { process, invoke, is_final } = begun;
         let complete = Some(now().as_nanos() as u64);
         self.push(Operation { process, invoke, complete, outcome, is_final, op });
     }
@@ -78,10 +78,10 @@ impl Recorder {
         let mut state = self.0.lock();
         match serde_json::to_vec(&operation) {
             Ok(text) => state.trace.note(&text),
-            Err(error) => state.flaws.push(error.to_string()),
+            Err(error) => state.errors.push(error.to_string()),
         }
         if let Err(error) = state.history.push(operation) {
-            state.flaws.push(error.to_string());
+            state.errors.push(error.to_string());
         }
     }
 
@@ -98,6 +98,6 @@ impl Recorder {
     /// Takes the history, the trace and the recording errors.
     pub(crate) fn take(&self) -> (History, Trace, Vec<String>) {
         let state = std::mem::take(&mut *self.0.lock());
-        (state.history, state.trace, state.flaws)
+        (state.history, state.trace, state.errors)
     }
 }

@@ -9,19 +9,19 @@ use cribwork_checker::{Op, Outcome};
 use cribwork_types::{quirk, seeded};
 
 use crate::checks::final_state;
-use crate::checks::invariants::Watch;
+use crate::checks::invariants::InvariantChecker;
 use crate::cluster::Cluster;
 use crate::entropy;
 use crate::faults::Faults;
 use crate::plan::Plan;
 use crate::recorder::Recorder;
 use crate::report::{Found, Report};
-use crate::traffic::{self, Judged, Phase, Shared};
+use crate::traffic::{self, ExpiryResults, Phase, Shared};
 
 /// Simulated time limit for bootstrapping the cluster and loading the initial data.
 const SETUP_MAX: Duration = Duration::from_secs(60);
 /// Simulated time limit for every worker to make progress after all faults are healed.
-const CALM_MAX: Duration = Duration::from_secs(60);
+const RECOVERY_MAX: Duration = Duration::from_secs(60);
 /// Simulated time limit for drains and decommissions to finish, and for the final reads.
 const FINAL_MAX: Duration = Duration::from_secs(120);
 /// Simulated time limit for replicas to converge and locks to be resolved.
@@ -41,10 +41,10 @@ pub fn run(plan: &Plan) -> anyhow::Result<Report> {
     entropy::seed(plan.seed);
     seeded::put_in(plan.bug);
     let recorder = Recorder::default();
-    let limit = SETUP_MAX + plan.duration + CALM_MAX + FINAL_MAX + SETTLE_MAX;
+    let limit = SETUP_MAX + plan.duration + RECOVERY_MAX + FINAL_MAX + SETTLE_MAX;
     let mut run = Run {
         shared: Shared::new(plan, recorder.clone()),
-        watch: Watch::default(),
+        invariants: InvariantChecker::default(),
         faults: Faults::new(plan, &recorder, Duration::ZERO),
         cluster: Cluster::new(plan, limit * 2)?,
         recorder,
@@ -54,7 +54,7 @@ pub fn run(plan: &Plan) -> anyhow::Result<Report> {
     traffic::start(&mut run.cluster.sim, plan, &run.shared);
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run.phases(plan))) {
         run.panicked = true;
-        run.watch.found("panic", text_of(&*panic));
+        run.invariants.found("panic", text_of(&*panic));
     }
     seeded::put_in(None);
     Ok(run.report(plan, begun))
@@ -68,7 +68,7 @@ fn text_of(panic: &(dyn std::any::Any + Send)) -> String {
 
 struct Run<'s> {
     shared: Arc<Shared>,
-    watch: Watch,
+    invariants: InvariantChecker,
     faults: Faults,
     cluster: Cluster<'s>,
     recorder: Recorder,
@@ -83,9 +83,9 @@ impl Run<'_> {
             return;
         }
         self.load(plan);
-        shared.enter(Phase::Calm);
-        let calm = || shared.struggling.load(std::sync::atomic::Ordering::Relaxed) == 0;
-        if !self.until("liveness", CALM_MAX, calm) {
+        shared.enter(Phase::Recovery);
+        let calm = || shared.unrecovered.load(std::sync::atomic::Ordering::Relaxed) == 0;
+        if !self.until("liveness", RECOVERY_MAX, calm) {
             return;
         }
         shared.enter(Phase::Final);
@@ -96,12 +96,12 @@ impl Run<'_> {
 
     fn step(&mut self) -> bool {
         if let Err(error) = self.cluster.step() {
-            self.watch.found("simulator", error.to_string());
+            self.invariants.found("simulator", error.to_string());
             return false;
         }
-        self.watch.step(&mut self.cluster, &self.recorder);
+        self.invariants.step(&mut self.cluster, &self.recorder);
         let now = self.cluster.now();
-        self.faults.bury(&mut self.cluster, now);
+        self.faults.handle_fatal_errors(&mut self.cluster, now);
         true
     }
 
@@ -114,7 +114,8 @@ impl Run<'_> {
             }
             if self.cluster.now() > deadline {
                 let why = self.shared.last_error.lock().clone();
-                self.watch.found(what, format!("timed out after {limit:?}; last error: {why}"));
+                self.invariants
+                    .found(what, format!("timed out after {limit:?}; last error: {why}"));
                 return false;
             }
         }
@@ -127,11 +128,11 @@ impl Run<'_> {
         quirk::put_to_work(&plan.quirks, plan.seed);
         while self.cluster.now() < end && self.step() {
             if let Some(order) = self.faults.step(&mut self.cluster) {
-                self.shared.orders.lock().push(order);
+                self.shared.admin_ops.lock().push(order);
             }
         }
         quirk::put_to_work(&[], 0);
-        self.faults.mend_all(&mut self.cluster);
+        self.faults.heal_all(&mut self.cluster);
     }
 
     /// Waits until all replicas are equal, no lock is left and the placement driver has stopped moving replicas. Then
@@ -154,12 +155,12 @@ impl Run<'_> {
                 match unsettled {
                     Ok(None) => break,
                     Ok(Some(why)) if self.cluster.now() > deadline => {
-                        self.watch
+                        self.invariants
                             .found("settle", format!("timed out after {SETTLE_MAX:?}: {why}"));
                         break;
                     }
                     Ok(Some(_)) => {}
-                    Err(error) => return self.watch.found("settle", error.to_string()),
+                    Err(error) => return self.invariants.found("settle", error.to_string()),
                 }
             }
             if !self.step() {
@@ -169,9 +170,9 @@ impl Run<'_> {
         match final_state::inspect(&self.cluster, &self.recorder) {
             Ok((ranges, found)) => {
                 self.ranges = ranges;
-                self.watch.found.extend(found);
+                self.invariants.found.extend(found);
             }
-            Err(error) => self.watch.found("settle", error.to_string()),
+            Err(error) => self.invariants.found("settle", error.to_string()),
         }
     }
 
@@ -189,32 +190,33 @@ impl Run<'_> {
         let dump = match final_state::dump(&self.cluster) {
             Ok(dump) => Some(dump),
             Err(error) => {
-                self.watch.found("dump", error.to_string());
+                self.invariants.found("dump", error.to_string());
                 None
             }
         };
         let settled = self.shared.phase() == Phase::Done;
         let ops = self.recorder.len() as u64;
-        let (history, mut trace, flaws) = self.recorder.take();
+        let (history, mut trace, errors) = self.recorder.take();
         for host in &self.cluster.hosts {
             trace.note(&host.disk.syncs().to_be_bytes());
         }
         let safe_point = final_state::safe_point(&self.cluster);
-        let (mut checked, judged) =
-            final_state::judge(&history, dump.as_ref().filter(|_| settled), safe_point);
-        let mut violations = std::mem::take(&mut self.watch.found);
-        violations.extend(judged);
-        let Judged { answers, wrong } = std::mem::take(&mut *self.shared.judged.lock());
-        checked.insert("expiry".to_owned(), answers);
+        let (mut checked, found) =
+            final_state::check_history(&history, dump.as_ref().filter(|_| settled), safe_point);
+        let mut violations = std::mem::take(&mut self.invariants.found);
+        violations.extend(found);
+        let ExpiryResults { reads, wrong } = std::mem::take(&mut *self.shared.expiry.lock());
+        checked.insert("expiry".to_owned(), reads);
         violations.extend(wrong.into_iter().map(|what| Found { checker: "expiry".into(), what }));
-        violations.extend(flaws.into_iter().map(|what| Found { checker: "recorder".into(), what }));
+        violations
+            .extend(errors.into_iter().map(|what| Found { checker: "recorder".into(), what }));
         let broken = self.shared.go_findings.violations().into_iter();
         violations.extend(broken.map(|what| Found { checker: "client-go".into(), what }));
         let is_client = |op: &Op| !matches!(op, Op::Watermark { .. } | Op::Fingerprint { .. });
         let clients = history.operations().iter().filter(|operation| is_client(&operation.op));
         let unknown = clients.filter(|operation| operation.outcome == Outcome::Unknown).count();
         let simulated_s = self.cluster.now().as_secs_f64();
-        let (elections, faults) = (self.watch.elections(), self.faults.counts.clone());
+        let (elections, faults) = (self.invariants.elections(), self.faults.counts.clone());
         let (ranges, coverage) = (self.ranges, self.coverage());
         // The nodes' own consistency checks must not find an inconsistent replica either.
         if coverage.contains_key("cribwork_verify_differing") {

@@ -42,7 +42,7 @@ fn the_same_seed_is_the_same_run_in_another_process() {
 }
 
 #[test]
-fn clean_seeds_are_clean_and_every_checker_had_something_to_judge() {
+fn clean_seeds_pass_and_exercise_every_checker() {
     let output = sim(&["run", "--seeds", "1..9", "--duration", "20s", "--output", "json"]);
     // The replay command of each seed that failed.
     let failed = String::from_utf8_lossy(&output.stderr).into_owned();

@@ -14,10 +14,10 @@ use anyhow::{Context, bail};
 use serde_json::Value;
 
 use crate::cluster::node::{Node, Setup};
-use crate::kind::Need;
+use crate::kind::Capability;
 use crate::system::clock::{self, Clock};
 use crate::system::disk::Disk;
-use crate::system::eio::{self, Failing};
+use crate::system::eio::{self, FailingDisk};
 use crate::system::network::Network;
 use crate::system::probe::Capabilities;
 use crate::system::stop::Stop;
@@ -35,7 +35,7 @@ pub(crate) const TERMINATE_LIMIT: Duration = Duration::from_secs(30);
 
 /// The parameters of a cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct Shape {
+pub(crate) struct ClusterSpec {
     pub(crate) binary: PathBuf,
     /// The directory for all data and logs.
     pub(crate) directory: PathBuf,
@@ -55,18 +55,23 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Sets up the environment, starts the nodes, bootstraps the cluster and waits until it serves.
-    pub(crate) fn start(shape: &Shape, can: &Capabilities, stop: &Stop) -> anyhow::Result<Self> {
-        let network = can.wanted(Need::Network).then(|| Network::new(shape.nodes)).transpose()?;
+    pub(crate) fn start(
+        spec: &ClusterSpec,
+        capabilities: &Capabilities,
+        stop: &Stop,
+    ) -> anyhow::Result<Self> {
+        let network =
+            capabilities.has(Capability::Network).then(|| Network::new(spec.nodes)).transpose()?;
         let mut cluster =
-            Self { nodes: Vec::new(), network, binary: shape.binary.clone(), stop: stop.clone() };
-        for number in 0..shape.nodes {
-            let node = cluster.prepare(shape, can, number)?;
+            Self { nodes: Vec::new(), network, binary: spec.binary.clone(), stop: stop.clone() };
+        for number in 0..spec.nodes {
+            let node = cluster.prepare(spec, capabilities, number)?;
             cluster.nodes.push(node);
         }
         for node in &mut cluster.nodes {
             node.start()?;
         }
-        let ranges = shape.ranges.to_string();
+        let ranges = spec.ranges.to_string();
         cluster.command(&["init", "--ranges", &ranges, "--timeout", "60s"]).context("init")?;
         cluster.wait_ready(READY_LIMIT)?;
         Ok(cluster)
@@ -85,17 +90,23 @@ impl Cluster {
         }
     }
 
-    fn prepare(&self, shape: &Shape, can: &Capabilities, number: usize) -> anyhow::Result<Node> {
+    fn prepare(
+        &self,
+        spec: &ClusterSpec,
+        capabilities: &Capabilities,
+        number: usize,
+    ) -> anyhow::Result<Node> {
         let name = format!("node{}", number + 1);
-        let directory = shape.directory.clone();
-        let disk = can.wanted(Need::Disk).then(|| Disk::new(&directory, &name, DISK_MIB));
+        let directory = spec.directory.clone();
+        let disk =
+            capabilities.has(Capability::Disk).then(|| Disk::new(&directory, &name, DISK_MIB));
         let disk = disk.transpose()?;
         let home = disk.as_ref().map_or_else(|| directory.join(&name), |disk| disk.path().into());
-        let join: Vec<_> = (0..shape.nodes).map(|node| self.addresses(node).0).collect();
+        let join: Vec<_> = (0..spec.nodes).map(|node| self.addresses(node).0).collect();
         let (listen, http) = self.addresses(number);
         let enter = self.network.as_ref().map(|network| network.enter(number).to_vec());
         let mut node = Node::new(Setup {
-            binary: shape.binary.clone(),
+            binary: spec.binary.clone(),
             data: home.join("data"),
             name: name.clone(),
             listen,
@@ -109,12 +120,12 @@ impl Cluster {
         node.disk = disk;
         let control = |what: &str| node.setup.directory.join(format!("{name}.{what}"));
         let (clock_file, eio_file) = (control("clock"), control("eio"));
-        if can.wanted(Need::Eio) {
+        if capabilities.has(Capability::Eio) {
             let library = eio::compile(&node.setup.directory)?;
             node.setup.preload.push(library.display().to_string());
-            node.failing = Some(Failing::new(eio_file));
+            node.failing = Some(FailingDisk::new(eio_file));
         }
-        if can.wanted(Need::Clock) {
+        if capabilities.has(Capability::Clock) {
             let libraries = clock::preload(&node.setup.directory)?;
             node.setup.preload.push(libraries);
             node.clock = Some(Clock::new(clock_file)?);
@@ -141,8 +152,12 @@ impl Cluster {
             .stdin(Stdio::null())
             .output()?;
         if !output.status.success() {
-            let said = String::from_utf8_lossy(&output.stderr);
-            bail!("cribwork {}: {}", arguments.join(" "), said.lines().last().unwrap_or_default());
+            let message = String::from_utf8_lossy(&output.stderr);
+            bail!(
+                "cribwork {}: {}",
+                arguments.join(" "),
+                message.lines().last().unwrap_or_default()
+            );
         }
         Ok(serde_json::from_slice(&output.stdout)?)
     }
@@ -180,14 +195,14 @@ impl Cluster {
     /// Restarts one node gracefully, keeping it down for `down`.
     pub(crate) fn bounce(&mut self, number: usize, down: Duration) -> anyhow::Result<()> {
         let stop = self.stop.clone();
-        let told = self.nodes[number].terminate(&stop, TERMINATE_LIMIT);
+        let stopped = self.nodes[number].terminate(&stop, TERMINATE_LIMIT);
         stop.sleep(down)?;
-        if told.is_err() {
+        if stopped.is_err() {
             self.nodes[number].kill9();
         }
         self.nodes[number].start()?;
         self.wait_ready(READY_LIMIT)?;
-        told
+        stopped
     }
 
     /// The panic messages in the nodes' logs.

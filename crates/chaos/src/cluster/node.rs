@@ -10,8 +10,8 @@ use anyhow::{Context, bail};
 
 use crate::system::clock::Clock;
 use crate::system::disk::Disk;
-use crate::system::eio::Failing;
-use crate::system::process::{Process, words};
+use crate::system::eio::FailingDisk;
+use crate::system::process::{Process, describe_status};
 use crate::system::stop::Stop;
 
 const HTTP_LIMIT: Duration = Duration::from_millis(500);
@@ -22,7 +22,7 @@ pub(crate) struct Node {
     process: Option<Process>,
     pub(crate) disk: Option<Disk>,
     pub(crate) clock: Option<Clock>,
-    pub(crate) failing: Option<Failing>,
+    pub(crate) failing: Option<FailingDisk>,
     pub(crate) setup: Setup,
 }
 
@@ -59,7 +59,7 @@ impl Node {
             variables.push(format!("LD_PRELOAD={}", setup.preload.join(":")));
         }
         let clock = self.clock.iter().flat_map(Clock::environment);
-        let failing = self.failing.iter().map(Failing::environment);
+        let failing = self.failing.iter().map(FailingDisk::environment);
         variables.extend(clock.chain(failing).map(|(name, value)| format!("{name}={value}")));
         // Uses `env`, so that the libraries are not preloaded into the prefix command.
         line.push("env".to_owned());
@@ -97,11 +97,11 @@ impl Node {
     /// The exit status, if the process has exited by itself.
     pub(crate) fn ended(&mut self) -> anyhow::Result<Option<String>> {
         let Some(process) = &mut self.process else { return Ok(None) };
-        Ok(process.ended()?.map(words))
+        Ok(process.ended()?.map(describe_status))
     }
 
     /// Restarts the node if it has exited or was killed. Returns the exit status if it exited by itself.
-    pub(crate) fn revive(&mut self) -> anyhow::Result<Option<String>> {
+    pub(crate) fn restart_if_down(&mut self) -> anyhow::Result<Option<String>> {
         let ended = self.ended()?;
         if ended.is_some() || self.process.is_none() {
             self.kill9();
@@ -120,7 +120,7 @@ impl Node {
         self.process = None;
         match status.success() {
             true => Ok(()),
-            false => bail!("{name} exited with {} after SIGTERM", words(status)),
+            false => bail!("{name} exited with {} after SIGTERM", describe_status(status)),
         }
     }
 
@@ -136,10 +136,10 @@ impl Node {
         if let Some(how) = self.ended()? {
             bail!("{name} has exited: {how}");
         }
-        let said = http_get(&self.setup.http, "/ready").with_context(|| name.clone())?;
-        match said.split_whitespace().nth(1) {
+        let message = http_get(&self.setup.http, "/ready").with_context(|| name.clone())?;
+        match message.split_whitespace().nth(1) {
             Some("200") => Ok(()),
-            _ => bail!("{name}: {}", said.lines().last().unwrap_or_default()),
+            _ => bail!("{name}: {}", message.lines().last().unwrap_or_default()),
         }
     }
 }
@@ -150,7 +150,7 @@ fn http_get(address: &str, path: &str) -> anyhow::Result<String> {
     let mut stream = TcpStream::connect_timeout(&address, HTTP_LIMIT)?;
     stream.set_read_timeout(Some(HTTP_LIMIT))?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
-    let mut said = String::new();
-    stream.read_to_string(&mut said)?;
-    Ok(said)
+    let mut message = String::new();
+    stream.read_to_string(&mut message)?;
+    Ok(message)
 }

@@ -15,7 +15,7 @@ pub(crate) const CORRUPTION: &str = "CW-ENGINE-CORRUPTION";
 
 /// The result of `cribwork store compare` on all stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Compared {
+pub(crate) struct Comparison {
     /// Its exit status: 0 all equal, 2 different, 1 not all compared.
     pub(crate) exit: Option<i32>,
     pub(crate) ranges: u64,
@@ -27,11 +27,12 @@ pub(crate) struct Compared {
     /// Keys and their versions in all ranges.
     pub(crate) rows: u64,
     /// The command's stderr, if it failed.
-    pub(crate) said: String,
+    #[serde(rename = "said")]
+    pub(crate) message: String,
 }
 
-impl Compared {
-    fn new(exit: Option<i32>, report: &Value, said: &str) -> Self {
+impl Comparison {
+    fn new(exit: Option<i32>, report: &Value, message: &str) -> Self {
         let ranges = report["ranges"].as_array().map_or(&[][..], Vec::as_slice);
         let number = |field: &str| report[field].as_u64().unwrap_or_default();
         let replicas = ranges.iter().flat_map(|range| range["replicas"].as_array()).flatten();
@@ -45,7 +46,7 @@ impl Compared {
             not_compared: number("not_compared"),
             replayed,
             rows,
-            said: if exit == Some(0) { String::new() } else { said.trim().to_owned() },
+            message: if exit == Some(0) { String::new() } else { message.trim().to_owned() },
         }
     }
 
@@ -58,7 +59,7 @@ impl Compared {
     }
 
     /// A one-line summary.
-    pub(crate) fn told(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         format!(
             "{} of {} ranges equal on all stopped stores, {} different, {} not compared; {} rows, {} log \
              entries replayed",
@@ -68,10 +69,10 @@ impl Compared {
 }
 
 /// Compares the stores of all nodes, which must be stopped.
-pub(crate) fn compare(cluster: &Cluster) -> anyhow::Result<Compared> {
+pub(crate) fn compare(cluster: &Cluster) -> anyhow::Result<Comparison> {
     let directories = cluster.nodes.iter().map(|node| node.setup.data.as_path());
-    let (exit, report, said) = look(cluster.binary(), "compare", directories)?;
-    Ok(Compared::new(exit, &report, &said))
+    let (exit, report, message) = store_command(cluster.binary(), "compare", directories)?;
+    Ok(Comparison::new(exit, &report, &message))
 }
 
 /// An SST file of a store.
@@ -84,9 +85,9 @@ pub(crate) struct TableFile {
 
 /// Reads a whole store. Returns its SST files, or the error that `store show` reports.
 pub(crate) fn show(binary: &Path, data: &Path) -> anyhow::Result<Result<Vec<TableFile>, String>> {
-    let (exit, report, said) = look(binary, "show", [data].into_iter())?;
+    let (exit, report, message) = store_command(binary, "show", [data].into_iter())?;
     if exit != Some(0) {
-        return Ok(Err(said));
+        return Ok(Err(message));
     }
     Ok(Ok(table_files(&report, data).context("unexpected output of `store show`")?))
 }
@@ -105,7 +106,7 @@ fn table_files(report: &Value, data: &Path) -> Option<Vec<TableFile>> {
     Some(found)
 }
 
-fn look<'a>(
+fn store_command<'a>(
     binary: &Path,
     what: &str,
     directories: impl Iterator<Item = &'a Path>,
@@ -113,9 +114,9 @@ fn look<'a>(
     let mut command = Command::new(binary);
     command.args(["store", what]).args(directories).args(["--output", "json"]);
     let output = command.stdin(Stdio::null()).output()?;
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    let message = String::from_utf8_lossy(&output.stderr).into_owned();
     let report = serde_json::from_slice(&output.stdout).unwrap_or_default();
-    Ok((output.status.code(), report, said))
+    Ok((output.status.code(), report, message))
 }
 
 #[cfg(test)]
@@ -134,20 +135,20 @@ mod tests {
                 {"replicas": [replica(7, 1), replica(7, 0)]},
             ],
         });
-        let compared = Compared::new(Some(0), &report, "2 ranges are equal");
-        let expected = Compared {
+        let compared = Comparison::new(Some(0), &report, "2 ranges are equal");
+        let expected = Comparison {
             exit: Some(0),
             ranges: 2,
             equal: 2,
             replayed: 4,
             rows: 12,
-            ..Compared::default()
+            ..Comparison::default()
         };
         assert_eq!(compared, expected);
         assert_eq!(compared.verdict(), Verdict::Holds);
-        assert_eq!(Compared::new(Some(2), &report, "x").verdict(), Verdict::Violated);
-        assert_eq!(Compared::new(Some(1), &Value::Null, "x").verdict(), Verdict::Unchecked);
-        assert_eq!(Compared::new(None, &Value::Null, " x\n").said, "x");
+        assert_eq!(Comparison::new(Some(2), &report, "x").verdict(), Verdict::Violated);
+        assert_eq!(Comparison::new(Some(1), &Value::Null, "x").verdict(), Verdict::Unchecked);
+        assert_eq!(Comparison::new(None, &Value::Null, " x\n").message, "x");
 
         let report = json!({"families": [
             {"name": "raw", "files": [{"name": "000012.sst", "bytes": 9}]},

@@ -95,14 +95,14 @@ pub(crate) fn flip_log(cluster: &mut Cluster, fault: &Fault, one: usize) -> anyh
         return Ok(target);
     };
     let flip = Flip::new(&path, bytes / 2, (fault.pick >> 8) as u8)?;
-    let heard = node.log().len();
+    let log_start = node.log().len();
     node.start()?;
     let ended =
         stop.wait("the node exits", REFUSE_LIMIT, || node.ended()?.context("still running"));
     stop.check()?;
-    let said = node.log().split_off(heard);
+    let message = node.log().split_off(log_start);
     match ended {
-        Ok(how) if said.contains(CORRUPTION) && !how.ends_with(" 0") => {
+        Ok(how) if message.contains(CORRUPTION) && !how.ends_with(" 0") => {
             target.note(format!("refused to start: {how}, {CORRUPTION}"));
         }
         Ok(how) => target.problem(format!("{how} on a damaged log, without {CORRUPTION}")),
@@ -135,7 +135,9 @@ pub(crate) fn flip_table(
     target.degraded = Degraded::Never;
     let files = match stores::show(&binary, &node.setup.data)? {
         Ok(files) => files,
-        Err(said) => bail!("cannot read the store of {} before the fault: {said}", node.setup.name),
+        Err(message) => {
+            bail!("cannot read the store of {} before the fault: {message}", node.setup.name)
+        }
     };
     let data = |family: &str| !matches!(family, "raft" | "state" | "meta");
     let mut files: Vec<_> = files
@@ -149,7 +151,7 @@ pub(crate) fn flip_table(
         return Ok(target);
     };
     let flip = Flip::new(&file.path, file.bytes / 2, (fault.pick >> 8) as u8)?;
-    let heard = node.log().len();
+    let log_start = node.log().len();
     // From here on the node serves, until it reads the damaged block.
     target.degraded = Degraded::During(Window { from_ms, to_ms: unix_ms() });
     node.start()?;
@@ -161,21 +163,23 @@ pub(crate) fn flip_table(
     }
     let after = begun.elapsed().as_secs_f64();
     node.kill9();
-    let said = node.log().split_off(heard);
+    let message = node.log().split_off(log_start);
     let name = format!("{} of column family {}", file.path.display(), file.family);
     match ended {
-        Some(how) if said.contains(CORRUPTION) && !how.ends_with(" 0") => {
+        Some(how) if message.contains(CORRUPTION) && !how.ends_with(" 0") => {
             target.note(format!("exited after {after:.1} s: {how}, {CORRUPTION}"));
         }
         Some(how) => target.problem(format!("{how} with damage in {name}, without {CORRUPTION}")),
         None => match stores::show(&binary, &node.setup.data)? {
-            Err(said) if said.contains(CORRUPTION) => {
+            Err(message) if message.contains(CORRUPTION) => {
                 target.note(
                     "the node did not read the block; `store show` detects the corruption"
                         .to_owned(),
                 );
             }
-            Err(said) => target.problem(format!("`store show` failed with another error: {said}")),
+            Err(message) => {
+                target.problem(format!("`store show` failed with another error: {message}"))
+            }
             Ok(_) if file.path.exists() => {
                 target.problem(format!("corruption in {name} was not detected"))
             }

@@ -55,9 +55,9 @@ impl Probes {
     }
 
     /// Waits for a pass after the fault was healed, and returns all runs.
-    pub(crate) fn finish(self, stop: &Stop, undone_ms: f64) -> anyhow::Result<Vec<Probe>> {
+    pub(crate) fn finish(self, stop: &Stop, healed_ms: f64) -> anyhow::Result<Vec<Probe>> {
         let seen = || self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let passed = || first_pass(&seen(), undone_ms).context("no pass");
+        let passed = || first_pass(&seen(), healed_ms).context("no pass");
         // A timeout needs no handling: the returned runs show that none passed.
         let _ = stop.wait("health passes", PASS_LIMIT, passed);
         stop.check()?;
@@ -77,8 +77,8 @@ fn run(command: &mut Command) -> Probe {
         Ok(output) if output.status.success() => None,
         Ok(output) => {
             let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-            let said = || String::from_utf8_lossy(&output.stderr).trim().to_owned();
-            Some(report["summary"].as_str().map_or_else(said, str::to_owned))
+            let message = || String::from_utf8_lossy(&output.stderr).trim().to_owned();
+            Some(report["summary"].as_str().map_or_else(message, str::to_owned))
         }
         Err(error) => Some(error.to_string()),
     };
@@ -86,8 +86,8 @@ fn run(command: &mut Command) -> Probe {
 }
 
 /// The end of the first passing run that began after `healed_ms`.
-fn first_pass(probes: &[Probe], undone_ms: f64) -> Option<f64> {
-    let passed = probes.iter().find(|probe| probe.begun_ms >= undone_ms && probe.failure.is_none());
+fn first_pass(probes: &[Probe], healed_ms: f64) -> Option<f64> {
+    let passed = probes.iter().find(|probe| probe.begun_ms >= healed_ms && probe.failure.is_none());
     passed.map(|probe| probe.ended_ms)
 }
 
@@ -110,13 +110,15 @@ pub(crate) struct Timing {
     /// Runs that passed although the cluster had been degraded for 5 s, and still was.
     wrong_passes: usize,
     /// The summary of the first failure.
-    said: Option<String>,
+    #[serde(rename = "said")]
+    message: Option<String>,
     /// The summary of the last failure.
-    said_last: Option<String>,
+    #[serde(rename = "said_last")]
+    last_message: Option<String>,
 }
 
 impl Timing {
-    pub(crate) fn of(probes: &[Probe], degraded: Option<Window>, undone_ms: f64) -> Self {
+    pub(crate) fn of(probes: &[Probe], degraded: Option<Window>, healed_ms: f64) -> Self {
         let from_ms = degraded.map_or(0.0, |window| window.from_ms);
         let mut failures =
             probes.iter().filter(|it| it.failure.is_some() && it.ended_ms >= from_ms);
@@ -130,10 +132,10 @@ impl Timing {
         Self {
             degraded_ms: degraded.map(|window| (window.to_ms - window.from_ms).round()),
             fail_ms: degraded.and(first).map(|probe| (probe.ended_ms - from_ms).round()),
-            pass_ms: first_pass(probes, undone_ms).map(|at| (at - undone_ms).round()),
+            pass_ms: first_pass(probes, healed_ms).map(|at| (at - healed_ms).round()),
             wrong_passes: probes.iter().filter(is_wrong).count(),
-            said: first.and_then(|probe| probe.failure.clone()),
-            said_last: failures.next_back().and_then(|probe| probe.failure.clone()),
+            message: first.and_then(|probe| probe.failure.clone()),
+            last_message: failures.next_back().and_then(|probe| probe.failure.clone()),
         }
     }
 
@@ -160,14 +162,14 @@ impl Timing {
             problems.push("`cribwork health` passed while the cluster was degraded".to_owned());
         }
         if self.pass_ms.is_none_or(|took| took > PASS_WITHIN_MS) {
-            let said = self.said_last.as_deref().unwrap_or_default();
-            problems.push(format!("`cribwork health` did not pass within 10 s: {said}"));
+            let message = self.last_message.as_deref().unwrap_or_default();
+            problems.push(format!("`cribwork health` did not pass within 10 s: {message}"));
         }
         problems
     }
 
     /// A one-line summary.
-    pub(crate) fn told(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         let after = |ms: f64| format!("after {:.1} s", ms / 1e3);
         let failed = match (self.degraded_ms, self.fail_ms) {
             (None, _) => "need not fail (not degraded)".to_owned(),
@@ -175,8 +177,9 @@ impl Timing {
             (Some(took), None) => format!("does not fail (degraded for {:.1} s)", took / 1e3),
         };
         let passed = self.pass_ms.map_or("never".to_owned(), after);
-        let said = self.said.as_ref().map(|said| format!("; output: {said}")).unwrap_or_default();
-        format!("{failed}, passes {passed}{said}")
+        let message =
+            self.message.as_ref().map(|message| format!("; output: {message}")).unwrap_or_default();
+        format!("{failed}, passes {passed}{message}")
     }
 }
 
@@ -218,7 +221,7 @@ mod tests {
         assert_eq!(missed(&timing(4, true, &[])), "");
         let harmless = timing(8, false, &[]);
         assert_eq!(missed(&harmless), "");
-        assert_eq!(harmless.told(), "need not fail (not degraded), passes after 0.1 s");
+        assert_eq!(harmless.summary(), "need not fail (not degraded), passes after 0.1 s");
     }
 
     #[test]

@@ -39,13 +39,13 @@ pub(crate) fn unix_ms() -> f64 {
 
 /// The record of a completed fault.
 #[derive(Clone, Debug)]
-pub(crate) struct Done {
+pub(crate) struct FaultRecord {
     pub(crate) kind: Kind,
     /// What it affected.
     pub(crate) target: String,
     /// When it began, when it was healed, and when the cluster had recovered; Unix milliseconds.
     pub(crate) begun_ms: f64,
-    pub(crate) undone_ms: f64,
+    pub(crate) healed_ms: f64,
     pub(crate) ready_ms: f64,
     /// Expected events that are worth reporting.
     pub(crate) notes: Vec<String>,
@@ -61,22 +61,33 @@ pub(crate) struct Done {
 ///
 /// # Errors
 /// If the harness itself fails or is interrupted. The fault may then still be active.
-pub(crate) fn strike(cluster: &mut Cluster, fault: &Fault) -> anyhow::Result<Done> {
+pub(crate) fn run_fault(cluster: &mut Cluster, fault: &Fault) -> anyhow::Result<FaultRecord> {
     let probes = Probes::start(cluster)?;
     let (kind, begun_ms) = (fault.kind, unix_ms());
-    let target = act(cluster, fault).with_context(|| format!("fault {}", kind.name()))?;
-    let undone_ms = unix_ms();
+    let target =
+        inject_and_heal(cluster, fault).with_context(|| format!("fault {}", kind.name()))?;
+    let healed_ms = unix_ms();
     let Target { name: target, mut notes, mut problems, degraded } = target;
     let recovered = recover(cluster, kind, &mut notes, &mut problems)?;
     let ready_ms = unix_ms();
     let degraded = match degraded {
-        Degraded::Throughout => Some(Window { from_ms: begun_ms, to_ms: undone_ms }),
+        Degraded::Throughout => Some(Window { from_ms: begun_ms, to_ms: healed_ms }),
         Degraded::During(window) => Some(window),
         Degraded::Never => None,
     };
-    let health = Timing::of(&probes.finish(&cluster.stop, undone_ms)?, degraded, undone_ms);
+    let health = Timing::of(&probes.finish(&cluster.stop, healed_ms)?, degraded, healed_ms);
     problems.extend(health.problems());
-    Ok(Done { kind, target, begun_ms, undone_ms, ready_ms, notes, problems, recovered, health })
+    Ok(FaultRecord {
+        kind,
+        target,
+        begun_ms,
+        healed_ms,
+        ready_ms,
+        notes,
+        problems,
+        recovered,
+        health,
+    })
 }
 
 /// When a fault degrades the cluster, so that `cribwork health` must fail.
@@ -105,18 +116,18 @@ impl Target {
     }
 
     /// Records an expected event.
-    pub(crate) fn note(&mut self, said: String) {
-        self.notes.push(said);
+    pub(crate) fn note(&mut self, message: String) {
+        self.notes.push(message);
     }
 
     /// Records a violation.
-    pub(crate) fn problem(&mut self, said: String) {
-        self.problems.push(said);
+    pub(crate) fn problem(&mut self, message: String) {
+        self.problems.push(message);
     }
 }
 
 /// Whether a node may exit because of this kind of fault.
-fn may_end(kind: Kind) -> bool {
+fn may_exit(kind: Kind) -> bool {
     matches!(kind, Kind::FailingDisk | Kind::DiskFull | Kind::PowerCutOne | Kind::PowerCutAll)
 }
 
@@ -129,10 +140,10 @@ fn recover(
     let until = Instant::now() + READY_LIMIT;
     loop {
         for node in &mut cluster.nodes {
-            if let Some(how) = node.revive()? {
-                let said = format!("{} exited by itself: {how}", node.setup.name);
-                let list = if may_end(kind) { &mut *notes } else { &mut *problems };
-                list.push(said);
+            if let Some(how) = node.restart_if_down()? {
+                let message = format!("{} exited by itself: {how}", node.setup.name);
+                let list = if may_exit(kind) { &mut *notes } else { &mut *problems };
+                list.push(message);
             }
         }
         // Waits briefly, so that a node that exits in the meantime is restarted.
@@ -148,7 +159,7 @@ fn recover(
     }
 }
 
-fn act(cluster: &mut Cluster, fault: &Fault) -> anyhow::Result<Target> {
+fn inject_and_heal(cluster: &mut Cluster, fault: &Fault) -> anyhow::Result<Target> {
     let nodes = cluster.nodes.len();
     let one = victim(fault.pick, nodes);
     match fault.kind {
@@ -236,9 +247,9 @@ fn network(cluster: &mut Cluster, fault: &Fault, one: usize) -> anyhow::Result<T
     let network = cluster.network.as_ref().context("no namespaces")?;
     let others = network.others(one);
     match fault.kind {
-        Kind::Partition => network.set(one, &Rule::Apart(others))?,
-        Kind::PartitionOneWay => network.set(one, &Rule::NotHear(others))?,
-        Kind::PartitionLeader => network.set(one, &Rule::Alone)?,
+        Kind::Partition => network.set(one, &Rule::Partition(others))?,
+        Kind::PartitionOneWay => network.set(one, &Rule::DropFrom(others))?,
+        Kind::PartitionLeader => network.set(one, &Rule::Isolate)?,
         _ => {
             for number in 0..cluster.nodes.len() {
                 network.set(number, &Rule::Lossy(LOSS_PERCENT, network.others(number)))?;

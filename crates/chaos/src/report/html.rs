@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use serde_json::Value;
 
-use crate::cluster::stores::Compared;
+use crate::cluster::stores::Comparison;
 use crate::kind::{KINDS, Kind};
 use crate::report::timeline::{Band, escape, hue, svg};
 use crate::report::{FaultRow, LoadRow, Report};
@@ -70,27 +70,30 @@ fn loads(loads: &[LoadRow], page: &mut String) {
             page,
             "<tr{class}><td>{}<td>{exit}<td>{}</tr>",
             load.name,
-            load.report.as_ref().map_or(String::new(), |report| escape(&told(report)))
+            load.report.as_ref().map_or(String::new(), |report| escape(&summary(report)))
         );
-        if !load.said.is_empty() {
-            let _ = writeln!(page, "<tr><td><td colspan=2><pre>{}</pre></tr>", escape(&load.said));
+        if !load.message.is_empty() {
+            let _ =
+                writeln!(page, "<tr><td><td colspan=2><pre>{}</pre></tr>", escape(&load.message));
         }
     }
     page.push_str("</table>\n");
 }
 
-fn stores(compared: Option<&Compared>, page: &mut String) {
+fn stores(compared: Option<&Comparison>, page: &mut String) {
     page.push_str("<h2>Comparison of the stopped nodes' stores</h2>\n");
-    let (class, told) = match compared {
-        Some(compared) if compared.exit == Some(0) => ("", compared.told()),
-        Some(compared) => (" class=\"bad\"", format!("{}\n{}", compared.told(), compared.said)),
+    let (class, summary) = match compared {
+        Some(compared) if compared.exit == Some(0) => ("", compared.summary()),
+        Some(compared) => {
+            (" class=\"bad\"", format!("{}\n{}", compared.summary(), compared.message))
+        }
         None => (" class=\"bad\"", "not compared".to_owned()),
     };
-    let _ = writeln!(page, "<pre{class}>{}</pre>", escape(&told));
+    let _ = writeln!(page, "<pre{class}>{}</pre>", escape(&summary));
 }
 
 /// The fields of a workload's report that matter here.
-fn told(report: &Value) -> String {
+fn summary(report: &Value) -> String {
     const FIELDS: [&str; 12] = [
         "ok",
         "ops",
@@ -105,18 +108,18 @@ fn told(report: &Value) -> String {
         "total_observed",
         "operations",
     ];
-    let mut told: Vec<_> = FIELDS
+    let mut summary: Vec<_> = FIELDS
         .iter()
         .filter_map(|field| report.get(field).map(|value| format!("{field} {value}")))
         .collect();
     for verdict in report["verdicts"].as_array().into_iter().flatten() {
         let checker = verdict["checker"].as_str().unwrap_or("?");
-        told.push(format!(
+        summary.push(format!(
             "{checker}: {} checked, {} violations",
             verdict["checked"], verdict["violations"]
         ));
     }
-    told.join(" · ")
+    summary.join(" · ")
 }
 
 fn colour(kind: Kind) -> usize {
@@ -129,7 +132,7 @@ fn bands(faults: &[FaultRow]) -> Vec<Band> {
         target: fault.target.clone(),
         colour: colour(fault.kind),
         from_s: fault.start_s,
-        undone_s: fault.end_s,
+        healed_s: fault.end_s,
         ready_s: fault.ready_s,
     };
     faults.iter().map(band).collect()
@@ -157,7 +160,7 @@ fn kinds(report: &Report, page: &mut String) {
             row.gap_ms_median,
             row.slowest_ms_max,
             row.recovery_ms_max,
-            escape(&row.health.told()),
+            escape(&row.health.summary()),
             row.kind.what()
         );
     }
@@ -205,18 +208,22 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::load::Ended;
-    use crate::report::gaps::Seen;
+    use crate::load::LoadResult;
+    use crate::report::gaps::Timings;
     use crate::report::{Findings, Skipped};
 
     #[test]
-    fn the_page_names_everything_and_needs_nothing() {
+    fn the_page_is_complete_and_self_contained() {
         let report = json!({
             "ok": true, "ops": 7, "max_gap_ms": 12.5,
             "verdicts": [{"checker": "linearizable", "checked": 7, "violations": 0}],
         });
-        let register =
-            Ended { name: "register", code: Some(0), report: Some(report), said: String::new() };
+        let register = LoadResult {
+            name: "register",
+            code: Some(0),
+            report: Some(report),
+            message: String::new(),
+        };
         let findings = Findings {
             seed: 77,
             kinds: vec![Kind::Admin],
@@ -226,9 +233,9 @@ mod tests {
             ..Findings::default()
         };
         let stores =
-            Compared { equal: 20, ranges: 21, different: 1, exit: Some(2), ..Default::default() };
+            Comparison { equal: 20, ranges: 21, different: 1, exit: Some(2), ..Default::default() };
         let findings = Findings { stores: Some(stores), ..findings };
-        let page = page(&Report::new(findings, &Seen::default()));
+        let page = page(&Report::new(findings, &Timings::default()));
         for words in [
             "seed 77",
             "verdict violated",

@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::cluster::stores::Compared;
+use crate::cluster::stores::Comparison;
 use crate::kind::Kind;
-use crate::load::Ended;
-use crate::nemesis::Done;
+use crate::load::LoadResult;
+use crate::nemesis::FaultRecord;
 use crate::nemesis::health::Timing;
-use crate::report::gaps::Seen;
+use crate::report::gaps::Timings;
 use crate::verdict::Verdict;
 
 /// One injected fault. Times are seconds since the load began.
@@ -70,7 +70,8 @@ pub(crate) struct LoadRow {
     /// Its JSON report; null if it printed none.
     pub(crate) report: Option<Value>,
     /// The tail of its stderr, if it failed.
-    pub(crate) said: String,
+    #[serde(rename = "said")]
+    pub(crate) message: String,
 }
 
 /// The whole result.
@@ -89,7 +90,7 @@ pub(crate) struct Report {
     pub(crate) faults: Vec<FaultRow>,
     pub(crate) loads: Vec<LoadRow>,
     /// The final comparison of the stopped nodes' stores; null if they were not compared.
-    pub(crate) stores: Option<Compared>,
+    pub(crate) stores: Option<Comparison>,
     /// Violations other than those that the workloads found.
     pub(crate) problems: Vec<String>,
     /// Acknowledged operations of the register workload in each second of the load.
@@ -105,16 +106,16 @@ pub(crate) struct Findings {
     pub(crate) duration_s: f64,
     pub(crate) kinds: Vec<Kind>,
     pub(crate) skipped: Vec<Skipped>,
-    pub(crate) done: Vec<Done>,
-    pub(crate) loads: Vec<Ended>,
-    pub(crate) stores: Option<Compared>,
+    pub(crate) done: Vec<FaultRecord>,
+    pub(crate) loads: Vec<LoadResult>,
+    pub(crate) stores: Option<Comparison>,
     pub(crate) problems: Vec<String>,
 }
 
 impl Report {
-    pub(crate) fn new(findings: Findings, seen: &Seen) -> Self {
+    pub(crate) fn new(findings: Findings, timings: &Timings) -> Self {
         let begun = findings.begun_unix_ms;
-        let faults: Vec<_> = findings.done.iter().map(|done| row(done, begun, seen)).collect();
+        let faults: Vec<_> = findings.done.iter().map(|done| row(done, begun, timings)).collect();
         let mut problems = findings.problems;
         for fault in &faults {
             let name = fault.kind.name();
@@ -122,7 +123,7 @@ impl Report {
         }
         let kinds = by_kind(&faults);
         let met = |kind: &Kind| kinds.iter().any(|row| row.kind == *kind);
-        let stores = findings.stores.as_ref().map_or(Verdict::Unchecked, Compared::verdict);
+        let stores = findings.stores.as_ref().map_or(Verdict::Unchecked, Comparison::verdict);
         let verdict = verdict(&findings.loads, &problems).worse(stores);
         Self {
             verdict,
@@ -135,7 +136,7 @@ impl Report {
             skipped: findings.skipped,
             loads: findings.loads.into_iter().map(LoadRow::from).collect(),
             stores: findings.stores,
-            ops_per_second: seen.per_second(),
+            ops_per_second: timings.per_second(),
             kinds,
             faults,
             problems,
@@ -167,23 +168,23 @@ impl Report {
     }
 }
 
-impl From<Ended> for LoadRow {
-    fn from(ended: Ended) -> Self {
-        Self { name: ended.name, exit: ended.code, report: ended.report, said: ended.said }
+impl From<LoadResult> for LoadRow {
+    fn from(ended: LoadResult) -> Self {
+        Self { name: ended.name, exit: ended.code, report: ended.report, message: ended.message }
     }
 }
 
-fn row(done: &Done, begun_unix_ms: f64, seen: &Seen) -> FaultRow {
+fn row(done: &FaultRecord, begun_unix_ms: f64, timings: &Timings) -> FaultRow {
     let window = (done.begun_ms - begun_unix_ms, done.ready_ms - begun_unix_ms);
     let seconds = |unix_ms: f64| round((unix_ms - begun_unix_ms) / 1e3, 3);
     FaultRow {
         kind: done.kind,
         target: done.target.clone(),
         start_s: seconds(done.begun_ms),
-        end_s: seconds(done.undone_ms),
+        end_s: seconds(done.healed_ms),
         ready_s: seconds(done.ready_ms),
-        gap_ms: round(seen.gap_ms(window), 1),
-        slowest_ms: round(seen.slowest_ms(window), 1),
+        gap_ms: round(timings.gap_ms(window), 1),
+        slowest_ms: round(timings.slowest_ms(window), 1),
         health: done.health.clone(),
         notes: done.notes.clone(),
         problems: done.problems.clone(),
@@ -212,7 +213,7 @@ fn by_kind(faults: &[FaultRow]) -> Vec<KindRow> {
     rows.collect()
 }
 
-fn verdict(loads: &[Ended], problems: &[String]) -> Verdict {
+fn verdict(loads: &[LoadResult], problems: &[String]) -> Verdict {
     let violated = loads.iter().any(|load| load.code == Some(2));
     if violated || !problems.is_empty() {
         return Verdict::Violated;
@@ -232,16 +233,16 @@ fn round(value: f64, digits: i32) -> f64 {
 mod tests {
     use super::*;
 
-    fn ended(code: Option<i32>) -> Ended {
-        Ended { name: "bank", code, report: Some(json!({"ok": true})), said: String::new() }
+    fn ended(code: Option<i32>) -> LoadResult {
+        LoadResult { name: "bank", code, report: Some(json!({"ok": true})), message: String::new() }
     }
 
-    pub(crate) fn done(kind: Kind, begun_ms: f64) -> Done {
-        Done {
+    pub(crate) fn done(kind: Kind, begun_ms: f64) -> FaultRecord {
+        FaultRecord {
             kind,
             target: "node1".into(),
             begun_ms,
-            undone_ms: begun_ms + 2000.0,
+            healed_ms: begun_ms + 2000.0,
             ready_ms: begun_ms + 3500.0,
             notes: Vec::new(),
             problems: Vec::new(),
@@ -263,26 +264,26 @@ mod tests {
     }
 
     #[test]
-    fn kinds_are_summed_up_and_the_others_named() {
+    fn faults_are_summarised_by_kind_and_unreached_kinds_listed() {
         let findings = Findings {
             begun_unix_ms: 10_000.0,
             kinds: vec![Kind::Pause, Kind::Loss],
             done: vec![done(Kind::Pause, 12_000.0), done(Kind::Pause, 20_000.0)],
             loads: vec![ended(Some(0))],
-            stores: Some(Compared { exit: Some(0), ..Compared::default() }),
+            stores: Some(Comparison { exit: Some(0), ..Comparison::default() }),
             ..Findings::default()
         };
-        let report = Report::new(findings, &Seen::default());
+        let report = Report::new(findings, &Timings::default());
         assert_eq!(report.verdict, Verdict::Holds);
         assert_eq!(report.not_reached, [Kind::Loss]);
         let [row] = &report.kinds[..] else { panic!("{report:?}") };
         assert_eq!((row.kind, row.runs, row.recovery_ms_max), (Kind::Pause, 2, 1500.0));
         assert_eq!((report.faults[0].start_s, report.faults[0].end_s), (2.0, 4.0));
-        let unequal = Some(Compared { exit: Some(2), ..Compared::default() });
+        let unequal = Some(Comparison { exit: Some(2), ..Comparison::default() });
         for (stores, verdict) in [(None, Verdict::Unchecked), (unequal, Verdict::Violated)] {
             let loads = vec![ended(Some(0))];
             let findings = Findings { loads, stores, ..Findings::default() };
-            assert_eq!(Report::new(findings, &Seen::default()).verdict, verdict);
+            assert_eq!(Report::new(findings, &Timings::default()).verdict, verdict);
         }
         let summary = report.summary();
         assert_eq!(summary["gap_ms"]["pause"], 0.0);

@@ -12,7 +12,7 @@ pub(crate) struct Band {
     /// The colour index.
     pub(crate) colour: usize,
     pub(crate) from_s: f64,
-    pub(crate) undone_s: f64,
+    pub(crate) healed_s: f64,
     pub(crate) ready_s: f64,
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn svg(per_second: &[u64], bands: &[Band]) -> String {
     );
     let mut named_until = 0.0;
     for band in bands {
-        let (from, undone, ready) = (x(band.from_s), x(band.undone_s), x(band.ready_s));
+        let (from, healed, ready) = (x(band.from_s), x(band.healed_s), x(band.ready_s));
         let (hue, height) = (hue(band.colour), HEIGHT - TOP - BOTTOM);
         let mut rect = |left: f64, right: f64, opacity: f64| {
             let width = (right - left).max(1.0);
@@ -55,8 +55,8 @@ pub(crate) fn svg(per_second: &[u64], bands: &[Band]) -> String {
                 escape(&band.target)
             );
         };
-        rect(from, undone, 0.35);
-        rect(undone, ready, 0.15);
+        rect(from, healed, 0.35);
+        rect(healed, ready, 0.15);
         if from >= named_until {
             let _ = writeln!(
                 svg,
@@ -105,13 +105,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bands_lie_where_the_faults_were() {
+    fn bands_are_drawn_at_the_times_of_the_faults() {
         let band = Band {
             name: "pause",
             target: "<node1>".into(),
             colour: 3,
             from_s: 5.0,
-            undone_s: 6.0,
+            healed_s: 6.0,
             ready_s: 7.0,
         };
         let svg = svg(&[100; 10], &[band]);

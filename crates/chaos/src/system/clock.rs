@@ -61,10 +61,10 @@ pub(crate) fn probe(directory: &Path) -> anyhow::Result<()> {
     clock.set(-86_400)?;
     let mut date = std::process::Command::new("date");
     date.arg("+%s").env("LD_PRELOAD", &library).envs(clock.environment());
-    let said = String::from_utf8_lossy(&date.output()?.stdout).trim().to_owned();
+    let message = String::from_utf8_lossy(&date.output()?.stdout).trim().to_owned();
     let real = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_secs();
-    match said.parse::<u64>() {
+    match message.parse::<u64>() {
         Ok(faked) if (80_000..100_000).contains(&real.saturating_sub(faked)) => Ok(()),
-        _ => bail!("{library} has no effect: `date` printed {said:?}"),
+        _ => bail!("{library} has no effect: `date` printed {message:?}"),
     }
 }

@@ -58,7 +58,7 @@ impl Disk {
     /// Shuts the file system down without flushing its journal. All further calls fail, and no more writes reach the
     /// device.
     pub(crate) fn cut(&self) -> anyhow::Result<()> {
-        shell::words(&["xfs_io", "-x", "-c", "shutdown", text(&self.mount)?], "").map(|_| ())
+        shell::run_args(&["xfs_io", "-x", "-c", "shutdown", text(&self.mount)?], "").map(|_| ())
     }
 
     /// Remounts it after a cut, once no process uses it.
@@ -76,8 +76,8 @@ impl Disk {
     pub(crate) fn fill(&self, left_percent: u64) -> anyhow::Result<()> {
         let mount = text(&self.mount)?;
         let ask = |what| -> anyhow::Result<u64> {
-            let said = shell::run(&format!("df --output={what} -B1 {mount}"))?;
-            Ok(said.split_whitespace().last().context("df printed nothing")?.parse()?)
+            let message = shell::run(&format!("df --output={what} -B1 {mount}"))?;
+            Ok(message.split_whitespace().last().context("df printed nothing")?.parse()?)
         };
         let free = ask("avail")?.saturating_sub(ask("size")? * left_percent / 100);
         let filler = self.filler();

@@ -16,11 +16,11 @@ pub(crate) fn compile(directory: &Path) -> anyhow::Result<PathBuf> {
 
 /// The control file of one node's disk.
 #[derive(Debug)]
-pub(crate) struct Failing {
+pub(crate) struct FailingDisk {
     file: PathBuf,
 }
 
-impl Failing {
+impl FailingDisk {
     /// A disk that works.
     pub(crate) fn new(file: PathBuf) -> Self {
         Self { file }
@@ -53,7 +53,7 @@ impl Failing {
 /// Checks that the library works, using `sync`.
 pub(crate) fn probe(directory: &Path) -> anyhow::Result<()> {
     let library = compile(directory)?;
-    let failing = Failing::new(directory.join("eio"));
+    let failing = FailingDisk::new(directory.join("eio"));
     let target = directory.join("synced");
     std::fs::write(&target, "x")?;
     let synced = |fails: bool| -> anyhow::Result<bool> {

@@ -89,7 +89,7 @@ impl Network {
 
     fn apply(&self, node: usize, rules: &str) -> anyhow::Result<()> {
         let [nsenter, space] = self.enter(node);
-        shell::words(&[&nsenter, &space, "nft", "-f", "-"], rules).map(|_| ())
+        shell::run_args(&[&nsenter, &space, "nft", "-f", "-"], rules).map(|_| ())
     }
 }
 

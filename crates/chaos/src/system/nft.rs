@@ -4,11 +4,11 @@
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
     /// Those from these addresses.
-    NotHear(Vec<String>),
+    DropFrom(Vec<String>),
     /// Those from and to these addresses.
-    Apart(Vec<String>),
+    Partition(Vec<String>),
     /// All but loopback packets.
-    Alone,
+    Isolate,
     /// This percentage of those from these addresses.
     Lossy(u32, Vec<String>),
 }
@@ -20,11 +20,11 @@ impl Rule {
     /// A complete ruleset that replaces the previous one.
     pub(crate) fn text(&self) -> String {
         let (input, output) = match self {
-            Rule::NotHear(from) => (format!("ip saddr {} drop", set(from)), String::new()),
-            Rule::Apart(others) => {
+            Rule::DropFrom(from) => (format!("ip saddr {} drop", set(from)), String::new()),
+            Rule::Partition(others) => {
                 (format!("ip saddr {} drop", set(others)), format!("ip daddr {} drop", set(others)))
             }
-            Rule::Alone => ("iifname != \"lo\" drop".into(), "oifname != \"lo\" drop".into()),
+            Rule::Isolate => ("iifname != \"lo\" drop".into(), "oifname != \"lo\" drop".into()),
             Rule::Lossy(percent, from) => (
                 format!("ip saddr {} numgen random mod 100 < {percent} drop", set(from)),
                 String::new(),
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn one_way_has_no_rule_for_what_goes_out() {
-        let text = Rule::NotHear(vec!["10.0.0.1".into(), "10.0.0.2".into()]).text();
+        let text = Rule::DropFrom(vec!["10.0.0.1".into(), "10.0.0.2".into()]).text();
         let expected = "\
 add table inet chaos
 delete table inet chaos
@@ -67,10 +67,10 @@ table inet chaos {
 
     #[test]
     fn the_other_rules() {
-        let apart = Rule::Apart(vec!["10.0.0.1".into()]).text();
+        let apart = Rule::Partition(vec!["10.0.0.1".into()]).text();
         assert!(apart.contains("ip saddr { 10.0.0.1 } drop"), "{apart}");
         assert!(apart.contains("ip daddr { 10.0.0.1 } drop"), "{apart}");
-        let alone = Rule::Alone.text();
+        let alone = Rule::Isolate.text();
         assert!(alone.contains("iifname != \"lo\" drop"), "{alone}");
         let lossy = Rule::Lossy(30, vec!["10.0.0.1".into()]).text();
         assert!(lossy.contains("ip saddr { 10.0.0.1 } numgen random mod 100 < 30 drop"), "{lossy}");

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 
-use crate::kind::{Kind, Need};
+use crate::kind::{Capability, Kind};
 use crate::system::disk::Disk;
 use crate::system::network::Network;
 use crate::system::nft::Rule;
@@ -17,17 +17,18 @@ const PROBE_MIB: u32 = 16;
 
 /// The result of each probe.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Capabilities(BTreeMap<Need, Result<(), String>>);
+pub(crate) struct Capabilities(BTreeMap<Capability, Result<(), String>>);
 
 impl Capabilities {
     /// Probes the capabilities that `kinds` require. `directory` must exist.
     pub(crate) fn probe(kinds: &[Kind], directory: &Path) -> Self {
-        let needs: BTreeSet<Need> = kinds.iter().flat_map(|kind| kind.needs()).copied().collect();
+        let needs: BTreeSet<Capability> =
+            kinds.iter().flat_map(|kind| kind.needs()).copied().collect();
         Self(needs.into_iter().map(|need| (need, tried(need, directory))).collect())
     }
 
     /// Whether `need` was probed and is available.
-    pub(crate) fn wanted(&self, need: Need) -> bool {
+    pub(crate) fn has(&self, need: Capability) -> bool {
         matches!(self.0.get(&need), Some(Ok(())))
     }
 
@@ -38,14 +39,14 @@ impl Capabilities {
     }
 }
 
-fn tried(need: Need, directory: &Path) -> Result<(), String> {
+fn tried(need: Capability, directory: &Path) -> Result<(), String> {
     let answer = match need {
-        Need::Network => network(),
-        Need::Disk => disk(directory),
-        Need::PowerCut => power_cut(directory),
-        Need::Throttle => throttle(directory),
-        Need::Clock => clock::probe(directory),
-        Need::Eio => eio::probe(directory),
+        Capability::Network => network(),
+        Capability::Disk => disk(directory),
+        Capability::PowerCut => power_cut(directory),
+        Capability::Throttle => throttle(directory),
+        Capability::Clock => clock::probe(directory),
+        Capability::Eio => eio::probe(directory),
     };
     answer.map_err(|error| format!("{error:#}").lines().collect::<Vec<_>>().join(" "))
 }
@@ -60,7 +61,7 @@ fn network() -> anyhow::Result<()> {
     shell::require(&[("ip", "iproute2"), ("nft", "nftables"), ("nsenter", "util-linux")])?;
     let network = Network::new(1).context("network namespaces")?;
     let others = vec!["192.0.2.1".to_owned()];
-    for rule in [Rule::Apart(others.clone()), Rule::Lossy(30, others), Rule::Alone] {
+    for rule in [Rule::Partition(others.clone()), Rule::Lossy(30, others), Rule::Isolate] {
         network.set(0, &rule).context("nft rules")?;
     }
     network.heal(0)

@@ -52,7 +52,7 @@ impl Process {
     /// Sends a signal: `KILL`, `STOP`, `CONT` or `TERM`.
     pub(crate) fn signal(&self, name: &str) -> anyhow::Result<()> {
         let pid = self.pid().to_string();
-        shell::words(&["sh", "-c", "kill -s \"$0\" \"$1\"", name, &pid], "").map(|_| ())
+        shell::run_args(&["sh", "-c", "kill -s \"$0\" \"$1\"", name, &pid], "").map(|_| ())
     }
 
     /// Kills it, and waits until it has exited.
@@ -78,7 +78,7 @@ impl Drop for Process {
 }
 
 /// Describes an exit status.
-pub(crate) fn words(status: ExitStatus) -> String {
+pub(crate) fn describe_status(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit status {code}"),
         (None, Some(signal)) => format!("signal {signal}"),

@@ -8,12 +8,12 @@ use anyhow::{Context, bail};
 
 /// Runs a command line, split at spaces, and returns its stdout.
 pub(crate) fn run(line: &str) -> anyhow::Result<String> {
-    words(&line.split_whitespace().collect::<Vec<_>>(), "")
+    run_args(&line.split_whitespace().collect::<Vec<_>>(), "")
 }
 
 /// Runs a command with `input` on stdin.
-pub(crate) fn words(words: &[&str], input: &str) -> anyhow::Result<String> {
-    let [program, arguments @ ..] = words else { bail!("no command") };
+pub(crate) fn run_args(args: &[&str], input: &str) -> anyhow::Result<String> {
+    let [program, arguments @ ..] = args else { bail!("no command") };
     let mut child = Command::new(program)
         .args(arguments)
         .stdin(Stdio::piped())
@@ -27,8 +27,8 @@ pub(crate) fn words(words: &[&str], input: &str) -> anyhow::Result<String> {
     }
     let output = child.wait_with_output()?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        bail!("{}: {}: {}", words.join(" "), output.status, said.trim());
+        let message = String::from_utf8_lossy(&output.stderr);
+        bail!("{}: {}: {}", args.join(" "), output.status, message.trim());
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
@@ -40,7 +40,10 @@ pub(crate) fn compile_library(directory: &Path, name: &str, text: &str) -> anyho
     let (source, library) = (file("c"), file("so"));
     std::fs::write(&source, text)?;
     let path = |path: &Path| path.display().to_string();
-    words(&["cc", "-O1", "-shared", "-fPIC", "-o", &path(&library), &path(&source), "-ldl"], "")?;
+    run_args(
+        &["cc", "-O1", "-shared", "-fPIC", "-o", &path(&library), &path(&source), "-ldl"],
+        "",
+    )?;
     Ok(library)
 }
 

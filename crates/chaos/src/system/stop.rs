@@ -64,11 +64,11 @@ impl Stop {
         &self,
         what: &str,
         limit: Duration,
-        mut look: impl FnMut() -> anyhow::Result<T>,
+        mut poll: impl FnMut() -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let until = Instant::now() + limit;
         loop {
-            match look() {
+            match poll() {
                 Ok(value) => return Ok(value),
                 Err(missing) if Instant::now() >= until => {
                     return Err(missing)

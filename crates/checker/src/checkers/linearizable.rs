@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use crate::{Blob, History, Op, Options, Verdict};
 
 use calls::{Calls, OTHER, Value};
-use search::Ended;
+use search::SearchResult;
 
 /// Checks that get, put, delete and compare-and-swap on each key are linearizable. Keys are initially absent. Items:
 /// all operations except failed ones and reads without a response. Gives up on a key after [`Options::steps_max`]
@@ -34,14 +34,14 @@ pub fn linearizable(history: &History, options: &Options) -> Verdict {
     }
     for (key, indexes) in keys {
         let calls = Calls::new(history, &indexes);
-        verdict.checked += calls.taking_part as u64;
-        for (what, index) in &calls.absurd {
+        verdict.checked += calls.checked as u64;
+        for (what, index) in &calls.contradictory {
             verdict.violation(format!("not linearizable: key {key}: {what}"), [*index]);
         }
         match search::search(&calls, options.steps_max) {
-            Ended::Linearized => {}
-            Ended::Exhausted => verdict.exhausted = true,
-            Ended::Stuck { placed, state, waiting } => {
+            SearchResult::Linearized => {}
+            SearchResult::Exhausted => verdict.exhausted = true,
+            SearchResult::Stuck { placed, state, waiting } => {
                 let what = format!(
                     "not linearizable: key {key}: at most {placed} of {} acknowledged operations fit \
                      one order; then the key {} and none of these can be next",

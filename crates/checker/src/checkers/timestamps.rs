@@ -1,6 +1,6 @@
 //! Timestamps from the oracle are unique, and increase in real time.
 
-use crate::checkers::realtime::{Sighting, for_each_preceded};
+use crate::checkers::realtime::{Observation, for_each_preceded};
 use crate::{History, Op, Options, Verdict};
 
 /// Checks acknowledged responses of the timestamp oracle. No timestamp appears in two of them, and a request that began
@@ -13,7 +13,7 @@ pub fn timestamps(history: &History, _options: &Options) -> Verdict {
             let complete = operation.complete.unwrap_or(u64::MAX);
             let high = first + (count - 1);
             let invoke = operation.invoke;
-            answers.push(Sighting { index, invoke, complete, low: first, high });
+            answers.push(Observation { index, invoke, complete, low: first, high });
         }
     }
     verdict.checked = answers.len() as u64;
@@ -24,7 +24,7 @@ pub fn timestamps(history: &History, _options: &Options) -> Verdict {
         }
     });
     answers.sort_by_key(|answer| (answer.low, answer.high));
-    let mut highest: Option<Sighting> = None;
+    let mut highest: Option<Observation> = None;
     for answer in answers {
         if let Some(earlier) = highest
             && answer.low <= earlier.high

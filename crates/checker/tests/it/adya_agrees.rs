@@ -12,7 +12,7 @@
 use cribwork_checker::{History, Isolation, Op, Operation, Options, Outcome, Step, append};
 
 use crate::rng::Rng;
-use crate::second_opinion::{adya_says, lists, translate};
+use crate::second_opinion::{adya_verdict, lists, translate};
 use crate::store::{Load, simulate};
 
 /// Injects one error.
@@ -85,7 +85,7 @@ fn damage_list(elements: &mut Vec<u64>, others: &[Vec<u64>], rng: &mut Rng) {
 }
 
 #[test]
-fn both_say_the_same() {
+fn adya_gives_the_same_verdict() {
     let mut counts = [0; 2];
     for seed in 0..400 {
         let mut rng = Rng::new(seed);
@@ -105,7 +105,7 @@ fn both_say_the_same() {
         let history = promise(&history, isolation);
         for strict in [false, true] {
             let ours = append(&history, &Options { strict, ..Options::default() });
-            let (theirs, types) = adya_says(&history, isolation, strict);
+            let (theirs, types) = adya_verdict(&history, isolation, strict);
             let text = || translate(&history);
             assert_eq!(ours.ok(), theirs, "{seed} {strict}: {ours:#?} {types:?}\n{}", text());
             counts[usize::from(ours.ok())] += 1;

@@ -47,7 +47,7 @@ fn always(lines: &[&str], expected: &[(&str, &[usize])]) {
 }
 
 #[test]
-fn what_is_in_order_passes() {
+fn a_valid_history_passes() {
     let lines = [
         "0-1 ok: x+1 y+1",
         "2-3 ok: x=1 x+2 x=1,2",
@@ -110,7 +110,7 @@ fn cycles_are_named() {
 }
 
 #[test]
-fn lost_updates_are_noticed_even_if_nobody_looks() {
+fn lost_updates_are_detected_without_a_later_read() {
     let lines = ["0-1 ok: x= x+1", "2-3 ok: x= x+2"];
     let found = check("snapshot", false, &lines);
     assert_found(&found, &[("lost-update", &[0, 1])]);
@@ -132,7 +132,7 @@ fn real_time_counts_if_asked() {
 }
 
 #[test]
-fn a_mixed_cycle_is_judged_by_its_weakest_promise() {
+fn a_mixed_cycle_is_checked_at_its_weakest_isolation_level() {
     let mut text = Vec::new();
     txns("serializable", &["0-9 ok: x= y+1"]).write(&mut text).unwrap();
     txns("snapshot", &["0-9 ok: y= x+1"]).write(&mut text).unwrap();

@@ -19,7 +19,7 @@ const EVERY_KIND: &str = r#"{"process":1,"invoke":0,"complete":1,"outcome":"ok",
 "#;
 
 #[test]
-fn every_kind_comes_back_byte_for_byte() {
+fn every_kind_round_trips_byte_for_byte() {
     let history = history(EVERY_KIND);
     let mut text = Vec::new();
     history.write(&mut text).unwrap();
@@ -33,7 +33,7 @@ fn every_kind_comes_back_byte_for_byte() {
 }
 
 #[test]
-fn simulated_histories_and_dumps_come_back() {
+fn simulated_histories_and_dumps_round_trip() {
     let load = registers::Load {
         operations: 60,
         keys: 3,

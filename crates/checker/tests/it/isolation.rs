@@ -3,7 +3,7 @@
 use cribwork_checker::{Isolation, Options, append};
 
 use crate::append::txns;
-use crate::second_opinion::adya_says;
+use crate::second_opinion::adya_verdict;
 
 /// Concurrent transactions, the last of which sees all appends; the name of the anomaly; whether snapshot isolation
 /// allows it.
@@ -23,7 +23,7 @@ const FAULTS: [(&[&str], &str, bool); 7] = [
 ];
 
 #[test]
-fn each_fault_counts_where_it_is_forbidden() {
+fn each_anomaly_is_reported_where_it_is_forbidden() {
     for (steps, name, allowed) in FAULTS {
         let lines: Vec<String> = steps.iter().map(|steps| format!("0-9 ok: {steps}")).collect();
         let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
@@ -35,10 +35,10 @@ fn each_fault_counts_where_it_is_forbidden() {
             for strict in [false, true] {
                 let verdict = append(&history, &Options { strict, ..Options::default() });
                 let found: Vec<_> = verdict.violations.iter().map(|found| &found.what).collect();
-                let told = format!("{steps:?}, {promised}, strict: {strict}: {found:?}");
-                assert_eq!(found.is_empty(), passes, "{told}");
-                assert!(passes || found[0].starts_with(name), "{told}");
-                assert_eq!(adya_says(&history, isolation, strict).0, passes, "{told}");
+                let context = format!("{steps:?}, {promised}, strict: {strict}: {found:?}");
+                assert_eq!(found.is_empty(), passes, "{context}");
+                assert!(passes || found[0].starts_with(name), "{context}");
+                assert_eq!(adya_verdict(&history, isolation, strict).0, passes, "{context}");
             }
         }
     }
@@ -46,13 +46,13 @@ fn each_fault_counts_where_it_is_forbidden() {
 
 /// The same reads in an order that exists.
 #[test]
-fn without_a_fault_nothing_is_found() {
+fn a_history_without_anomalies_passes() {
     let lines = ["0-9 ok: x= y= x+1", "0-9 ok: x=1 y= y+1", "0-9 ok: x=1 y=", "0-9 ok: x=1 y=1"];
     for (promised, isolation) in
         [("snapshot", Isolation::Snapshot), ("serializable", Isolation::Serializable)]
     {
         let history = txns(promised, &lines);
         assert!(append(&history, &Options::default()).ok());
-        assert!(adya_says(&history, isolation, true).0);
+        assert!(adya_verdict(&history, isolation, true).0);
     }
 }

@@ -32,7 +32,7 @@ fn passes(operations: &[(&str, &str)]) -> bool {
 }
 
 #[test]
-fn one_after_the_other() {
+fn sequential_operations() {
     assert!(passes(&[("1 0-1 ok", GET_NONE), ("1 2-3 ok", PUT_A), ("1 4-5 ok", GET_A)]));
     assert!(!passes(&[("1 0-1 ok", GET_A)]), "never written");
     assert!(!passes(&[("1 0-1 ok", PUT_A), ("1 2-3 ok", PUT_B), ("1 4-5 ok", GET_A)]), "stale");
@@ -41,7 +41,7 @@ fn one_after_the_other() {
 }
 
 #[test]
-fn at_the_same_time() {
+fn concurrent_operations() {
     let writes = [("1 0-9 ok", PUT_A), ("2 0-9 ok", PUT_B)];
     let with = |reads: &[(&'static str, &'static str)]| passes(&[&writes[..], reads].concat());
     assert!(with(&[("3 1-2 ok", GET_NONE), ("3 3-4 ok", GET_A), ("3 5-6 ok", GET_B)]));
@@ -63,10 +63,10 @@ fn compare_and_swap() {
         let silent = [("1 0-1 ok", PUT_A), ("1 2-3 ok", SILENT_A_B), ("1 4-5 ok", read)];
         assert_eq!(passes(&silent), read == GET_B, "an acknowledged swap happens");
     }
-    let absurd = SWAP_A_B.replace(r#""previous":"a""#, r#""previous":"c""#);
-    assert!(!passes(&[("1 0-1 ok", PUT_A), ("1 2-3 ok", &absurd)]));
-    let absurd = LOST_A_B.replace("false", r#"false,"previous":"a""#);
-    assert!(!passes(&[("1 0-1 ok", PUT_B), ("1 2-3 ok", &absurd)]));
+    let contradictory = SWAP_A_B.replace(r#""previous":"a""#, r#""previous":"c""#);
+    assert!(!passes(&[("1 0-1 ok", PUT_A), ("1 2-3 ok", &contradictory)]));
+    let contradictory = LOST_A_B.replace("false", r#"false,"previous":"a""#);
+    assert!(!passes(&[("1 0-1 ok", PUT_B), ("1 2-3 ok", &contradictory)]));
 }
 
 #[test]
@@ -252,7 +252,7 @@ proptest! {
     }
 
     #[test]
-    fn a_value_from_nowhere_is_noticed((seed, load) in small()) {
+    fn a_value_that_was_never_written_is_detected((seed, load) in small()) {
         let history = break_a_read(&simulate(seed, load), seed);
         prop_assume!(history.is_some());
         let verdict = linearizable(&history.unwrap(), &Options::default());
@@ -292,7 +292,7 @@ fn silence(history: &History, rng: &mut Rng) -> History {
 
 /// Both verdicts must occur often, or the comparison means little.
 #[test]
-fn a_search_without_cleverness_agrees() {
+fn a_brute_force_search_agrees() {
     let (mut good, mut bad) = (0, 0);
     for seed in 0..4_000 {
         let mut rng = Rng::new(seed);

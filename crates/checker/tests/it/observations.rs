@@ -121,7 +121,7 @@ fn timestamps_are_unique_and_rise() {
 }
 
 #[test]
-fn watermarks_do_not_fall_within_a_life() {
+fn watermarks_do_not_decrease_within_a_process() {
     let seen = |process: u64, times: &str, of: &str, value: u64| {
         format!(
             r#"{process} {times} ok {{"kind":"watermark","name":"commit","of":"{of}","value":{value}}}"#
@@ -199,7 +199,7 @@ proptest! {
     }
 
     #[test]
-    fn an_oracle_is_believed_until_it_repeats_itself(seed: u64) {
+    fn repeated_or_reordered_timestamps_are_detected(seed: u64) {
         let mut rng = Rng::new(seed);
         let (mut next, mut lines) = (1, Vec::new());
         for at in 0..50_usize {

@@ -36,7 +36,7 @@ fn changed(from: &str, to: &str, expected: &[(&str, &[usize])]) {
 }
 
 #[test]
-fn what_fits_passes() {
+fn a_history_that_matches_the_dump_passes() {
     let verdict = replay(&of(&[WRITER, READER]), &dump(DUMP), &Options::default());
     assert_found(&verdict, &[]);
     assert_eq!(verdict.checked, 2);
@@ -65,7 +65,7 @@ fn reads_are_of_the_start() {
 }
 
 /// Runs `reads` at start timestamp 10, and writes `c` at 20. Another transaction overwrites `a` and inserts `d` at 15.
-fn meanwhile(isolation: &str, pessimistic: bool, reads: &str) -> Verdict {
+fn with_concurrent_write(isolation: &str, pessimistic: bool, reads: &str) -> Verdict {
     let text = format!(
         r#"1 0-9 ok {{"kind":"txn","start_ts":10,"commit_ts":20,"isolation":"{isolation}","pessimistic":{pessimistic},
         "steps":[{reads},{{"kind":"put","key":"c","value":"x"}}]}}"#
@@ -91,7 +91,7 @@ fn scan(start: &str, end: &str, rows: &str) -> String {
 /// Reads `a` and `b`, which is absent.
 fn overtaken(isolation: &str, pessimistic: bool, a: &str) -> Verdict {
     let reads = format!(r#"{},{{"kind":"get","key":"b","value":null}}"#, got(a));
-    meanwhile(isolation, pessimistic, &reads)
+    with_concurrent_write(isolation, pessimistic, &reads)
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn reads_of_serializable_transactions_last_until_the_commit() {
 
 #[test]
 fn a_scan_is_a_read_of_all_its_span() {
-    let check = |isolation, scan: &str| meanwhile(isolation, false, scan);
+    let check = |isolation, scan: &str| with_concurrent_write(isolation, false, scan);
     let old = r#""a":"old""#;
     assert_found(&check("snapshot", &scan("a", "d", old)), &[]);
     let missing = ("transaction 10: read nothing of key a, not \"old\"", &[0][..]);
@@ -124,33 +124,36 @@ fn phantoms_are_for_snapshots_only() {
     let empty = scan("b", "e", "");
     let phantom = ("transaction 10: read nothing of key d, not \"y\", when it commits", &[0][..]);
     for pessimistic in [false, true] {
-        assert_found(&meanwhile("snapshot", pessimistic, &empty), &[]);
-        assert_found(&meanwhile("serializable", pessimistic, &empty), &[phantom]);
-        assert_found(&meanwhile("serializable", pessimistic, &scan("b", "d", "")), &[]);
+        assert_found(&with_concurrent_write("snapshot", pessimistic, &empty), &[]);
+        assert_found(&with_concurrent_write("serializable", pessimistic, &empty), &[phantom]);
+        assert_found(&with_concurrent_write("serializable", pessimistic, &scan("b", "d", "")), &[]);
     }
 }
 
 #[test]
-fn a_pessimistic_scan_shows_what_is_locked_and_else_the_start() {
+fn a_pessimistic_scan_reads_unlocked_keys_at_the_start_timestamp() {
     let (old, new) = (scan("a", "b", r#""a":"old""#), scan("a", "b", r#""a":"new""#));
-    assert_found(&meanwhile("snapshot", true, &old), &[]);
+    assert_found(&with_concurrent_write("snapshot", true, &old), &[]);
     let late = ("transaction 10: read \"new\" of key a, not \"old\"", &[0][..]);
-    assert_found(&meanwhile("snapshot", true, &new), &[late]);
-    assert_found(&meanwhile("snapshot", true, &format!("{old},{},{new}", got("new"))), &[]);
+    assert_found(&with_concurrent_write("snapshot", true, &new), &[late]);
+    assert_found(
+        &with_concurrent_write("snapshot", true, &format!("{old},{},{new}", got("new"))),
+        &[],
+    );
 }
 
 #[test]
-fn what_is_locked_stays_until_the_commit() {
+fn a_locked_key_is_unchanged_until_the_commit() {
     let locked = format!(r#"{},{{"kind":"lock","key":"a"}}"#, got("old"));
     let stale = ("transaction 10: read \"old\" of key a, not \"new\", when it commits", &[0][..]);
-    assert_found(&meanwhile("snapshot", false, &got("old")), &[]);
-    assert_found(&meanwhile("snapshot", false, &locked), &[stale]);
+    assert_found(&with_concurrent_write("snapshot", false, &got("old")), &[]);
+    assert_found(&with_concurrent_write("snapshot", false, &locked), &[stale]);
     let other = format!(r#"{},{{"kind":"lock","key":"b"}}"#, got("old"));
-    assert_found(&meanwhile("snapshot", false, &other), &[]);
+    assert_found(&with_concurrent_write("snapshot", false, &other), &[]);
 }
 
 #[test]
-fn who_locks_first_may_begin_early() {
+fn a_pessimistic_transaction_may_start_before_the_previous_commit() {
     let second = |pessimistic: bool| {
         let text = format!(
             r#"1 0-9 ok {{"kind":"txn","start_ts":11,"commit_ts":20,"isolation":"snapshot","pessimistic":{pessimistic},
@@ -168,7 +171,7 @@ fn who_locks_first_may_begin_early() {
 }
 
 #[test]
-fn writes_are_where_they_were_promised() {
+fn writes_are_present_at_the_commit_timestamp() {
     let lost = &[("transaction 10: committed, but its write of key a is missing", &[0][..])];
     let gone = r#",{"commit_ts":12,"start_ts":10,"value":"1"}"#;
     let verdict = replay(&of(&[WRITER]), &dump(&DUMP.replace(gone, "")), &Options::default());
@@ -276,7 +279,7 @@ fn locking_transactions_may_start_before_another_commits() {
 }
 
 #[test]
-fn garbage_may_be_gone_but_nothing_else() {
+fn only_versions_that_gc_removes_may_be_missing() {
     let overwriter = r#"3 0-9 ok {"kind":"txn","start_ts":14,"commit_ts":15,"isolation":"snapshot","steps":[{"kind":"put","key":"a","value":"2"}]}"#;
     let history = of(&[WRITER, overwriter]);
     let swept = dump(r#"{"key":"a","versions":[{"commit_ts":15,"start_ts":14,"value":"2"}]}"#);
@@ -398,7 +401,7 @@ proptest! {
     }
 
     #[test]
-    fn a_transaction_with_another_fate_is_noticed(seed: u64) {
+    fn a_wrong_transaction_outcome_is_detected(seed: u64) {
         let (history, dump) = simulate(seed, load(seed, Isolation::Snapshot));
         let mut operations = history.operations().to_vec();
         let mut rng = Rng::new(seed);

@@ -39,7 +39,7 @@ fn only_what_applies_runs() {
 }
 
 #[test]
-fn what_is_required_must_have_judged_something() {
+fn a_required_checker_must_check_an_item() {
     let empty = History::default();
     assert!(check_all(&empty, None, &Options::default()).ok());
     let report = check_all(&empty, None, &requiring(&["linearizable"]));

@@ -57,7 +57,7 @@ fn micro(step: &Step, shows: bool) -> String {
 }
 
 /// Whether the level allows the history, and the kinds of anomalies in it.
-pub(crate) fn adya_says(
+pub(crate) fn adya_verdict(
     history: &History,
     isolation: Isolation,
     strict: bool,

@@ -45,8 +45,8 @@ pub(crate) fn unsettled(cluster: &Cluster<'_>) -> anyhow::Result<Option<String>>
             let (count, name, lock) = (locks.len(), &host.name, Lock::decode(lock.clone())?);
             let range = ranges_with(cluster, key);
             let (key, kind, start_ts) = (key.escape_ascii(), lock.kind, lock.start_ts);
-            let whose = format!("{kind:?} of {start_ts}");
-            return Ok(Some(format!("{count} locks on {name}, the first {key}: {whose}; {range}")));
+            let owner = format!("{kind:?} of {start_ts}");
+            return Ok(Some(format!("{count} locks on {name}, the first {key}: {owner}; {range}")));
         }
     }
     // The placement group keeps writing its timestamp window.
@@ -56,7 +56,7 @@ pub(crate) fn unsettled(cluster: &Cluster<'_>) -> anyhow::Result<Option<String>>
             return Ok(Some(format!("range {range} has {} replicas", indexes.len())));
         }
         if indexes.iter().any(|index| *index != indexes[0]) {
-            return Ok(Some(format!("range {range}: {}", whereabouts(cluster, range))));
+            return Ok(Some(format!("range {range}: {}", describe_replicas(cluster, range))));
         }
     }
     Ok(None)
@@ -86,21 +86,22 @@ fn ranges_with(cluster: &Cluster<'_>, key: &[u8]) -> String {
         })
         .map(|replica| replica.range_id())
         .collect();
-    let told =
-        ranges.into_iter().map(|range| format!("range {range}: {}", whereabouts(cluster, range)));
-    told.collect::<Vec<_>>().join("; ")
+    let descriptions = ranges
+        .into_iter()
+        .map(|range| format!("range {range}: {}", describe_replicas(cluster, range)));
+    descriptions.collect::<Vec<_>>().join("; ")
 }
 
 /// Describes each replica of a range: its applied index, state and leader.
-fn whereabouts(cluster: &Cluster<'_>, range: RangeId) -> String {
+fn describe_replicas(cluster: &Cluster<'_>, range: RangeId) -> String {
     let hosts = cluster.hosts.iter();
     let replicas = hosts.filter_map(|host| Some((host, host.multi()?.replica(range)?)));
-    let told = replicas.map(|(host, replica)| {
+    let descriptions = replicas.map(|(host, replica)| {
         let (view, applied) = (replica.leader(), replica.applied_index());
         let (state, leader) = (replica.state().name(), view.leader.map(|it| it.store.get()));
         format!("{} applied {applied}, {state}, leader {leader:?} of term {}", host.name, view.term)
     });
-    told.collect::<Vec<_>>().join("; ")
+    descriptions.collect::<Vec<_>>().join("; ")
 }
 
 /// Records the checksum of every replica, and checks that the ranges cover the keyspace. Returns the number of ranges
@@ -183,7 +184,7 @@ pub(crate) fn safe_point(cluster: &Cluster<'_>) -> u64 {
 }
 
 /// Runs all checkers on the history. Returns how much each one checked, and the violations.
-pub(crate) fn judge(
+pub(crate) fn check_history(
     history: &History,
     dump: Option<&Dump>,
     gc_safe_point: u64,

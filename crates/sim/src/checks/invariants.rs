@@ -24,13 +24,13 @@ const FOUND_MAX: usize = 20;
 
 /// A replica's state at the last check.
 #[derive(Clone, Copy, Default)]
-struct Seen {
-    life: u64,
+struct ReplicaState {
+    incarnation: u64,
     applied: u64,
     epoch: RangeEpoch,
     joint: bool,
     /// Whether its range has a single voter.
-    alone: bool,
+    sole_voter: bool,
     term: u64,
     /// The last durable vote, in any incarnation.
     vote: Option<SavedVote>,
@@ -47,23 +47,23 @@ type Leases = Vec<(StoreId, RangeId, KeyRange)>;
 
 /// Checks the invariants of all replicas after each step.
 #[derive(Default)]
-pub(crate) struct Watch {
+pub(crate) struct InvariantChecker {
     next_note: Duration,
     next_logs: Duration,
     next_splits: Duration,
     /// For each host, the last incarnation whose disk was checked after it stopped.
-    buried: BTreeMap<usize, u64>,
+    checked_stops: BTreeMap<usize, u64>,
     /// The store on which each entry (range, term, index) was first seen, and its checksum.
     entries: BTreeMap<(RangeId, u64, u64), (StoreId, u32)>,
     /// The leader of each range in each term.
     leaders: BTreeMap<(RangeId, u64), StoreId>,
     /// The last term in which a range was served, and how far its leader had applied.
     served: BTreeMap<RangeId, (u64, u64)>,
-    seen: BTreeMap<(usize, RangeId, ReplicaId), Seen>,
+    seen: BTreeMap<(usize, RangeId, ReplicaId), ReplicaState>,
     pub(crate) found: Vec<Found>,
 }
 
-impl Watch {
+impl InvariantChecker {
     /// Terms that had a leader.
     pub(crate) fn elections(&self) -> u64 {
         self.leaders.len() as u64
@@ -87,7 +87,7 @@ impl Watch {
         for number in 0..cluster.hosts.len() {
             let host = cluster.hosts[number].clone();
             if !cluster.is_up(number) {
-                self.look_at_remains(number, &host, now);
+                self.check_durability(number, &host, now);
                 continue;
             }
             if host.disk.is_copy() {
@@ -100,24 +100,26 @@ impl Watch {
                     format!("{now:?}: {} was wrongly rejected as a copy: {why}", host.name),
                 );
             }
-            self.look(number, &host, now, &mut leases, note.then_some(recorder));
+            self.check_replicas(number, &host, now, &mut leases, note.then_some(recorder));
             if logs {
-                self.look_at_logs(number, &host, now);
+                self.check_logs(number, &host, now);
             }
             if splits {
-                self.look_at_splits(number, &host, now, &leases);
+                self.check_split_fence(number, &host, now, &leases);
             }
         }
-        self.exclusive(now, &leases);
-        self.look_at_copies(cluster);
+        self.check_lease_exclusivity(now, &leases);
+        self.check_copies(cluster);
         if logs {
-            self.terms_apart(now);
+            self.check_terms(now);
         }
     }
 
     /// A node that runs on a copy of a disk gets no message from any other store.
-    fn look_at_copies(&mut self, cluster: &Cluster<'_>) {
-        for copy in cluster.hosts.iter().chain(&cluster.twin).filter(|host| host.disk.is_copy()) {
+    fn check_copies(&mut self, cluster: &Cluster<'_>) {
+        for copy in
+            cluster.hosts.iter().chain(&cluster.duplicate).filter(|host| host.disk.is_copy())
+        {
             let (Some(multi), Some(own)) = (copy.multi(), copy.store()) else { continue };
             let mut others = cluster.hosts.iter().filter_map(|host| host.store());
             if let Some(other) = others.find(|store| *store != own && multi.store_is_live(*store)) {
@@ -131,8 +133,8 @@ impl Watch {
     }
 
     /// Log entries that a replica acknowledged as durable survive a crash of its node.
-    fn look_at_remains(&mut self, number: usize, host: &Arc<Host>, now: Duration) {
-        if self.buried.insert(number, host.life()) == Some(host.life()) {
+    fn check_durability(&mut self, number: usize, host: &Arc<Host>, now: Duration) {
+        if self.checked_stops.insert(number, host.incarnation()) == Some(host.incarnation()) {
             return;
         }
         let store = StoreId(number as u64 + 1);
@@ -160,10 +162,10 @@ impl Watch {
     }
 
     /// A candidate that cannot win an election does not keep raising its term.
-    fn terms_apart(&mut self, now: Duration) {
+    fn check_terms(&mut self, now: Duration) {
         let mut terms: BTreeMap<RangeId, Vec<(u64, bool)>> = BTreeMap::new();
         for ((_, range, _), seen) in &self.seen {
-            terms.entry(*range).or_default().push((seen.term, seen.alone));
+            terms.entry(*range).or_default().push((seen.term, seen.sole_voter));
         }
         for (range, mut terms) in terms {
             terms.sort_unstable();
@@ -177,7 +179,7 @@ impl Watch {
     }
 
     /// No two stores hold a leader lease for the same key, even through different ranges.
-    fn exclusive(&mut self, now: Duration, leases: &Leases) {
+    fn check_lease_exclusivity(&mut self, now: Duration, leases: &Leases) {
         for (at, (store, range, span)) in leases.iter().enumerate() {
             for (other, its_range, its_span) in &leases[at + 1..] {
                 if store != other && (range == its_range || span.overlaps(its_span)) {
@@ -191,7 +193,7 @@ impl Watch {
     }
 
     /// Each Raft log on disk is well-formed, and matches those of the other replicas.
-    fn look_at_logs(&mut self, number: usize, host: &Arc<Host>, now: Duration) {
+    fn check_logs(&mut self, number: usize, host: &Arc<Host>, now: Duration) {
         let store = StoreId(number as u64 + 1);
         let logs = match stored_logs(&*host.disk.engine().snapshot()) {
             Ok(logs) => logs,
@@ -219,7 +221,7 @@ impl Watch {
     }
 
     /// No store serves lease reads for a range with a split that may be committed but is not applied.
-    fn look_at_splits(&mut self, number: usize, host: &Host, now: Duration, leases: &Leases) {
+    fn check_split_fence(&mut self, number: usize, host: &Host, now: Duration, leases: &Leases) {
         let here = StoreId(number as u64 + 1);
         let snapshot = host.disk.engine().snapshot();
         for (_, range, _) in leases.iter().filter(|(store, _, _)| *store == here) {
@@ -236,7 +238,7 @@ impl Watch {
         }
     }
 
-    fn look(
+    fn check_replicas(
         &mut self,
         number: usize,
         host: &Arc<Host>,
@@ -249,7 +251,7 @@ impl Watch {
         for replica in multi.replicas().iter() {
             let (range, view) = (replica.range_id(), replica.leader());
             if view.is_self {
-                self.look_at_leader(store, replica, view.term, now);
+                self.check_leader(store, replica, view.term, now);
             }
             if replica.lease_term().is_some() {
                 let span = match range {
@@ -259,18 +261,18 @@ impl Watch {
                 };
                 leases.push((store, range, span));
             }
-            let next = self.see(number, host.life(), replica);
+            let next = self.observe(number, host.incarnation(), replica);
             let before =
                 self.seen.insert((number, range, replica.replica_id()), next).unwrap_or_default();
-            let whose = || format!("{now:?}: range {range} on store {store}");
-            if before.life == next.life {
-                self.compare(&whose(), before, next);
+            let replica_name = || format!("{now:?}: range {range} on store {store}");
+            if before.incarnation == next.incarnation {
+                self.compare(&replica_name(), before, next);
             }
-            self.compare_votes(&whose(), before, next);
+            self.compare_votes(&replica_name(), before, next);
             if let Some(recorder) = note {
                 let id = replica.replica_id();
                 let of = format!("replica {id} of range {range} on store {store}");
-                let process = 1_000_000 + number as u64 * 10_000 + next.life;
+                let process = 1_000_000 + number as u64 * 10_000 + next.incarnation;
                 let (name, value) = ("applied-index".to_owned(), next.applied);
                 recorder.observed(now, process, Op::Watermark { name, of, value });
             }
@@ -278,7 +280,7 @@ impl Watch {
     }
 
     /// Each term has one leader. A leader that serves has applied everything that earlier leaders applied.
-    fn look_at_leader(&mut self, store: StoreId, leader: &Replica, term: u64, now: Duration) {
+    fn check_leader(&mut self, store: StoreId, leader: &Replica, term: u64, now: Duration) {
         let (range, applied) = (leader.range_id(), leader.applied_index());
         let first = *self.leaders.entry((range, term)).or_insert(store);
         if first != store {
@@ -297,46 +299,49 @@ impl Watch {
         }
     }
 
-    fn see(&self, number: usize, life: u64, replica: &Replica) -> Seen {
+    fn observe(&self, number: usize, incarnation: u64, replica: &Replica) -> ReplicaState {
         let before = self.seen.get(&(number, replica.range_id(), replica.replica_id()));
-        Seen {
-            life,
+        ReplicaState {
+            incarnation,
             applied: replica.applied_index(),
             epoch: replica.descriptor().epoch,
             joint: replica.descriptor().is_joint(),
-            alone: replica.descriptor().voters().count() == 1,
+            sole_voter: replica.descriptor().voters().count() == 1,
             term: replica.leader().term,
             vote: replica.saved_vote().or(before.and_then(|before| before.vote)),
-            acknowledged: replica
-                .acknowledged_log()
-                .or(before.filter(|before| before.life == life).and_then(|it| it.acknowledged)),
+            acknowledged: replica.acknowledged_log().or(before
+                .filter(|before| before.incarnation == incarnation)
+                .and_then(|it| it.acknowledged)),
         }
     }
 
     /// A durable vote survives a restart, and a replica votes for only one candidate in a term.
-    fn compare_votes(&mut self, whose: &str, before: Seen, next: Seen) {
+    fn compare_votes(&mut self, replica_name: &str, before: ReplicaState, next: ReplicaState) {
         let Some(SavedVote { term, candidate, leads }) = before.vote else { return };
-        if before.life != next.life && next.term < term {
-            self.found("votes", format!("{whose}: its vote in term {term} was lost"));
+        if before.incarnation != next.incarnation && next.term < term {
+            self.found("votes", format!("{replica_name}: its vote in term {term} was lost"));
         }
         let another = |vote: &SavedVote| vote.term == term && vote.candidate != candidate;
         if next.vote.is_some_and(|vote| another(&vote) && (leads || !vote.leads)) {
-            self.found("votes", format!("{whose}: two candidates got its vote in term {term}"));
+            self.found(
+                "votes",
+                format!("{replica_name}: two candidates got its vote in term {term}"),
+            );
         }
     }
 
-    fn compare(&mut self, whose: &str, before: Seen, next: Seen) {
+    fn compare(&mut self, replica_name: &str, before: ReplicaState, next: ReplicaState) {
         let falls = [
             ("applied index", next.applied < before.applied),
             ("term", next.term < before.term),
             ("version", next.epoch.version < before.epoch.version),
         ];
         for (what, _) in falls.into_iter().filter(|(_, falls)| *falls) {
-            self.found("monotonic", format!("{whose}: the {what} decreased"));
+            self.found("monotonic", format!("{replica_name}: the {what} decreased"));
         }
         let same_members = next.epoch.conf_ver == before.epoch.conf_ver;
         if next.epoch.version > before.epoch.version && same_members && next.joint {
-            let what = format!("{whose}: it was split in a joint configuration");
+            let what = format!("{replica_name}: it was split in a joint configuration");
             self.found("split-while-joint", what);
         }
     }

@@ -9,27 +9,27 @@ use super::prewrite::{Prewrite, Progress};
 use super::{GoError, Transaction};
 
 /// The outcome of a commit.
-pub(crate) struct Ending {
+pub(crate) struct CommitOutcome {
     /// The commit timestamp; `None` if the transaction locked nothing.
     pub(crate) result: Result<Option<u64>, GoError>,
     /// The work that client-go does in the background: committing the other keys, or rolling back.
     pub(crate) background: BoxFuture<'static, ()>,
 }
 
-impl Ending {
+impl CommitOutcome {
     fn at_once(result: Result<Option<u64>, GoError>) -> Self {
         Self { result, background: std::future::ready(()).boxed() }
     }
 }
 
 impl Transaction {
-    pub(crate) async fn commit(self) -> Ending {
+    pub(crate) async fn commit(self) -> CommitOutcome {
         let checked = |key: &&Bytes| self.mutations[*key].op() == Op::CheckNotExists;
         let locked: Vec<Bytes> =
             self.mutations.keys().filter(|key| !checked(key)).cloned().collect();
         let first = locked.first().or(self.mutations.keys().next());
         let Some(primary) = self.primary.as_ref().or(first).cloned() else {
-            return Ending::at_once(Ok(None));
+            return CommitOutcome::at_once(Ok(None));
         };
         let (progress, prewritten) = Prewrite::new(&self, &primary, &locked).run().await;
         if let Err(error) = prewritten {
@@ -37,11 +37,11 @@ impl Transaction {
         }
         let findings = self.client.findings.clone();
         if locked.is_empty() {
-            return Ending::at_once(Ok(None));
+            return CommitOutcome::at_once(Ok(None));
         }
         if progress.one_phase {
             findings.count("one_phase_commits");
-            return Ending::at_once(Ok(Some(progress.one_phase_commit_ts)));
+            return CommitOutcome::at_once(Ok(Some(progress.one_phase_commit_ts)));
         }
         if progress.async_commit {
             findings.count("async_commits");
@@ -111,7 +111,7 @@ impl Transaction {
     }
 
     /// Reports the commit, then commits `keys` at `commit_version`. Resolvers finish what fails here.
-    fn succeed(mut self, commit_ts: u64, commit_version: u64, keys: Vec<Bytes>) -> Ending {
+    fn succeed(mut self, commit_ts: u64, commit_version: u64, keys: Vec<Bytes>) -> CommitOutcome {
         self.heartbeat = None;
         let start_version = self.start_ts;
         let request =
@@ -119,7 +119,7 @@ impl Transaction {
         let background = async move {
             let _ = self.client.send_to_keys(&mut self.call(), keys, request).await;
         };
-        Ending { result: Ok(Some(commit_ts)), background: background.boxed() }
+        CommitOutcome { result: Ok(Some(commit_ts)), background: background.boxed() }
     }
 
     /// Reports `error`, then rolls the transaction back unless its outcome is unknown.
@@ -129,12 +129,12 @@ impl Transaction {
         progress: &Progress,
         primary: &Bytes,
         locked: &[Bytes],
-    ) -> Ending {
+    ) -> CommitOutcome {
         self.heartbeat = None;
         let findings = &self.client.findings;
         if progress.undetermined || matches!(error, GoError::Undetermined(_)) {
             findings.count("undetermined");
-            return Ending::at_once(Err(GoError::Undetermined(error.to_string())));
+            return CommitOutcome::at_once(Err(GoError::Undetermined(error.to_string())));
         }
         // client-go reports a failure here although no store has rejected a key that decides the outcome: a
         // `CheckNotExists` key failed in a batch of its own, or the client forgot an RPC error when it regrouped its
@@ -142,10 +142,10 @@ impl Transaction {
         // reporting.
         if progress.may_have_committed(locked) {
             findings.count("unfounded_failures");
-            return Ending::at_once(Err(GoError::Undetermined(error.to_string())));
+            return CommitOutcome::at_once(Err(GoError::Undetermined(error.to_string())));
         }
         if progress.one_phase {
-            return Ending { result: Err(error), background: self.rollback().boxed() };
+            return CommitOutcome { result: Err(error), background: self.rollback().boxed() };
         }
         let mut keys: Vec<Bytes> = self.mutations.keys().cloned().collect();
         keys.sort_by_key(|key| key != primary);
@@ -154,6 +154,6 @@ impl Transaction {
         let background = async move {
             let _ = self.client.send_to_keys(&mut self.call(), keys, request).await;
         };
-        Ending { result: Err(error), background: background.boxed() }
+        CommitOutcome { result: Err(error), background: background.boxed() }
     }
 }

@@ -12,7 +12,7 @@ pub(super) trait Rpc: Clone + Send + Sync {
     fn into_command(self) -> Command;
 
     /// The response or its region error; `None` if `answer` belongs to another command.
-    fn response(answer: Answer) -> Option<Result<Self::Response, Box<errorpb::Error>>>;
+    fn response(response: Answer) -> Option<Result<Self::Response, Box<errorpb::Error>>>;
 }
 
 macro_rules! rpcs {
@@ -28,8 +28,8 @@ macro_rules! rpcs {
                 Command::$variant(self)
             }
 
-            fn response(answer: Answer) -> Option<Result<Self::Response, Box<errorpb::Error>>> {
-                let Answer::$variant(mut response) = answer else { return None };
+            fn response(response: Answer) -> Option<Result<Self::Response, Box<errorpb::Error>>> {
+                let Answer::$variant(mut response) = response else { return None };
                 Some(response.region_error.take().map_or(Ok(response), Err))
             }
         }

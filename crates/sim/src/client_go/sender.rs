@@ -57,13 +57,13 @@ impl GoClient {
             let Some(stream) = self.stream(replica.store).await else { break };
             let command = addressed(request.clone(), range, replica, call.is_retry);
             target = match self.exchange(stream, command, call.rpc_error_percent).await {
-                Ok(answer) => match R::response(answer) {
+                Ok(response) => match R::response(response) {
                     Some(Ok(response)) => {
                         self.routes.lock().set_leader(range.id, replica.store);
                         return Ok(Some(response));
                     }
                     Some(Err(error)) => {
-                        match self.on_refusal(call, range, replica, *error).await? {
+                        match self.on_region_error(call, range, replica, *error).await? {
                             Next::Replica(next) => Some(next),
                             Next::Relocate => return Ok(None),
                         }
@@ -148,7 +148,7 @@ impl GoClient {
         }
         match tokio::time::timeout(RPC_TIMEOUT, stream.call(command)).await {
             Ok(Ok(_)) if fails => Err(RpcError::Request("the response is lost")),
-            Ok(Ok(Some(answer))) => Ok(answer),
+            Ok(Ok(Some(response))) => Ok(response),
             Ok(Ok(None)) => {
                 self.findings.count("empty_responses");
                 Err(RpcError::Request("the response has no command"))
@@ -159,7 +159,7 @@ impl GoClient {
     }
 
     /// Reacts to the region error of `replica`.
-    async fn on_refusal(
+    async fn on_region_error(
         &self,
         call: &mut Call,
         range: &RangeDescriptor,

@@ -32,7 +32,8 @@ impl Transaction {
             };
             let response = self.client.send_to_key(&mut call, key, &request).await?;
             let Some(error) = response.error else { return Ok(present(response.value)) };
-            self.get_past(&mut call, vec![lock_of(*error)?], Caller::Get(self.start_ts)).await?;
+            self.resolve_and_wait(&mut call, vec![lock_of(*error)?], Caller::Get(self.start_ts))
+                .await?;
         }
     }
 
@@ -69,7 +70,7 @@ impl Transaction {
                 }
             }
             if !locks.is_empty() {
-                self.get_past(&mut call, locks, Caller::BatchGet(self.start_ts)).await?;
+                self.resolve_and_wait(&mut call, locks, Caller::BatchGet(self.start_ts)).await?;
             }
         }
         Ok(rows)
@@ -123,7 +124,7 @@ impl Transaction {
             };
             if let Some(error) = response.error {
                 let caller = Caller::Blocked(self.start_ts);
-                self.get_past(&mut call, vec![lock_of(*error)?], caller).await?;
+                self.resolve_and_wait(&mut call, vec![lock_of(*error)?], caller).await?;
                 continue;
             }
             let last = response.pairs.get(PAGE_ROWS as usize - 1).map(key_of);
@@ -148,7 +149,7 @@ impl Transaction {
     }
 
     /// Resolves `locks`, notes which of them later reads may pass, and waits for the others.
-    async fn get_past(
+    async fn resolve_and_wait(
         &mut self,
         call: &mut Call,
         locks: Vec<LockInfo>,

@@ -23,14 +23,14 @@ const ATTEMPTS: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(300);
 
 /// How long a split waits for its range to enter a joint configuration, and how often it checks.
-const JOINT_PATIENCE: Duration = Duration::from_secs(3);
+const JOINT_WAIT_MAX: Duration = Duration::from_secs(3);
 const JOINT_PAUSE: Duration = Duration::from_millis(2);
 
 /// Former leaders that have transferred leadership. The next leader of each range removes them.
 pub(crate) type Leaving = Arc<Mutex<Vec<(RangeId, ReplicaId)>>>;
 
 /// Removes the former leaders of ranges that this node leads.
-pub(crate) fn see_off(multi: &MultiRaft, leaving: &Leaving) {
+pub(crate) fn remove_former_leaders(multi: &MultiRaft, leaving: &Leaving) {
     leaving.lock().retain(|(range, id)| {
         let leads = |it: &Arc<Replica>| it.leader().is_self && it.replica_id() != *id;
         let Some(replica) = multi.replica(*range).filter(leads) else { return true };
@@ -39,7 +39,7 @@ pub(crate) fn see_off(multi: &MultiRaft, leaving: &Leaving) {
             _ => vec![*id],
         };
         tokio::spawn(async move {
-            insist(&replica, ReplicaChange::Members { promote: vec![], remove }).await;
+            propose_with_retry(&replica, ReplicaChange::Members { promote: vec![], remove }).await;
         });
         false
     });
@@ -62,14 +62,14 @@ pub(crate) async fn change_one(
     let replica = &led[number as usize % led.len()];
     let descriptor = replica.descriptor();
     if (number / 11).is_multiple_of(4) {
-        return leave(replica, &descriptor, number, &leaving).await;
+        return remove_leader(replica, &descriptor, number, &leaving).await;
     }
     let learner = descriptor.replicas.iter().find(|it| it.role == ReplicaRole::Learner);
     if let Some(learner) = learner {
         // An incomplete change left this learner behind.
         let (promote, remove) = match number % 3 {
             0 => (vec![], vec![learner.id]),
-            _ => (vec![learner.id], surplus(replica, &descriptor, number)),
+            _ => (vec![learner.id], follower_to_remove(replica, &descriptor, number)),
         };
         return change_and_split(replica, promote, remove, &place, number, nodes).await;
     }
@@ -77,18 +77,20 @@ pub(crate) async fn change_one(
     let free: Vec<StoreId> = free.collect();
     let shrink = free.is_empty() || descriptor.voters().count() > VOTERS;
     if shrink {
-        let remove = surplus(replica, &descriptor, number);
-        return insist(replica, ReplicaChange::Members { promote: vec![], remove }).await;
+        let remove = follower_to_remove(replica, &descriptor, number);
+        return propose_with_retry(replica, ReplicaChange::Members { promote: vec![], remove })
+            .await;
     }
     let Ok(id) = place.alloc_ids(IdKind::Replica, 1).await else { return };
     let (id, store) = (ReplicaId(id), free[number as usize / 7 % free.len()]);
-    insist(replica, ReplicaChange::AddLearner { id, store }).await;
+    propose_with_retry(replica, ReplicaChange::AddLearner { id, store }).await;
     if (number / 5).is_multiple_of(3) {
         // It stays a learner until the next change.
         return;
     }
     let crowded = descriptor.voters().count() >= VOTERS && !number.is_multiple_of(4);
-    let remove = if crowded { surplus(replica, &descriptor, number) } else { Vec::new() };
+    let remove =
+        if crowded { follower_to_remove(replica, &descriptor, number) } else { Vec::new() };
     change_and_split(replica, vec![id], remove, &place, number, nodes).await;
 }
 
@@ -107,16 +109,16 @@ async fn change_and_split(
         Some((RangeId(id), place.alloc_ids(IdKind::Replica, nodes as u32).await.ok()?))
     };
     match ids.await.filter(|_| !number.is_multiple_of(4)) {
-        None => insist(replica, change).await,
+        None => propose_with_retry(replica, change).await,
         Some((id, first)) => {
-            let split = split_meanwhile(replica, id, ReplicaId(first), number);
-            futures::join!(insist(replica, change), split);
+            let split = split_while_joint(replica, id, ReplicaId(first), number);
+            futures::join!(propose_with_retry(replica, change), split);
         }
     }
 }
 
 /// Transfers leadership, and queues this replica for removal.
-async fn leave(
+async fn remove_leader(
     replica: &Arc<Replica>,
     descriptor: &RangeDescriptor,
     number: u64,
@@ -137,12 +139,12 @@ async fn leave(
     }
 }
 
-async fn split_meanwhile(replica: &Arc<Replica>, id: RangeId, first: ReplicaId, number: u64) {
+async fn split_while_joint(replica: &Arc<Replica>, id: RangeId, first: ReplicaId, number: u64) {
     let keys = (0..20).map(|at| Bytes::from(key::encode(&split_key(number / 2 + at))));
     let inside = |bound: &Bytes| replica.descriptor().span.contains(bound);
     let Some(bound) = keys.into_iter().find(inside) else { return };
-    let (mut patience, mut left) = (JOINT_PATIENCE, ATTEMPTS);
-    while !patience.is_zero() && left > 0 {
+    let (mut remaining, mut left) = (JOINT_WAIT_MAX, ATTEMPTS);
+    while !remaining.is_zero() && left > 0 {
         if replica.descriptor().is_joint()
             && let Ok(token) = replica.token().await
         {
@@ -153,13 +155,17 @@ async fn split_meanwhile(replica: &Arc<Replica>, id: RangeId, first: ReplicaId, 
             tracing::info!(range = %replica.range_id(), ?split, "split during a conf change");
             left = if split.is_ok() { 0 } else { left - 1 };
         }
-        patience = patience.saturating_sub(JOINT_PAUSE);
+        remaining = remaining.saturating_sub(JOINT_PAUSE);
         tokio::time::sleep(JOINT_PAUSE).await;
     }
 }
 
 /// A follower to remove; none if the range has fewer than two voting followers.
-fn surplus(leader: &Replica, descriptor: &RangeDescriptor, number: u64) -> Vec<ReplicaId> {
+fn follower_to_remove(
+    leader: &Replica,
+    descriptor: &RangeDescriptor,
+    number: u64,
+) -> Vec<ReplicaId> {
     let followers: Vec<ReplicaId> =
         descriptor.voters().map(|it| it.id).filter(|id| *id != leader.replica_id()).collect();
     match followers.len() {
@@ -168,7 +174,7 @@ fn surplus(leader: &Replica, descriptor: &RangeDescriptor, number: u64) -> Vec<R
     }
 }
 
-async fn insist(replica: &Arc<Replica>, change: ReplicaChange) {
+async fn propose_with_retry(replica: &Arc<Replica>, change: ReplicaChange) {
     for _ in 0..ATTEMPTS {
         match replica.change_replicas(change.clone()).await {
             Ok(_) => return,

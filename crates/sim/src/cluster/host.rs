@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::cluster::conf_change::{self, Leaving};
 use crate::env::clock::{HostClock, SimRuntime, SimTime};
-use crate::env::disk::{Mounted, SimDisk};
+use crate::env::disk::{DiskEngine, SimDisk};
 use crate::env::network::{PORT, SimNetwork, address, name};
 use crate::plan::Plan;
 use crate::random::Random;
@@ -28,7 +28,7 @@ pub(crate) struct Host {
     nodes: usize,
     log_entries_max: u64,
     seed: u64,
-    life: Mutex<Life>,
+    incarnation: Mutex<Incarnation>,
     /// Conf changes for this node to propose while it is up. Each number seeds one change.
     pub(crate) changes: Mutex<Vec<u64>>,
     /// Shared by all hosts.
@@ -38,7 +38,7 @@ pub(crate) struct Host {
 }
 
 #[derive(Default)]
-struct Life {
+struct Incarnation {
     /// Incarnations so far.
     number: u64,
     node: Option<RunningNode>,
@@ -65,7 +65,7 @@ impl Host {
             nodes: plan.nodes,
             log_entries_max: plan.log_entries_max,
             seed: plan.seed,
-            life: Mutex::default(),
+            incarnation: Mutex::default(),
             changes: Mutex::default(),
             leaving,
             counters: Mutex::default(),
@@ -73,11 +73,11 @@ impl Host {
     }
 
     /// Runs one incarnation of the node, until the host crashes.
-    pub(crate) async fn live(self: Arc<Self>) -> turmoil::Result {
-        let life = {
-            let mut life = self.life.lock();
-            *life = Life { number: life.number + 1, ..Life::default() };
-            life.number
+    pub(crate) async fn run(self: Arc<Self>) -> turmoil::Result {
+        let incarnation = {
+            let mut incarnation = self.incarnation.lock();
+            *incarnation = Incarnation { number: incarnation.number + 1, ..Incarnation::default() };
+            incarnation.number
         };
         let config = Config {
             listen: format!("0.0.0.0:{PORT}"),
@@ -91,28 +91,29 @@ impl Host {
             },
             ..Config::default()
         };
-        let seed = Random::new(self.seed, (self.number as u64) << 32 | life);
+        let seed = Random::new(self.seed, (self.number as u64) << 32 | incarnation);
         let host = self.clone();
         let options = NodeOptions {
             config,
             runtime: SimRuntime::new(self.clock.clone(), seed),
             network: Arc::new(SimNetwork),
-            engine: Some(Mounted::new(self.disk.clone())),
+            engine: Some(DiskEngine::new(self.disk.clone())),
             on_fatal: Some(Arc::new(move |error| {
-                host.life.lock().fatal.get_or_insert_with(|| error.to_string());
+                host.incarnation.lock().fatal.get_or_insert_with(|| error.to_string());
             })),
         };
         match Node::start(options).await {
-            Ok(node) => self.life.lock().node = Some(node),
+            Ok(node) => self.incarnation.lock().node = Some(node),
             // A disk failure at startup is handled like a later one.
-            Err(error) => self.life.lock().fatal = Some(error.to_string()),
+            Err(error) => self.incarnation.lock().fatal = Some(error.to_string()),
         }
         loop {
             tokio::time::sleep(CHANGES_PERIOD).await;
             let changes = std::mem::take(&mut *self.changes.lock());
-            let parts = self.life.lock().node.as_ref().and_then(|it| it.multi().zip(it.place()));
+            let parts =
+                self.incarnation.lock().node.as_ref().and_then(|it| it.multi().zip(it.place()));
             let Some((multi, place)) = parts else { continue };
-            conf_change::see_off(&multi, &self.leaving);
+            conf_change::remove_former_leaders(&multi, &self.leaving);
             for number in changes {
                 let (multi, place, leaving) = (multi.clone(), place.clone(), self.leaving.clone());
                 tokio::spawn(conf_change::change_one(multi, place, number, self.nodes, leaving));
@@ -121,8 +122,8 @@ impl Host {
     }
 
     /// Drops the node after its machine has stopped, and keeps its counters.
-    pub(crate) fn forget(&self) {
-        let node = self.life.lock().node.take();
+    pub(crate) fn drop_node(&self) {
+        let node = self.incarnation.lock().node.take();
         if let Some(node) = node {
             add_counters(&node, &mut self.counters.lock());
         }
@@ -131,7 +132,7 @@ impl Host {
     /// The node's counters by name, summed over all labels and incarnations.
     pub(crate) fn counters(&self) -> BTreeMap<String, u64> {
         let mut counters = self.counters.lock().clone();
-        if let Some(node) = &self.life.lock().node {
+        if let Some(node) = &self.incarnation.lock().node {
             add_counters(node, &mut counters);
         }
         counters
@@ -139,7 +140,7 @@ impl Host {
 
     /// The fatal error of this incarnation, if any.
     pub(crate) fn fatal(&self) -> Option<String> {
-        self.life.lock().fatal.clone()
+        self.incarnation.lock().fatal.clone()
     }
 
     /// Whether this incarnation has ended because the node's disk is an outdated copy or a duplicate.
@@ -149,22 +150,22 @@ impl Host {
 
     /// The node's Raft groups, once it has joined the cluster.
     pub(crate) fn multi(&self) -> Option<MultiRaft> {
-        self.life.lock().node.as_ref()?.multi()
+        self.incarnation.lock().node.as_ref()?.multi()
     }
 
     /// The node's store id, once it has joined the cluster.
     pub(crate) fn store(&self) -> Option<StoreId> {
-        self.life.lock().node.as_ref()?.identity().map(|(_, store)| store)
+        self.incarnation.lock().node.as_ref()?.identity().map(|(_, store)| store)
     }
 
     /// Whether all of the node's replicas have a leader, and the placement driver responds.
     pub(crate) fn is_ready(&self) -> bool {
-        self.life.lock().node.as_ref().is_some_and(|node| node.readiness().is_ok())
+        self.incarnation.lock().node.as_ref().is_some_and(|node| node.readiness().is_ok())
     }
 
     /// The incarnation number, from 1; 0 before the first start.
-    pub(crate) fn life(&self) -> u64 {
-        self.life.lock().number
+    pub(crate) fn incarnation(&self) -> u64 {
+        self.incarnation.lock().number
     }
 }
 

@@ -27,9 +27,9 @@ pub(crate) struct Cluster<'s> {
     pub(crate) sim: turmoil::Sim<'s>,
     pub(crate) hosts: Vec<Arc<Host>>,
     /// The host that [`Self::join`] adds.
-    newcomer: Option<Arc<Host>>,
+    joining: Option<Arc<Host>>,
     /// The host that runs duplicates of stores, if the plan has that fault.
-    pub(crate) twin: Option<Arc<Host>>,
+    pub(crate) duplicate: Option<Arc<Host>>,
     stepped: SimTime,
 }
 
@@ -52,13 +52,14 @@ impl Cluster<'_> {
         let host = |number| Host::new(number, plan, stepped.clone(), leaving.clone());
         let hosts = (1..=plan.nodes).map(host).collect::<anyhow::Result<Vec<_>>>()?;
         let joins = plan.has(FaultKind::JoinStore);
-        let newcomer = joins.then(|| host(plan.nodes + 1)).transpose()?;
-        let twin = plan.has(FaultKind::DuplicateStore).then(|| host(plan.nodes + 2)).transpose()?;
-        let mut cluster = Self { sim, hosts: Vec::new(), newcomer, twin, stepped };
-        if let Some(twin) = cluster.twin.clone() {
-            let name = twin.name.clone();
-            cluster.sim.host(name, move || twin.clone().live());
-            cluster.stop_twin();
+        let joining = joins.then(|| host(plan.nodes + 1)).transpose()?;
+        let duplicate =
+            plan.has(FaultKind::DuplicateStore).then(|| host(plan.nodes + 2)).transpose()?;
+        let mut cluster = Self { sim, hosts: Vec::new(), joining, duplicate, stepped };
+        if let Some(duplicate) = cluster.duplicate.clone() {
+            let name = duplicate.name.clone();
+            cluster.sim.host(name, move || duplicate.clone().run());
+            cluster.stop_duplicate();
         }
         hosts.into_iter().for_each(|host| cluster.add(host));
         Ok(cluster)
@@ -66,30 +67,30 @@ impl Cluster<'_> {
 
     fn add(&mut self, host: Arc<Host>) {
         let machine = host.clone();
-        self.sim.host(host.name.as_str(), move || machine.clone().live());
+        self.sim.host(host.name.as_str(), move || machine.clone().run());
         self.hosts.push(host);
     }
 
     /// Starts one additional node, unless it has started already. The node joins the cluster by itself.
     pub(crate) fn join(&mut self) {
-        if let Some(newcomer) = self.newcomer.take() {
-            self.add(newcomer);
+        if let Some(joining) = self.joining.take() {
+            self.add(joining);
         }
     }
 
     /// Starts the duplicate host on a copy of another node's disk.
-    pub(crate) fn start_twin(&mut self, copy: Store) {
-        self.stop_twin();
-        if let Some(twin) = &self.twin {
-            twin.disk.restore(copy);
-            self.sim.bounce(twin.name.as_str());
+    pub(crate) fn start_duplicate(&mut self, copy: Store) {
+        self.stop_duplicate();
+        if let Some(duplicate) = &self.duplicate {
+            duplicate.disk.restore(copy);
+            self.sim.bounce(duplicate.name.as_str());
         }
     }
 
-    pub(crate) fn stop_twin(&mut self) {
-        if let Some(twin) = &self.twin {
-            self.sim.crash(twin.name.as_str());
-            twin.forget();
+    pub(crate) fn stop_duplicate(&mut self) {
+        if let Some(duplicate) = &self.duplicate {
+            self.sim.crash(duplicate.name.as_str());
+            duplicate.drop_node();
         }
     }
 
@@ -112,7 +113,7 @@ impl Cluster<'_> {
     pub(crate) fn crash(&mut self, host: usize, power: Option<&mut Random>) {
         let host = self.hosts[host].clone();
         self.sim.crash(host.name.as_str());
-        host.forget();
+        host.drop_node();
         host.clock.resume();
         host.disk.crash(power);
     }
@@ -120,7 +121,7 @@ impl Cluster<'_> {
     /// Kills a node and replaces its disk with an empty one.
     pub(crate) fn lose_disk(&mut self, host: usize) {
         self.crash(host, None);
-        self.hosts[host].disk.exchange();
+        self.hosts[host].disk.replace_with_empty();
     }
 
     pub(crate) fn restart(&mut self, host: usize) {
@@ -131,7 +132,7 @@ impl Cluster<'_> {
     }
 
     /// Ends all partitions and releases all held packets.
-    pub(crate) fn mend_network(&mut self) {
+    pub(crate) fn heal_network(&mut self) {
         let names: Vec<String> = self.hosts.iter().map(|host| host.name.clone()).collect();
         let all = names.iter().map(String::as_str).chain(CLIENTS);
         let all: Vec<&str> = all.collect();

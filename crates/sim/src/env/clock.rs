@@ -20,7 +20,7 @@ const MILLION: u64 = 1_000_000;
 pub(crate) type SimTime = Arc<AtomicU64>;
 
 /// The true wall time `since` after the simulation began, Unix milliseconds.
-pub(crate) fn right_ms(since: Duration) -> u64 {
+pub(crate) fn true_wall_ms(since: Duration) -> u64 {
     EPOCH_MS as u64 + since.as_millis() as u64
 }
 
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fast_clock_shows_more_and_sleeps_less() {
+    fn a_fast_clock_runs_ahead_and_shortens_sleeps() {
         let stepped = SimTime::default();
         stepped.store(10 * 1_000_000_000, Ordering::Relaxed);
         let clock = HostClock::new(stepped, 100_000, 0);

@@ -83,13 +83,13 @@ impl SimDisk {
     }
 
     /// Replaces the contents with an empty store. The node must be down.
-    pub(crate) fn exchange(&self) {
-        self.replace(Store::new(self.kind).unwrap_or_else(no_room), false);
+    pub(crate) fn replace_with_empty(&self) {
+        self.replace(Store::new(self.kind).unwrap_or_else(creation_failed), false);
     }
 
     /// A copy of the current contents.
     pub(crate) fn copy(&self) -> Store {
-        self.store.lock().copy().unwrap_or_else(no_room)
+        self.store.lock().copy().unwrap_or_else(creation_failed)
     }
 
     /// Replaces the contents with a copy that the cluster must reject. The node must be down.
@@ -118,7 +118,7 @@ impl SimDisk {
     }
 
     /// Sets the free space that the disk reports.
-    pub(crate) fn leave(&self, available_bytes: u64) {
+    pub(crate) fn set_available_bytes(&self, available_bytes: u64) {
         self.available_bytes.store(available_bytes, Ordering::Relaxed);
     }
 
@@ -128,9 +128,9 @@ impl SimDisk {
     }
 
     /// Clears all faults, including corruption.
-    pub(crate) fn mend(&self) {
+    pub(crate) fn repair(&self) {
         self.set_fault(DiskFault::None);
-        self.leave(CAPACITY_BYTES / 2);
+        self.set_available_bytes(CAPACITY_BYTES / 2);
         self.damaged.store(BLOCKS, Ordering::Relaxed);
     }
 
@@ -171,24 +171,24 @@ impl SimDisk {
     }
 }
 
-fn no_room(error: anyhow::Error) -> Store {
+fn creation_failed(error: anyhow::Error) -> Store {
     panic!("cannot create another disk: {error:#}")
 }
 
 /// The disk as the engine of one incarnation of the node.
-pub(crate) struct Mounted {
+pub(crate) struct DiskEngine {
     disk: Arc<SimDisk>,
     engine: Arc<dyn Engine>,
 }
 
-impl Mounted {
+impl DiskEngine {
     pub(crate) fn new(disk: Arc<SimDisk>) -> Arc<Self> {
         let engine = disk.engine();
         Arc::new(Self { disk, engine })
     }
 }
 
-impl Engine for Mounted {
+impl Engine for DiskEngine {
     fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
         self.disk.check("write", DiskFault::WriteFails)?;
         self.engine.write(batch)
@@ -213,7 +213,7 @@ impl Engine for Mounted {
     }
 
     fn snapshot(&self) -> Arc<dyn EngineSnapshot> {
-        Arc::new(View { disk: self.disk.clone(), snapshot: self.engine.snapshot() })
+        Arc::new(DiskSnapshot { disk: self.disk.clone(), snapshot: self.engine.snapshot() })
     }
 
     fn approximate_size_bytes(&self, cf: Cf, range: &KeyRange) -> u64 {
@@ -235,68 +235,68 @@ impl Engine for Mounted {
 }
 
 /// A snapshot whose reads detect corrupt blocks.
-struct View {
+struct DiskSnapshot {
     disk: Arc<SimDisk>,
     snapshot: Arc<dyn EngineSnapshot>,
 }
 
-impl EngineSnapshot for View {
+impl EngineSnapshot for DiskSnapshot {
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.disk.check_block(cf, key)?;
         self.snapshot.get(cf, key)
     }
 
     fn cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
-        Box::new(Head { disk: &self.disk, cf, cursor: self.snapshot.cursor(cf, range) })
+        Box::new(DiskCursor { disk: &self.disk, cf, cursor: self.snapshot.cursor(cf, range) })
     }
 }
 
 /// A cursor whose reads detect corrupt blocks.
-struct Head<'a> {
+struct DiskCursor<'a> {
     disk: &'a SimDisk,
     cf: Cf,
     cursor: Box<dyn Cursor + Send + 'a>,
 }
 
-impl Head<'_> {
-    fn read(&self, landed: Result<bool, EngineError>) -> Result<bool, EngineError> {
-        let landed = landed?;
-        if landed {
+impl DiskCursor<'_> {
+    fn read(&self, valid: Result<bool, EngineError>) -> Result<bool, EngineError> {
+        let valid = valid?;
+        if valid {
             self.disk.check_block(self.cf, self.cursor.key())?;
         }
-        Ok(landed)
+        Ok(valid)
     }
 }
 
-impl Cursor for Head<'_> {
+impl Cursor for DiskCursor<'_> {
     fn seek_to_first(&mut self) -> Result<bool, EngineError> {
-        let landed = self.cursor.seek_to_first();
-        self.read(landed)
+        let valid = self.cursor.seek_to_first();
+        self.read(valid)
     }
 
     fn seek_to_last(&mut self) -> Result<bool, EngineError> {
-        let landed = self.cursor.seek_to_last();
-        self.read(landed)
+        let valid = self.cursor.seek_to_last();
+        self.read(valid)
     }
 
     fn seek(&mut self, key: &[u8]) -> Result<bool, EngineError> {
-        let landed = self.cursor.seek(key);
-        self.read(landed)
+        let valid = self.cursor.seek(key);
+        self.read(valid)
     }
 
     fn seek_for_prev(&mut self, key: &[u8]) -> Result<bool, EngineError> {
-        let landed = self.cursor.seek_for_prev(key);
-        self.read(landed)
+        let valid = self.cursor.seek_for_prev(key);
+        self.read(valid)
     }
 
     fn next(&mut self) -> Result<bool, EngineError> {
-        let landed = self.cursor.next();
-        self.read(landed)
+        let valid = self.cursor.next();
+        self.read(valid)
     }
 
     fn prev(&mut self) -> Result<bool, EngineError> {
-        let landed = self.cursor.prev();
-        self.read(landed)
+        let valid = self.cursor.prev();
+        self.read(valid)
     }
 
     fn key(&self) -> &[u8] {
@@ -313,13 +313,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_that_was_exchanged_is_empty_and_says_so_once() -> anyhow::Result<()> {
+    fn a_replaced_disk_is_empty_and_reports_it_once() -> anyhow::Result<()> {
         let disk = SimDisk::new(StoreKind::Memory)?;
         let mut batch = WriteBatch::new();
         batch.put(Cf::Raw, "k", "v");
         disk.engine().write(&batch)?;
         assert!(!disk.take_new());
-        disk.exchange();
+        disk.replace_with_empty();
         assert_eq!(disk.engine().get(Cf::Raw, b"k")?, None);
         assert_eq!((disk.take_new(), disk.take_new()), (true, false));
         Ok(())

@@ -32,7 +32,7 @@ pub(crate) enum Store {
 /// A RocksDB. Each incarnation uses its own subdirectory of `base`: `0`, `1` and so on.
 pub(crate) struct Rocks {
     base: TempDir,
-    life: u32,
+    incarnation: u32,
     engine: Arc<RocksEngine>,
 }
 
@@ -47,7 +47,7 @@ impl Store {
             StoreKind::Rocks => {
                 let base = TempDir::new().context("cannot create a store directory")?;
                 let engine = RocksEngine::open(&base.path().join("0"), EngineOptions::small())?;
-                Store::Rocks(Rocks { base, life: 0, engine })
+                Store::Rocks(Rocks { base, incarnation: 0, engine })
             }
         })
     }
@@ -68,8 +68,8 @@ impl Store {
             Store::Memory(engine) => Store::Memory(engine.crash_keeping(usize::MAX)),
             Store::Rocks(rocks) => {
                 let base = TempDir::new().context("cannot create a store directory")?;
-                let (life, engine) = open_copy(&rocks.directory(), base.path(), 0)?;
-                Store::Rocks(Rocks { base, life, engine })
+                let (incarnation, engine) = open_copy(&rocks.directory(), base.path(), 0)?;
+                Store::Rocks(Rocks { base, incarnation, engine })
             }
         })
     }
@@ -113,26 +113,27 @@ impl Rocks {
     /// The old incarnation may still hold its directory open, so the next one gets a copy. The copy has the files that
     /// a killed process would leave.
     fn crash(&mut self) -> anyhow::Result<()> {
-        (self.life, self.engine) = open_copy(&self.directory(), self.base.path(), self.life + 1)?;
+        (self.incarnation, self.engine) =
+            open_copy(&self.directory(), self.base.path(), self.incarnation + 1)?;
         Ok(())
     }
 
     fn directory(&self) -> PathBuf {
-        self.base.path().join(self.life.to_string())
+        self.base.path().join(self.incarnation.to_string())
     }
 }
 
 /// Opens a copy of the store at `from` in a subdirectory of `base`, numbered `first` or higher. Returns the number and
 /// the engine.
 fn open_copy(from: &Path, base: &Path, first: u32) -> anyhow::Result<(u32, Arc<RocksEngine>)> {
-    let mut life = first;
+    let mut incarnation = first;
     loop {
-        let to = base.join(life.to_string());
+        let to = base.join(incarnation.to_string());
         match copy(from, &to).and_then(|()| Ok(RocksEngine::open(&to, EngineOptions::small())?)) {
-            Ok(engine) => return Ok((life, engine)),
-            Err(error) if life + 1 >= first + COPIES_MAX => return Err(error),
+            Ok(engine) => return Ok((incarnation, engine)),
+            Err(error) if incarnation + 1 >= first + COPIES_MAX => return Err(error),
             // RocksDB removed or renamed a file during the copy.
-            Err(_) => life += 1,
+            Err(_) => incarnation += 1,
         }
     }
 }

@@ -20,16 +20,16 @@ pub(crate) fn dispensable(cluster: &Cluster<'_>) -> Vec<usize> {
     let replicas =
         hosts.iter().filter_map(|host| host.multi()).flat_map(|multi| multi.replicas().to_vec());
     let ranges: Vec<Arc<RangeDescriptor>> = replicas.map(|replica| replica.descriptor()).collect();
-    let is_spare = |host: &usize| {
+    let is_dispensable = |host: &usize| {
         let others = hosts.iter().enumerate().filter(|(other, _)| other != host);
         let others: BTreeSet<StoreId> = others.filter_map(|(_, other)| other.store()).collect();
-        ranges.iter().all(|range| keeps_majority(range, &others))
+        ranges.iter().all(|range| keeps_quorum(range, &others))
     };
-    (0..hosts.len()).filter(is_spare).collect()
+    (0..hosts.len()).filter(is_dispensable).collect()
 }
 
 /// Whether the voters on `stores` form a quorum, in both voter sets of a joint configuration.
-fn keeps_majority(range: &RangeDescriptor, stores: &BTreeSet<StoreId>) -> bool {
+fn keeps_quorum(range: &RangeDescriptor, stores: &BTreeSet<StoreId>) -> bool {
     [ReplicaRole::Incoming, ReplicaRole::Outgoing].into_iter().all(|other_set| {
         let voters: Vec<_> = range.voters().filter(|voter| voter.role != other_set).collect();
         let left = voters.iter().filter(|voter| stores.contains(&voter.store)).count();
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn either_set_of_voters_keeps_its_majority() {
+    fn both_voter_sets_must_keep_a_quorum() {
         use ReplicaRole::{Incoming, Learner, Outgoing, Voter};
         let range = |roles: &[ReplicaRole]| {
             let replica = |(role, id): (&ReplicaRole, u64)| ReplicaDescriptor {
@@ -56,7 +56,7 @@ mod tests {
             RangeDescriptor { replicas, ..RangeDescriptor::default() }
         };
         let keeps = |roles: &[ReplicaRole], stores: &[u64]| {
-            keeps_majority(&range(roles), &stores.iter().copied().map(StoreId).collect())
+            keeps_quorum(&range(roles), &stores.iter().copied().map(StoreId).collect())
         };
         assert!(keeps(&[Voter, Voter, Voter], &[1, 2]));
         assert!(!keeps(&[Voter, Voter, Voter], &[3]));

@@ -13,11 +13,11 @@ use crate::cluster::Cluster;
 use crate::env::disk::DiskFault;
 use crate::env::network::CLIENTS;
 use crate::faults::disk_loss::dispensable;
-use crate::faults::operator_errors::{Mishaps, Restarts};
+use crate::faults::operator_errors::{OperatorErrors, Restarts};
 use crate::plan::{CLOCK_JUMP_MAX_MS, FaultKind, Plan};
 use crate::random::Random;
 use crate::recorder::Recorder;
-use crate::traffic::Order;
+use crate::traffic::AdminOp;
 
 /// A scheduled step of a fault, usually its end.
 #[derive(Clone, Debug)]
@@ -26,32 +26,32 @@ enum Action {
     Stop(usize),
     Restart(usize),
     /// Heals these links.
-    Links(Vec<(String, String)>),
+    HealLinks(Vec<(String, String)>),
     /// Cuts the next link of `cut`. Once all are cut, heals the next link of `heal`.
     Swizzle {
         cut: Vec<(String, String)>,
-        mend: Vec<(String, String)>,
+        heal: Vec<(String, String)>,
     },
     /// Cuts or heals the link, and repeats `left` more times.
     Flap {
         link: (String, String),
         left: u32,
     },
-    Quick(Vec<(String, String)>),
+    ResetLatency(Vec<(String, String)>),
     Resume(usize),
-    Wall(usize),
-    Disk(usize),
+    ResetWallClock(usize),
+    RepairDisk(usize),
 }
 
 /// A pending power loss for the next machine that installs a snapshot.
-struct Trap {
+struct SnapshotTrigger {
     until: Duration,
     /// The number of snapshots that each node had installed at the last check.
     installed: Vec<Option<u64>>,
 }
 
 /// How long a pending power loss waits for a snapshot, and a pending disk loss for a dispensable disk.
-const TRAP_MAX: Duration = Duration::from_secs(10);
+const TRIGGER_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The fault injector.
 pub(crate) struct Faults {
@@ -60,10 +60,10 @@ pub(crate) struct Faults {
     pause: Duration,
     next: Duration,
     scheduled: Vec<(Duration, Action)>,
-    trap: Option<Trap>,
+    snapshot_trigger: Option<SnapshotTrigger>,
     /// The deadline of a pending disk loss, which happens as soon as a disk is dispensable.
-    disk_dies: Option<Duration>,
-    mishaps: Mishaps,
+    disk_loss_deadline: Option<Duration>,
+    operator_errors: OperatorErrors,
     /// Injected faults, by kind.
     pub(crate) counts: BTreeMap<FaultKind, u64>,
     recorder: Recorder,
@@ -77,29 +77,31 @@ impl Faults {
             pause: plan.pause,
             next: from + plan.pause,
             scheduled: Vec::new(),
-            trap: None,
-            disk_dies: None,
-            mishaps: Mishaps::new(plan.seed),
+            snapshot_trigger: None,
+            disk_loss_deadline: None,
+            operator_errors: OperatorErrors::new(plan.seed),
             counts: BTreeMap::new(),
             recorder: recorder.clone(),
         }
     }
 
     /// Runs the actions that are due, and injects a fault if one is due. Returns it if it is an admin operation.
-    pub(crate) fn step(&mut self, cluster: &mut Cluster<'_>) -> Option<Order> {
+    pub(crate) fn step(&mut self, cluster: &mut Cluster<'_>) -> Option<AdminOp> {
         let now = cluster.now();
-        self.mend_due(cluster, now);
-        self.bury(cluster, now);
-        self.spring(cluster, now);
+        self.run_due(cluster, now);
+        self.handle_fatal_errors(cluster, now);
+        self.cut_power_after_snapshot(cluster, now);
         self.lose_disk(cluster, now);
-        self.mishaps.clean_up(cluster);
-        if let Some((kind, restarts)) = self.mishaps.use_copy(cluster, self.scheduled.is_empty()) {
+        self.operator_errors.clean_up(cluster);
+        if let Some((kind, restarts)) =
+            self.operator_errors.use_copy(cluster, self.scheduled.is_empty())
+        {
             self.count(kind);
             self.recorder.note(&format!("{now:?} copy used {restarts:?}"));
             tracing::info!(?now, ?kind, ?restarts, "a copy of a disk is used");
             self.restart_later(restarts, now);
         }
-        if now < self.next || self.kinds.is_empty() || self.mishaps.needs_quiet(now) {
+        if now < self.next || self.kinds.is_empty() || self.operator_errors.needs_quiet(now) {
             return None;
         }
         let spread = self.pause.as_millis() as u64;
@@ -112,7 +114,7 @@ impl Faults {
         }
         self.recorder.note(&format!("{now:?} {kind:?}"));
         tracing::info!(?now, ?kind, "fault");
-        let order = self.order(kind);
+        let order = self.admin_op(kind);
         if order.is_none() {
             self.inject(kind, cluster, now);
         }
@@ -129,23 +131,23 @@ impl Faults {
     }
 
     /// Ends every fault.
-    pub(crate) fn mend_all(&mut self, cluster: &mut Cluster<'_>) {
+    pub(crate) fn heal_all(&mut self, cluster: &mut Cluster<'_>) {
         self.scheduled.clear();
-        self.trap = None;
-        self.disk_dies = None;
-        cluster.stop_twin();
-        cluster.mend_network();
+        self.snapshot_trigger = None;
+        self.disk_loss_deadline = None;
+        cluster.stop_duplicate();
+        cluster.heal_network();
         for host in 0..cluster.hosts.len() {
             cluster.hosts[host].clock.resume();
             cluster.hosts[host].clock.set_wall(0);
-            cluster.hosts[host].disk.mend();
+            cluster.hosts[host].disk.repair();
             cluster.restart(host);
         }
-        self.quick(cluster, &all_links(cluster));
+        self.reset_latency(cluster, &all_links(cluster));
     }
 
     /// Stops each node that has had a fatal error, and restarts it later with a repaired disk.
-    pub(crate) fn bury(&mut self, cluster: &mut Cluster<'_>, now: Duration) {
+    pub(crate) fn handle_fatal_errors(&mut self, cluster: &mut Cluster<'_>, now: Duration) {
         for host in 0..cluster.hosts.len() {
             let Some(why) = cluster.hosts[host].fatal().filter(|_| cluster.is_up(host)) else {
                 continue;
@@ -178,7 +180,7 @@ impl Faults {
     }
 
     /// A fault duration: usually about as long as a lease or an election, sometimes much longer.
-    fn a_while(&mut self) -> Duration {
+    fn fault_duration(&mut self) -> Duration {
         match self.random.chance(70) {
             true => self.random.millis(100..1500),
             false => self.random.millis(1500..8000),
@@ -190,14 +192,14 @@ impl Faults {
     }
 
     /// The admin operation for `kind`, if it is one.
-    fn order(&mut self, kind: FaultKind) -> Option<Order> {
-        let order: fn(u64) -> Order = match kind {
-            FaultKind::Split => Order::Split,
-            FaultKind::Merge => Order::Merge,
-            FaultKind::TransferLeader => Order::TransferLeader,
-            FaultKind::Drain => Order::Drain,
-            FaultKind::Scatter => Order::Scatter,
-            FaultKind::LeaveStore => Order::Leave,
+    fn admin_op(&mut self, kind: FaultKind) -> Option<AdminOp> {
+        let order: fn(u64) -> AdminOp = match kind {
+            FaultKind::Split => AdminOp::Split,
+            FaultKind::Merge => AdminOp::Merge,
+            FaultKind::TransferLeader => AdminOp::TransferLeader,
+            FaultKind::Drain => AdminOp::Drain,
+            FaultKind::Scatter => AdminOp::Scatter,
+            FaultKind::LeaveStore => AdminOp::Leave,
             _ => return None,
         };
         Some(order(self.random.next()))
@@ -206,9 +208,9 @@ impl Faults {
     fn inject(&mut self, kind: FaultKind, cluster: &mut Cluster<'_>, now: Duration) {
         match kind {
             FaultKind::JoinStore => cluster.join(),
-            FaultKind::LoseDisk => self.disk_dies = Some(now + TRAP_MAX),
+            FaultKind::LoseDisk => self.disk_loss_deadline = Some(now + TRIGGER_WAIT_MAX),
             FaultKind::RestoreCopy | FaultKind::DuplicateStore | FaultKind::BootWrongClock => {
-                self.begin_mishap(kind, cluster, now);
+                self.begin_operator_error(kind, cluster, now);
             }
             FaultKind::ChangeMembers => {
                 // At most one for each node, which picks among the ranges that it leads.
@@ -224,10 +226,13 @@ impl Faults {
             | FaultKind::PowerLossMajority
             | FaultKind::PowerLossAll => self.stop(kind, cluster, now),
             FaultKind::PowerLossSnapshot => {
-                self.trap = Some(Trap { until: now + TRAP_MAX, installed: installed(cluster) });
+                self.snapshot_trigger = Some(SnapshotTrigger {
+                    until: now + TRIGGER_WAIT_MAX,
+                    installed: installed(cluster),
+                });
             }
-            FaultKind::Halves => self.halve(cluster, now),
-            FaultKind::Deaf => self.deafen(cluster, now),
+            FaultKind::Halves => self.partition_halves(cluster, now),
+            FaultKind::Deaf => self.drop_inbound(cluster, now),
             FaultKind::RestartStorm => self.restart_all(cluster, now),
             FaultKind::IsolatePlacement => self.cut_off_placement(cluster, now),
             FaultKind::Amnesia => self.cut_off_and_restart(cluster, now),
@@ -238,8 +243,8 @@ impl Faults {
                 for (a, b) in &links {
                     cluster.sim.hold(a.as_str(), b.as_str());
                 }
-                let end = now + self.a_while();
-                self.scheduled.push((end, Action::Links(links)));
+                let end = now + self.fault_duration();
+                self.scheduled.push((end, Action::HealLinks(links)));
                 self.scheduled.push((end, Action::Resume(host)));
             }
             FaultKind::ClockJump => {
@@ -247,7 +252,8 @@ impl Faults {
                 let off =
                     self.random.below(2 * CLOCK_JUMP_MAX_MS) as i64 - CLOCK_JUMP_MAX_MS as i64;
                 cluster.hosts[host].clock.set_wall(off);
-                self.scheduled.push((now + self.random.millis(500..10_000), Action::Wall(host)));
+                self.scheduled
+                    .push((now + self.random.millis(500..10_000), Action::ResetWallClock(host)));
             }
             FaultKind::WriteFails | FaultKind::SyncFails | FaultKind::DiskFull => {
                 self.fail_disk(kind, cluster, now);
@@ -255,19 +261,19 @@ impl Faults {
             FaultKind::BitFlip => {
                 let host = self.host(cluster);
                 cluster.hosts[host].disk.flip_a_bit(self.random.next());
-                let end = now + self.a_while();
-                self.scheduled.push((end, Action::Disk(host)));
+                let end = now + self.fault_duration();
+                self.scheduled.push((end, Action::RepairDisk(host)));
             }
-            _ => self.disturb(kind, cluster, now),
+            _ => self.network_fault(kind, cluster, now),
         }
     }
 
-    fn begin_mishap(&mut self, kind: FaultKind, cluster: &mut Cluster<'_>, now: Duration) {
+    fn begin_operator_error(&mut self, kind: FaultKind, cluster: &mut Cluster<'_>, now: Duration) {
         let restarts = match kind {
             FaultKind::BootWrongClock => {
-                self.mishaps.set_clocks_wrong(cluster).inspect(|_| self.count(kind))
+                self.operator_errors.set_clocks_wrong(cluster).inspect(|_| self.count(kind))
             }
-            _ => Some(self.mishaps.take_copy(kind, cluster)),
+            _ => Some(self.operator_errors.take_copy(kind, cluster)),
         };
         self.restart_later(restarts.unwrap_or_default(), now);
     }
@@ -278,7 +284,7 @@ impl Faults {
         let disk = &cluster.hosts[host].disk;
         let lasts = match kind {
             FaultKind::DiskFull if self.random.chance(70) => {
-                disk.leave(*self.random.pick(&[500 << 20, 1 << 20]));
+                disk.set_available_bytes(*self.random.pick(&[500 << 20, 1 << 20]));
                 500..8000
             }
             _ => {
@@ -290,7 +296,7 @@ impl Faults {
                 20..2000
             }
         };
-        self.scheduled.push((now + self.random.millis(lasts), Action::Disk(host)));
+        self.scheduled.push((now + self.random.millis(lasts), Action::RepairDisk(host)));
     }
 
     /// Crashes one or more hosts, and schedules their restarts.
@@ -310,53 +316,57 @@ impl Faults {
             if cluster.is_up(host) {
                 cluster.crash(host, power.then_some(&mut self.random));
                 // The machine restarts with a healthy disk.
-                cluster.hosts[host].disk.mend();
+                cluster.hosts[host].disk.repair();
             }
             let after = match self.random.chance(50) {
                 true => self.random.millis(20..400),
-                false => self.a_while(),
+                false => self.fault_duration(),
             };
             self.scheduled.push((now + after, Action::Restart(host)));
         }
     }
 
     /// Cuts the power of a host that has just installed a snapshot, before its next sync.
-    fn spring(&mut self, cluster: &mut Cluster<'_>, now: Duration) {
-        let Some(trap) = self.trap.take().filter(|trap| now < trap.until) else { return };
+    fn cut_power_after_snapshot(&mut self, cluster: &mut Cluster<'_>, now: Duration) {
+        let Some(snapshot_trigger) =
+            self.snapshot_trigger.take().filter(|snapshot_trigger| now < snapshot_trigger.until)
+        else {
+            return;
+        };
         let seen = installed(cluster);
         let more = |(before, after): (&Option<u64>, &Option<u64>)| {
             before.zip(*after).is_some_and(|(before, after)| after > before)
         };
-        let Some(host) = trap.installed.iter().zip(&seen).position(more) else {
-            self.trap = Some(Trap { installed: seen, ..trap });
+        let Some(host) = snapshot_trigger.installed.iter().zip(&seen).position(more) else {
+            self.snapshot_trigger = Some(SnapshotTrigger { installed: seen, ..snapshot_trigger });
             return;
         };
         self.recorder.note(&format!("{now:?} power off {host}"));
         cluster.crash(host, Some(&mut self.random));
-        cluster.hosts[host].disk.mend();
+        cluster.hosts[host].disk.repair();
         let after = self.random.millis(20..1500);
         self.scheduled.push((now + after, Action::Restart(host)));
     }
 
     /// Executes a pending disk loss. The machine restarts with an empty disk, and joins as a new store.
     fn lose_disk(&mut self, cluster: &mut Cluster<'_>, now: Duration) {
-        let Some(until) = self.disk_dies.take() else { return };
-        let spare = dispensable(cluster);
-        if spare.is_empty() {
-            self.disk_dies = (now < until).then_some(until);
+        let Some(until) = self.disk_loss_deadline.take() else { return };
+        let candidates = dispensable(cluster);
+        if candidates.is_empty() {
+            self.disk_loss_deadline = (now < until).then_some(until);
             return;
         }
-        let host = *self.random.pick(&spare);
+        let host = *self.random.pick(&candidates);
         self.count(FaultKind::LoseDisk);
         self.recorder.note(&format!("{now:?} disk lost {host}"));
         tracing::info!(?now, host, "a disk is lost");
         cluster.lose_disk(host);
-        let after = self.a_while();
+        let after = self.fault_duration();
         self.scheduled.push((now + after, Action::Restart(host)));
     }
 
     /// Partitions the nodes into two sides. Each client is on one side or reaches both.
-    fn halve(&mut self, cluster: &Cluster<'_>, now: Duration) {
+    fn partition_halves(&mut self, cluster: &Cluster<'_>, now: Duration) {
         let hosts: Vec<(String, bool)> =
             cluster.hosts.iter().map(|host| (host.name.clone(), self.random.chance(50))).collect();
         let mut links = Vec::new();
@@ -369,7 +379,7 @@ impl Faults {
             let others = hosts.iter().filter(|(_, other)| *other != side);
             links.extend(others.map(|(host, _)| (host.clone(), client.to_owned())));
         }
-        let end = now + self.a_while();
+        let end = now + self.fault_duration();
         self.cut(cluster, links, end);
     }
 
@@ -391,7 +401,7 @@ impl Faults {
         let alone = self.host(cluster);
         let mut links = links_of(cluster, alone);
         links.retain(|(_, other)| !CLIENTS.contains(&other.as_str()));
-        let end = now + self.a_while();
+        let end = now + self.fault_duration();
         self.cut(cluster, links, end);
         for host in (0..cluster.hosts.len()).filter(|host| *host != alone) {
             let at = now + self.random.millis(0..100);
@@ -401,13 +411,13 @@ impl Faults {
     }
 
     /// Drops all packets from other nodes to one node, until its pending proposals have timed out.
-    fn deafen(&mut self, cluster: &Cluster<'_>, now: Duration) {
+    fn drop_inbound(&mut self, cluster: &Cluster<'_>, now: Duration) {
         let mut links = links_of(cluster, self.host(cluster));
         links.retain(|(_, other)| !CLIENTS.contains(&other.as_str()));
         for (deaf, other) in &links {
             cluster.sim.partition_oneway(other.as_str(), deaf.as_str());
         }
-        self.scheduled.push((now + self.random.millis(3500..4000), Action::Links(links)));
+        self.scheduled.push((now + self.random.millis(3500..4000), Action::HealLinks(links)));
     }
 
     /// Isolates the placement leader. It keeps serving one client while the other client finds a new leader.
@@ -421,9 +431,9 @@ impl Faults {
     }
 
     /// Injects a network fault.
-    fn disturb(&mut self, kind: FaultKind, cluster: &mut Cluster<'_>, now: Duration) {
+    fn network_fault(&mut self, kind: FaultKind, cluster: &mut Cluster<'_>, now: Duration) {
         let host = self.host(cluster);
-        let end = now + self.a_while();
+        let end = now + self.fault_duration();
         let mut links = links_of(cluster, host);
         // The dangerous case is a node that clients can reach but other nodes cannot.
         if kind != FaultKind::CutClient && self.random.chance(60) {
@@ -443,19 +453,19 @@ impl Faults {
                     let (from, to) = if deaf { (b, a) } else { (a, b) };
                     cluster.sim.partition_oneway(from.as_str(), to.as_str());
                 }
-                self.scheduled.push((end, Action::Links(links)));
+                self.scheduled.push((end, Action::HealLinks(links)));
             }
             FaultKind::Hold => {
                 let link = self.random.pick(&links).clone();
                 cluster.sim.hold(link.0.as_str(), link.1.as_str());
-                self.scheduled.push((end, Action::Links(vec![link])));
+                self.scheduled.push((end, Action::HealLinks(vec![link])));
             }
             FaultKind::Slow => {
                 let latency = self.random.millis(20..600);
                 for (a, b) in &links {
                     cluster.sim.set_link_max_message_latency(a.as_str(), b.as_str(), latency);
                 }
-                self.scheduled.push((end, Action::Quick(links)));
+                self.scheduled.push((end, Action::ResetLatency(links)));
             }
             FaultKind::Flap => {
                 let link = self.random.pick(&links).clone();
@@ -463,8 +473,8 @@ impl Faults {
                 self.scheduled.push((now, Action::Flap { link, left }));
             }
             _ => {
-                let mend = self.shuffled(&links);
-                self.scheduled.push((now, Action::Swizzle { cut: links, mend }));
+                let heal = self.shuffled(&links);
+                self.scheduled.push((now, Action::Swizzle { cut: links, heal }));
             }
         }
     }
@@ -488,49 +498,49 @@ impl Faults {
                 false => cluster.sim.hold(a.as_str(), b.as_str()),
             }
         }
-        self.scheduled.push((end, Action::Links(links)));
+        self.scheduled.push((end, Action::HealLinks(links)));
     }
 
-    fn mend_due(&mut self, cluster: &mut Cluster<'_>, now: Duration) {
+    fn run_due(&mut self, cluster: &mut Cluster<'_>, now: Duration) {
         let (due, later) = self.scheduled.drain(..).partition(|(at, _)| *at <= now);
         self.scheduled = later;
         let due: Vec<(Duration, Action)> = due;
-        for (_, mend) in due {
-            self.mend(mend, cluster, now);
+        for (_, action) in due {
+            self.run_action(action, cluster, now);
         }
     }
 
-    fn mend(&mut self, mend: Action, cluster: &mut Cluster<'_>, now: Duration) {
-        match mend {
+    fn run_action(&mut self, action: Action, cluster: &mut Cluster<'_>, now: Duration) {
+        match action {
             Action::Stop(host) if cluster.is_up(host) => {
                 let power = self.random.chance(50);
                 cluster.crash(host, power.then_some(&mut self.random));
             }
             Action::Stop(_) => {}
             Action::Restart(host) => {
-                cluster.hosts[host].disk.mend();
+                cluster.hosts[host].disk.repair();
                 cluster.restart(host);
             }
-            Action::Links(links) => links.iter().for_each(|link| whole(cluster, link)),
-            Action::Quick(links) => self.quick(cluster, &links),
+            Action::HealLinks(links) => links.iter().for_each(|link| heal_link(cluster, link)),
+            Action::ResetLatency(links) => self.reset_latency(cluster, &links),
             Action::Resume(host) => cluster.hosts[host].clock.resume(),
-            Action::Wall(host) => cluster.hosts[host].clock.set_wall(0),
-            Action::Disk(host) => cluster.hosts[host].disk.mend(),
-            Action::Swizzle { mut cut, mut mend } => {
-                match (cut.pop(), mend.last()) {
+            Action::ResetWallClock(host) => cluster.hosts[host].clock.set_wall(0),
+            Action::RepairDisk(host) => cluster.hosts[host].disk.repair(),
+            Action::Swizzle { mut cut, mut heal } => {
+                match (cut.pop(), heal.last()) {
                     (Some((a, b)), _) => cluster.sim.partition(a.as_str(), b.as_str()),
                     (None, Some(_)) => {
-                        mend.pop().iter().for_each(|link| whole(cluster, link));
+                        heal.pop().iter().for_each(|link| heal_link(cluster, link));
                     }
                     (None, None) => return,
                 }
                 let at = now + self.random.millis(20..1500);
-                self.scheduled.push((at, Action::Swizzle { cut, mend }));
+                self.scheduled.push((at, Action::Swizzle { cut, heal }));
             }
             Action::Flap { link, left } => {
                 match left % 2 {
                     0 if left > 0 => cluster.sim.partition(link.0.as_str(), link.1.as_str()),
-                    _ => whole(cluster, &link),
+                    _ => heal_link(cluster, &link),
                 }
                 if left > 0 {
                     let at = now + self.random.millis(20..600);
@@ -540,7 +550,7 @@ impl Faults {
         }
     }
 
-    fn quick(&self, cluster: &Cluster<'_>, links: &[(String, String)]) {
+    fn reset_latency(&self, cluster: &Cluster<'_>, links: &[(String, String)]) {
         for (a, b) in links {
             let usual = Duration::from_millis(5);
             cluster.sim.set_link_max_message_latency(a.as_str(), b.as_str(), usual);
@@ -548,7 +558,7 @@ impl Faults {
     }
 }
 
-fn whole(cluster: &Cluster<'_>, (a, b): &(String, String)) {
+fn heal_link(cluster: &Cluster<'_>, (a, b): &(String, String)) {
     cluster.sim.release(a.as_str(), b.as_str());
     cluster.sim.repair(a.as_str(), b.as_str());
 }

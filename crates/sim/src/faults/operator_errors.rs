@@ -35,7 +35,7 @@ struct Pending {
 }
 
 /// The operator errors in progress.
-pub(crate) struct Mishaps {
+pub(crate) struct OperatorErrors {
     random: Random,
     pending: Option<Pending>,
     /// No other fault begins before this.
@@ -46,7 +46,7 @@ pub(crate) struct Mishaps {
     clocks_right_at: Option<Duration>,
 }
 
-impl Mishaps {
+impl OperatorErrors {
     pub(crate) fn new(seed: u64) -> Self {
         let mut random = Random::new(seed, 6);
         let clock_host = random.next();
@@ -90,18 +90,18 @@ impl Mishaps {
         let now = cluster.now();
         self.pending.take_if(|pending| now > pending.deadline);
         let pending = self.pending.as_mut()?;
-        if !is_calm || !is_heard_by_all(cluster, pending.host) {
+        if !is_calm || !is_live_on_all_nodes(cluster, pending.host) {
             pending.calm_since = now;
             return None;
         }
-        let is_ripe = |pending: &mut Pending| {
+        let is_ready = |pending: &mut Pending| {
             let is_aged = pending.copy.is_none() || now >= pending.calm_since + AGE_MIN;
             let is_lost = pending.kind == FaultKind::RestoreCopy;
             is_aged && (!is_lost || dispensable(cluster).contains(&pending.host))
         };
-        let Pending { kind, host, copy, .. } = self.pending.take_if(is_ripe)?;
+        let Pending { kind, host, copy, .. } = self.pending.take_if(is_ready)?;
         let Some(copy) = copy else {
-            cluster.start_twin(cluster.hosts[host].disk.copy());
+            cluster.start_duplicate(cluster.hosts[host].disk.copy());
             self.quiet_until = now + SEARCH_TIME;
             return Some((kind, Vec::new()));
         };
@@ -119,7 +119,7 @@ impl Mishaps {
             cluster.hosts[host].disk.restore(copy);
             restarts.push((host, self.random.millis(20..200)));
         } else {
-            cluster.start_twin(copy);
+            cluster.start_duplicate(copy);
         }
         Some((kind, restarts))
     }
@@ -151,18 +151,18 @@ impl Mishaps {
             cluster.hosts.iter().for_each(|host| host.clock.set_wall(0));
         }
         if cluster
-            .twin
+            .duplicate
             .as_ref()
-            .is_some_and(|twin| twin.fatal().is_some() && twin.multi().is_some())
+            .is_some_and(|duplicate| duplicate.fatal().is_some() && duplicate.multi().is_some())
         {
-            cluster.stop_twin();
+            cluster.stop_duplicate();
         }
     }
 }
 
 /// Whether every node is up and considers the store of `host` live.
-fn is_heard_by_all(cluster: &Cluster<'_>, host: usize) -> bool {
+fn is_live_on_all_nodes(cluster: &Cluster<'_>, host: usize) -> bool {
     let Some(store) = cluster.hosts[host].store() else { return false };
-    let hears = |multi: cribwork_multiraft::MultiRaft| multi.store_is_live(store);
-    cluster.hosts.iter().all(|other| !other.disk.is_copy() && other.multi().is_some_and(hears))
+    let is_live = |multi: cribwork_multiraft::MultiRaft| multi.store_is_live(store);
+    cluster.hosts.iter().all(|other| !other.disk.is_copy() && other.multi().is_some_and(is_live))
 }

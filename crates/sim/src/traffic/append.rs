@@ -8,7 +8,7 @@ use cribwork_client::{ClientError, Transaction};
 use cribwork_types::Timestamp;
 
 use super::Worker;
-use super::txn_mode::{Terms, commit, read};
+use super::txn_mode::{TxnMode, commit, read};
 
 pub(super) const KEYS: Range<u64> = 0..10;
 
@@ -21,7 +21,7 @@ type Planned = (Bytes, bool, Option<u64>);
 
 /// One transaction of one to four steps on different lists.
 pub(super) async fn once(worker: &mut Worker) -> bool {
-    let terms = worker.terms();
+    let mode = worker.mode();
     let mut numbers: Vec<u64> = KEYS.collect();
     let count = worker.random.within(1..5);
     let steps: Vec<Planned> = (0..count)
@@ -29,23 +29,23 @@ pub(super) async fn once(worker: &mut Worker) -> bool {
             let at = worker.random.below(numbers.len() as u64) as usize;
             let key = key(numbers.swap_remove(at));
             let element = worker.random.chance(60).then(|| worker.unique());
-            (key, terms.locks(&mut worker.random), element)
+            (key, mode.locks(&mut worker.random), element)
         })
         .collect();
     let begun = worker.begin();
     let mut done = Vec::new();
-    let (start_ts, result) = attempt(worker, terms, &steps, &mut done).await;
-    let op = terms.record(start_ts, result.as_ref().ok().copied().flatten(), done);
+    let (start_ts, result) = attempt(worker, mode, &steps, &mut done).await;
+    let op = mode.record(start_ts, result.as_ref().ok().copied().flatten(), done);
     worker.record(begun, &result, op)
 }
 
 async fn attempt(
     worker: &Worker,
-    terms: Terms,
+    mode: TxnMode,
     steps: &[Planned],
     done: &mut Vec<Step>,
 ) -> (Timestamp, Result<Option<Timestamp>, ClientError>) {
-    let transaction = match worker.client.begin_with(terms.options).await {
+    let transaction = match worker.client.begin_with(mode.options).await {
         Ok(transaction) => transaction,
         Err(error) => return (Timestamp::ZERO, Err(error)),
     };

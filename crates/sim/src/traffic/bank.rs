@@ -8,8 +8,8 @@ use cribwork_checker::{Blob, Op, Step};
 use cribwork_client::{ClientError, Transaction};
 use cribwork_types::Timestamp;
 
-use super::txn_mode::{Terms, commit, read};
-use super::{Worker, insist};
+use super::txn_mode::{TxnMode, commit, read};
+use super::{Worker, retry};
 use crate::random::Random;
 
 const ACCOUNTS: Range<u64> = 0..8;
@@ -28,7 +28,7 @@ pub(super) fn keys() -> impl Iterator<Item = Bytes> {
 /// Writes the opening balances.
 pub(super) async fn open(worker: &mut Worker) {
     let shared = worker.shared.clone();
-    let done = insist(&shared, async || {
+    let done = retry(&shared, async || {
         let begun = worker.begin();
         let mut steps = Vec::new();
         let transaction = worker.client.begin().await?;
@@ -38,7 +38,7 @@ pub(super) async fn open(worker: &mut Worker) {
         let start_ts = transaction.start_ts();
         let result = commit(&transaction).await;
         let commit_ts = result.as_ref().ok().copied().flatten();
-        worker.record(begun, &result, Terms::default().record(start_ts, commit_ts, steps));
+        worker.record(begun, &result, TxnMode::default().record(start_ts, commit_ts, steps));
         match result {
             // Writing the opening balances twice is harmless: no transfer has run yet.
             Err(ClientError::Unknown { .. }) | Ok(_) => Ok(result.is_ok()),
@@ -58,23 +58,23 @@ pub(super) fn draw_transfer(random: &mut Random) -> (Bytes, Bytes, i64) {
 /// Moves some money from one account to another.
 pub(super) async fn transfer(worker: &mut Worker) -> bool {
     let (from, to, amount) = draw_transfer(&mut worker.random);
-    let terms = worker.terms();
-    let parties = [from, to].map(|key| (key, terms.locks(&mut worker.random)));
+    let mode = worker.mode();
+    let parties = [from, to].map(|key| (key, mode.locks(&mut worker.random)));
     let begun = worker.begin();
     let mut done = Vec::new();
-    let (start_ts, result) = attempt(worker, terms, &parties, amount, &mut done).await;
-    let op = terms.record(start_ts, result.as_ref().ok().copied().flatten(), done);
+    let (start_ts, result) = attempt(worker, mode, &parties, amount, &mut done).await;
+    let op = mode.record(start_ts, result.as_ref().ok().copied().flatten(), done);
     worker.record(begun, &result, op)
 }
 
 async fn attempt(
     worker: &Worker,
-    terms: Terms,
+    mode: TxnMode,
     [from, to]: &[(Bytes, bool); 2],
     amount: i64,
     done: &mut Vec<Step>,
 ) -> (Timestamp, Result<Option<Timestamp>, ClientError>) {
-    let transaction = match worker.client.begin_with(terms.options).await {
+    let transaction = match worker.client.begin_with(mode.options).await {
         Ok(transaction) => transaction,
         Err(error) => return (Timestamp::ZERO, Err(error)),
     };

@@ -7,7 +7,7 @@ use cribwork_checker::{Op, Outcome};
 use cribwork_types::KeyRange;
 
 use super::{Worker, raw};
-use crate::recorder::Begun;
+use crate::recorder::Invocation;
 
 pub(super) const KEYS: Range<u64> = 0..8;
 
@@ -35,8 +35,8 @@ async fn delete(worker: &mut Worker) -> bool {
     let start = worker.random.below(KEYS.end);
     let end = worker.random.within(start + 1..KEYS.end + 1);
     let process = PROCESS + worker.process * KEYS.end;
-    let begun = (start..end).map(|number| (number, Begun::new(process + number, false)));
-    let begun: Vec<(u64, Begun)> = begun.collect();
+    let begun = (start..end).map(|number| (number, Invocation::new(process + number, false)));
+    let begun: Vec<(u64, Invocation)> = begun.collect();
     let result = worker.client.raw().delete_range(KeyRange::new(key(start), key(end))).await;
     // After any error, some of the keys may have been deleted.
     let outcome = if result.is_ok() { Outcome::Ok } else { Outcome::Unknown };

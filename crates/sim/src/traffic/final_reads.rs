@@ -3,8 +3,8 @@
 use cribwork_client::ClientError;
 use cribwork_types::Timestamp;
 
-use super::txn_mode::Terms;
-use super::{Worker, append, bank, delete_range, insist, raw, register, slow_txn, ttl};
+use super::txn_mode::TxnMode;
+use super::{Worker, append, bank, delete_range, raw, register, retry, slow_txn, ttl};
 use cribwork_checker::Step;
 
 /// Reads every key that any worker may have written.
@@ -16,13 +16,13 @@ pub(super) async fn read_everything(mut worker: Worker) {
     while !bank::read_all(&mut worker).await {}
     let shared = worker.shared.clone();
     ttl::check_timestamps_advance(&worker).await;
-    insist(&shared, || lock_everything(&worker)).await;
-    insist(&shared, async || {
+    retry(&shared, || lock_everything(&worker)).await;
+    retry(&shared, async || {
         let begun = worker.begin();
         let mut steps = Vec::new();
         let result = read_transactional(&worker, &mut steps).await;
         let start_ts = result.as_ref().copied().unwrap_or_default();
-        worker.record(begun, &result, Terms::default().record(start_ts, None, steps));
+        worker.record(begun, &result, TxnMode::default().record(start_ts, None, steps));
         result
     })
     .await;

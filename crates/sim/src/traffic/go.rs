@@ -12,20 +12,20 @@ use super::{Phase, Shared, Worker, append, bank, register, slow_txn};
 use crate::client_go::{Generation, GoClient, GoError, Options, Transaction};
 use crate::env::network::address;
 use crate::random::Random;
-use crate::recorder::Begun;
+use crate::recorder::Invocation;
 
 /// Percentage of transactions under load that suffer RPC errors and stalls.
-const TROUBLED_PERCENT: u64 = 25;
+const FAULTY_PERCENT: u64 = 25;
 /// Percentage of transactions under load whose client crashes during the commit.
-const DYING_PERCENT: u64 = 10;
+const CRASH_PERCENT: u64 = 10;
 /// Percentage of async commits with a `CheckNotExists` key whose client crashes right after reporting the outcome.
 const ABANDONING_PERCENT: u64 = 60;
 /// Longest delay from the start of a commit to the crash, milliseconds: before, between or after the phases.
-const DEATH_MAX_MS: u64 = 40;
+const CRASH_DELAY_MAX_MS: u64 = 40;
 
 /// When a client crashes.
 #[derive(Clone, Copy)]
-enum Death {
+enum Crash {
     /// This long after its commit began.
     After(Duration),
     /// Before its background work. Resolvers must reach the outcome that it has reported.
@@ -110,31 +110,31 @@ fn draw_steps(worker: &mut Worker, options: Options) -> Vec<Planned> {
 
 /// Lock TTLs and safe windows are far shorter than client-go's 3 and 2 seconds, so that they often expire in a run.
 fn draw_options(worker: &mut Worker) -> Options {
-    let troubled = worker.shared.phase() == Phase::Load && worker.random.chance(TROUBLED_PERCENT);
+    let faulty = worker.shared.phase() == Phase::Load && worker.random.chance(FAULTY_PERCENT);
     let random = &mut worker.random;
     Options {
         pessimistic: random.chance(30),
         async_commit: random.chance(60),
         one_phase: random.chance(40),
-        lock_ttl: random.millis(if troubled { 50..300 } else { 200..600 }),
+        lock_ttl: random.millis(if faulty { 50..300 } else { 200..600 }),
         safe_window: Duration::from_millis(*random.pick(&[
             30,
-            if troubled { 30 } else { 2000 },
+            if faulty { 30 } else { 2000 },
             2000,
         ])),
-        rpc_error_percent: if troubled { 25 } else { 0 },
-        stall: random.millis(0..if troubled { 500 } else { 1 }),
+        rpc_error_percent: if faulty { 25 } else { 0 },
+        stall: random.millis(0..if faulty { 500 } else { 1 }),
     }
 }
 
-fn draw_death(worker: &mut Worker, is_checked_async_commit: bool) -> Option<Death> {
+fn draw_crash(worker: &mut Worker, is_checked_async_commit: bool) -> Option<Crash> {
     let random = &mut worker.random;
     if worker.shared.phase() != Phase::Load {
         None
     } else if is_checked_async_commit && random.chance(ABANDONING_PERCENT) {
-        Some(Death::OnceReported)
+        Some(Crash::OnceReported)
     } else {
-        random.chance(DYING_PERCENT).then(|| Death::After(random.millis(0..DEATH_MAX_MS)))
+        random.chance(CRASH_PERCENT).then(|| Crash::After(random.millis(0..CRASH_DELAY_MAX_MS)))
     }
 }
 
@@ -145,7 +145,7 @@ async fn transact(worker: &mut Worker, client: &Arc<GoClient>) -> bool {
     // These keys lie in the first and the last range, and most of them are absent.
     let checks = !options.pessimistic && worker.random.chance(40);
     let checked = some_of(&mut worker.random, slow_txn::keys(), 1).pop().filter(|_| checks);
-    let death = draw_death(worker, checks && options.async_commit);
+    let crash = draw_crash(worker, checks && options.async_commit);
     let begun = worker.begin();
     let mut transaction = match Transaction::begin(client, options).await {
         Ok(transaction) => transaction,
@@ -159,7 +159,7 @@ async fn transact(worker: &mut Worker, client: &Arc<GoClient>) -> bool {
         transaction.check_not_exists(key);
     }
     let result = match perform(&mut transaction, steps, &mut done).await {
-        Ok(()) => commit(&worker.shared, transaction, death).await,
+        Ok(()) => commit(&worker.shared, transaction, crash).await,
         Err(error) => {
             tokio::spawn(transaction.rollback());
             Err(error)
@@ -183,11 +183,11 @@ async fn transact(worker: &mut Worker, client: &Arc<GoClient>) -> bool {
 async fn commit(
     shared: &Shared,
     transaction: Transaction,
-    death: Option<Death>,
+    crash: Option<Crash>,
 ) -> Result<Option<u64>, GoError> {
-    let Some(Death::After(life)) = death else {
+    let Some(Crash::After(delay)) = crash else {
         let ending = transaction.commit().await;
-        match death {
+        match crash {
             Some(_) => shared.go_findings.count("deaths"),
             None => drop(tokio::spawn(ending.background)),
         }
@@ -199,7 +199,7 @@ async fn commit(
         result = ending.result;
         ending.background.await;
     };
-    if tokio::time::timeout(life, whole).await.is_err() {
+    if tokio::time::timeout(delay, whole).await.is_err() {
         shared.go_findings.count("deaths");
     }
     result
@@ -295,7 +295,12 @@ async fn read_accounts(worker: &mut Worker, client: &Arc<GoClient>) -> bool {
 }
 
 /// Records the result that client-go returns to its application. Returns true for a success.
-fn record(worker: &Worker, begun: Begun, result: &Result<Option<u64>, GoError>, op: Op) -> bool {
+fn record(
+    worker: &Worker,
+    begun: Invocation,
+    result: &Result<Option<u64>, GoError>,
+    op: Op,
+) -> bool {
     let outcome = match result {
         Ok(_) => Outcome::Ok,
         Err(GoError::Undetermined(_)) => Outcome::Unknown,

@@ -37,23 +37,23 @@ use crate::env::clock::{HostClock, SimRuntime, SimTime};
 use crate::env::network::{CLIENTS, SimNetwork, address};
 use crate::plan::{Modes, Plan};
 use crate::random::Random;
-use crate::recorder::{Begun, Recorder};
+use crate::recorder::{Invocation, Recorder};
 
 pub(crate) use bank::TOTAL as BANK_TOTAL;
-pub(crate) use ttl::Judged;
-use ttl::Mortal;
-use txn_mode::Terms;
+pub(crate) use ttl::ExpiryResults;
+use ttl::TtlEntry;
+use txn_mode::TxnMode;
 
 /// Longest pause of a worker between two operations.
 const THINK_MAX: Duration = Duration::from_millis(160);
 /// Consecutive successes that a worker needs after all faults are healed.
-const CALM_SUCCESSES: u32 = 3;
+const RECOVERY_SUCCESSES: u32 = 3;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An admin operation that the fault injector requests and a client executes. The number seeds its choices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Order {
+pub(crate) enum AdminOp {
     /// Split at a few keys.
     Split(u64),
     /// Merge a few ranges with their neighbours, or change the setting for automatic merges.
@@ -77,27 +77,27 @@ pub(crate) enum Phase {
     /// Load, with faults.
     Load,
     /// All faults are healed, and every worker must make progress.
-    Calm,
+    Recovery,
     /// The final reads.
     Final,
     /// Clients are done.
     Done,
 }
 
-const PHASES: [Phase; 5] = [Phase::Setup, Phase::Load, Phase::Calm, Phase::Final, Phase::Done];
+const PHASES: [Phase; 5] = [Phase::Setup, Phase::Load, Phase::Recovery, Phase::Final, Phase::Done];
 
 /// State shared by the clients and the simulator.
 pub(crate) struct Shared {
     phase: AtomicU8,
     /// Workers that have not yet made progress in [`Phase::Recovery`].
-    pub(crate) struggling: AtomicU64,
+    pub(crate) unrecovered: AtomicU64,
     pub(crate) recorder: Recorder,
     /// Admin operations that wait to be executed.
-    pub(crate) orders: Mutex<Vec<Order>>,
+    pub(crate) admin_ops: Mutex<Vec<AdminOp>>,
     /// The most recent error of any operation, for the report.
     pub(crate) last_error: Mutex<String>,
     /// The results of the TTL workload.
-    pub(crate) judged: Mutex<Judged>,
+    pub(crate) expiry: Mutex<ExpiryResults>,
     /// The counters and violations of the client-go model.
     pub(crate) go_findings: Arc<Findings>,
     /// The store that is, or may be, drained.
@@ -115,11 +115,11 @@ impl Shared {
     pub(crate) fn new(plan: &Plan, recorder: Recorder) -> Arc<Self> {
         Arc::new(Self {
             phase: AtomicU8::new(Phase::Setup as u8),
-            struggling: AtomicU64::new(0),
+            unrecovered: AtomicU64::new(0),
             recorder,
-            orders: Mutex::default(),
+            admin_ops: Mutex::default(),
             last_error: Mutex::default(),
-            judged: Mutex::default(),
+            expiry: Mutex::default(),
             go_findings: Arc::default(),
             drained: Mutex::default(),
             wall_off_max_ms: plan.wall_off_max_ms(),
@@ -186,7 +186,7 @@ struct Worker {
     /// The last known value of each key, for compare-and-swap.
     known: BTreeMap<Bytes, Option<Bytes>>,
     /// Keys with a TTL that only this worker writes.
-    mortals: Vec<Mortal>,
+    ttl_entries: Vec<TtlEntry>,
     is_final: bool,
     /// The model of client-go, if the worker uses that.
     go: Option<Arc<GoClient>>,
@@ -201,19 +201,19 @@ impl Worker {
             shared: shared.clone(),
             count: 0,
             known: BTreeMap::new(),
-            mortals: Vec::new(),
+            ttl_entries: Vec::new(),
             is_final: false,
             go: None,
         }
     }
 
     /// Draws the mode of the next transaction.
-    fn terms(&mut self) -> Terms {
-        Terms::draw(self.shared.modes, &mut self.random)
+    fn mode(&mut self) -> TxnMode {
+        TxnMode::draw(self.shared.modes, &mut self.random)
     }
 
-    fn begin(&self) -> Begun {
-        Begun::new(self.process, self.is_final)
+    fn begin(&self) -> Invocation {
+        Invocation::new(self.process, self.is_final)
     }
 
     /// A number that no other operation of this run gets.
@@ -223,7 +223,7 @@ impl Worker {
     }
 
     /// Records a completed call. Returns true if it succeeded.
-    fn record<T>(&self, begun: Begun, result: &Result<T, ClientError>, op: Op) -> bool {
+    fn record<T>(&self, begun: Invocation, result: &Result<T, ClientError>, op: Op) -> bool {
         let outcome = match result {
             Ok(_) => Outcome::Ok,
             Err(ClientError::Unknown { .. }) => Outcome::Unknown,
@@ -240,8 +240,8 @@ impl Worker {
     async fn run<F: AsyncFnMut(&mut Worker) -> bool>(mut self, mut once: F) {
         let mut successes = 0;
         loop {
-            let calm = self.shared.phase() >= Phase::Calm;
-            if calm && successes >= CALM_SUCCESSES {
+            let calm = self.shared.phase() >= Phase::Recovery;
+            if calm && successes >= RECOVERY_SUCCESSES {
                 break;
             }
             let succeeded = once(&mut self).await;
@@ -249,12 +249,12 @@ impl Worker {
             let think = self.random.below(THINK_MAX.as_millis() as u64);
             tokio::time::sleep(Duration::from_millis(think)).await;
         }
-        self.shared.struggling.fetch_sub(1, Ordering::Relaxed);
+        self.shared.unrecovered.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// Retries `work` until it succeeds.
-async fn insist<T, Fut: Future<Output = Result<T, ClientError>>>(
+async fn retry<T, Fut: Future<Output = Result<T, ClientError>>>(
     shared: &Shared,
     mut work: impl FnMut() -> Fut,
 ) -> T {
@@ -272,7 +272,7 @@ pub(crate) fn start(sim: &mut turmoil::Sim<'_>, plan: &Plan, shared: &Arc<Shared
     let workers = plan.workers;
     let always = workers.raw + workers.append + workers.register + workers.bank + 3;
     let rare = workers.sweep + workers.mortal + workers.straggler + workers.client_go;
-    shared.struggling.store(always + rare, Ordering::Relaxed);
+    shared.unrecovered.store(always + rare, Ordering::Relaxed);
     for (number, name) in CLIENTS.into_iter().enumerate() {
         let shared = shared.clone();
         sim.client(name, async move {
@@ -341,7 +341,7 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
     for worker in here(0, workers.client_go) {
         tasks.push(tokio::spawn(Worker { go: go.clone(), ..worker }.run(go::once)));
     }
-    let administrator = tokio::spawn(administrate(shared.clone(), client.clone(), number));
+    let administrator = tokio::spawn(run_admin_ops(shared.clone(), client.clone(), number));
     for task in tasks {
         // A worker that panics ends the simulation by itself.
         let _ = task.await;
@@ -349,7 +349,7 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
     let _ = administrator.await;
     if number == 0 {
         wait_for(&shared, Phase::Final).await;
-        stores::come_to_rest(&shared, &client).await;
+        stores::wait_for_stores(&shared, &client).await;
         let mut reader = Worker::new(&shared, &client, 1_000);
         reader.is_final = true;
         final_reads::read_everything(reader).await;
@@ -365,7 +365,7 @@ async fn set_up(shared: &Arc<Shared>, workers: crate::plan::Workers) {
         Arc::new(connector),
         runtime,
     );
-    insist(shared, async || match admin.init(shared.ranges).await {
+    retry(shared, async || match admin.init(shared.ranges).await {
         Err(error) if error.to_string().contains("already") => Ok(()),
         other => other.map(|_| ()),
     })
@@ -375,20 +375,20 @@ async fn set_up(shared: &Arc<Shared>, workers: crate::plan::Workers) {
     // Makes range deletions span several ranges.
     let swept = delete_range::KEYS.step_by(3).filter(|_| workers.sweep > 0).map(delete_range::key);
     let keys: Vec<_> = keys.chain(swept).collect();
-    insist(shared, || client.split(keys.clone())).await;
+    retry(shared, || client.split(keys.clone())).await;
     bank::open(&mut Worker::new(shared, &client, 1_001)).await;
 }
 
 /// Executes the queued admin operations. They may fail, because faults are active.
-async fn administrate(shared: Arc<Shared>, client: Client, number: usize) {
-    while number == 0 && shared.phase() < Phase::Calm {
-        let order = shared.orders.lock().pop();
-        match order {
+async fn run_admin_ops(shared: Arc<Shared>, client: Client, number: usize) {
+    while number == 0 && shared.phase() < Phase::Recovery {
+        let op = shared.admin_ops.lock().pop();
+        match op {
             None => tokio::time::sleep(Duration::from_millis(50)).await,
-            Some(order) => {
+            Some(op) => {
                 let limit = Duration::from_secs(6);
-                let done = tokio::time::timeout(limit, carry_out(&shared, &client, order)).await;
-                shared.recorder.note(&format!("{order:?} {done:?}"));
+                let done = tokio::time::timeout(limit, execute(&shared, &client, op)).await;
+                shared.recorder.note(&format!("{op:?} {done:?}"));
             }
         }
     }
@@ -407,18 +407,18 @@ pub(crate) fn split_key(number: u64) -> Vec<u8> {
     [&near[..], &(number % 1000).to_string().into_bytes()[..]].concat()
 }
 
-async fn carry_out(shared: &Shared, client: &Client, order: Order) -> Result<(), ClientError> {
-    match order {
-        Order::Split(number) => {
+async fn execute(shared: &Shared, client: &Client, op: AdminOp) -> Result<(), ClientError> {
+    match op {
+        AdminOp::Split(number) => {
             let keys = (0..number % 3 + 1).map(|at| split_key(number / 3 + at));
             client.split(keys).await.map(drop)
         }
-        Order::Merge(number) if number.is_multiple_of(7) => {
+        AdminOp::Merge(number) if number.is_multiple_of(7) => {
             // Makes automatic merges happen soon, or not within the run.
             let after = if number.is_multiple_of(2) { "10s" } else { "60m" };
             client.admin().config("merge_after", Some(after)).await.map(drop)
         }
-        Order::Merge(number) => {
+        AdminOp::Merge(number) => {
             let ranges = client.ranges(cribwork_types::KeyRange::all(), 0).await?;
             for at in 0..(number % 3 + 1).min(ranges.len() as u64) {
                 let range = ranges[(number / 5 + at * 2) as usize % ranges.len()].range.id;
@@ -428,7 +428,7 @@ async fn carry_out(shared: &Shared, client: &Client, order: Order) -> Result<(),
             }
             Ok(())
         }
-        Order::TransferLeader(number) => {
+        AdminOp::TransferLeader(number) => {
             let ranges = client.ranges(cribwork_types::KeyRange::all(), 0).await?;
             if ranges.is_empty() {
                 return Ok(());
@@ -441,8 +441,8 @@ async fn carry_out(shared: &Shared, client: &Client, order: Order) -> Result<(),
             });
             futures::future::join_all(transfers).await.into_iter().collect()
         }
-        Order::Drain(number) => stores::drain(shared, client, number).await,
-        Order::Scatter(number) => stores::scatter(client, number).await,
-        Order::Leave(number) => stores::leave(client, number).await,
+        AdminOp::Drain(number) => stores::drain(shared, client, number).await,
+        AdminOp::Scatter(number) => stores::scatter(client, number).await,
+        AdminOp::Leave(number) => stores::leave(client, number).await,
     }
 }

@@ -11,7 +11,7 @@ use cribwork_types::Timestamp;
 
 use super::Worker;
 use super::scan::Scan;
-use super::txn_mode::{Terms, commit, read};
+use super::txn_mode::{TxnMode, commit, read};
 
 pub(super) const KEYS: Range<u64> = 0..12;
 
@@ -33,10 +33,10 @@ enum Planned {
 }
 
 impl Planned {
-    fn draw(worker: &mut Worker, terms: Terms) -> Self {
+    fn draw(worker: &mut Worker, mode: TxnMode) -> Self {
         let key = key(worker.random.below(KEYS.end));
         match worker.random.below(16) {
-            0..5 => Self::Get(key, terms.locks(&mut worker.random)),
+            0..5 => Self::Get(key, mode.locks(&mut worker.random)),
             5..9 => Self::Put(key, worker.unique()),
             9..11 => Self::Delete(key),
             11 => Self::Lock(key),
@@ -48,26 +48,26 @@ impl Planned {
 
 /// One transaction of one to five steps.
 pub(super) async fn once(worker: &mut Worker) -> bool {
-    let terms = worker.terms();
+    let mode = worker.mode();
     let count = worker.random.within(1..6);
-    let mut steps: Vec<Planned> = (0..count).map(|_| Planned::draw(worker, terms)).collect();
+    let mut steps: Vec<Planned> = (0..count).map(|_| Planned::draw(worker, mode)).collect();
     // Inserts go last: inserting and then deleting a key would write nothing, not even the deletion.
     steps.sort_by_key(|step| matches!(step, Planned::Insert(..)));
     let begun = worker.begin();
     let mut done = Vec::new();
-    let (start_ts, result) = attempt(worker, terms, &steps, &mut done).await;
-    let op = terms.record(start_ts, result.as_ref().ok().copied().flatten(), done);
+    let (start_ts, result) = attempt(worker, mode, &steps, &mut done).await;
+    let op = mode.record(start_ts, result.as_ref().ok().copied().flatten(), done);
     // `AlreadyExists` counts as progress too.
     worker.record(begun, &result, op) || matches!(result, Err(ClientError::AlreadyExists { .. }))
 }
 
 async fn attempt(
     worker: &Worker,
-    terms: Terms,
+    mode: TxnMode,
     steps: &[Planned],
     done: &mut Vec<Step>,
 ) -> (Timestamp, Result<Option<Timestamp>, ClientError>) {
-    let transaction = match worker.client.begin_with(terms.options).await {
+    let transaction = match worker.client.begin_with(mode.options).await {
         Ok(transaction) => transaction,
         Err(error) => return (Timestamp::ZERO, Err(error)),
     };

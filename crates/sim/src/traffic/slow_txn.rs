@@ -9,13 +9,13 @@ use bytes::Bytes;
 use cribwork_client::{ClientError, Transaction};
 use cribwork_types::{KeyRange, StoreId, key};
 
-use super::txn_mode::{Terms, commit};
+use super::txn_mode::{TxnMode, commit};
 use super::{Phase, Worker, register};
-use crate::recorder::Begun;
+use crate::recorder::Invocation;
 
 const PAIRS: Range<u64> = 0..16;
 /// How long a slow reader waits, milliseconds. GC needs a few store heartbeats to advance.
-const DAWDLING_MS: Range<u64> = 1000..5000;
+const READ_DELAY_MS: Range<u64> = 1000..5000;
 /// Added to a worker's process number for its slow transaction, because a process runs one operation at a time.
 const SLOW_PROCESS: u64 = 500;
 
@@ -37,30 +37,30 @@ enum Access {
 /// Writes a pair, then runs a slow transaction on it that another transaction overtakes.
 pub(super) async fn once(worker: &mut Worker) -> bool {
     let keys = pair(worker.random.within(PAIRS));
-    let is_written = at_once(worker, Access::Write, &keys).await;
-    if !is_written || worker.shared.phase() >= Phase::Calm {
+    let is_written = run_fast(worker, Access::Write, &keys).await;
+    if !is_written || worker.shared.phase() >= Phase::Recovery {
         return is_written;
     }
-    let begun = Begun::new(worker.process + SLOW_PROCESS, false);
+    let begun = Invocation::new(worker.process + SLOW_PROCESS, false);
     let Ok(slow) = worker.client.begin().await else { return false };
     let primary = &keys[..1];
     if worker.random.chance(40) {
         // The version that the slow transaction will read becomes garbage, as does the commit record that decides the
         // other key.
-        at_once(worker, Access::Write, primary).await;
-        tokio::time::sleep(worker.random.millis(DAWDLING_MS)).await;
+        run_fast(worker, Access::Write, primary).await;
+        tokio::time::sleep(worker.random.millis(READ_DELAY_MS)).await;
         return finish(worker, begun, &slow, Access::Read, &keys).await;
     }
     // The slow transaction must commit above a read that the new leader has not seen.
-    at_once(worker, Access::Read, primary).await;
-    if let Err(error) = hand_over(worker, &keys[0]).await {
+    run_fast(worker, Access::Read, primary).await;
+    if let Err(error) = transfer_leader(worker, &keys[0]).await {
         worker.shared.failed(&error);
     }
     finish(worker, begun, &slow, Access::Write, primary).await
 }
 
 /// Transfers leadership of the range of `plain` to a random store.
-async fn hand_over(worker: &mut Worker, plain: &Bytes) -> Result<(), ClientError> {
+async fn transfer_leader(worker: &mut Worker, plain: &Bytes) -> Result<(), ClientError> {
     let to = StoreId(worker.random.below(worker.shared.nodes as u64) + 1);
     let ranges = worker.client.ranges(KeyRange::all(), 0).await?;
     match ranges.iter().find(|placed| placed.range.span.contains(&key::encode(plain))) {
@@ -69,7 +69,7 @@ async fn hand_over(worker: &mut Worker, plain: &Bytes) -> Result<(), ClientError
     }
 }
 
-async fn at_once(worker: &mut Worker, access: Access, keys: &[Bytes]) -> bool {
+async fn run_fast(worker: &mut Worker, access: Access, keys: &[Bytes]) -> bool {
     let begun = worker.begin();
     let Ok(transaction) = worker.client.begin().await else { return false };
     finish(worker, begun, &transaction, access, keys).await
@@ -78,7 +78,7 @@ async fn at_once(worker: &mut Worker, access: Access, keys: &[Bytes]) -> bool {
 /// Reads or writes `keys`, commits, and records the transaction.
 async fn finish(
     worker: &mut Worker,
-    begun: Begun,
+    begun: Invocation,
     transaction: &Transaction,
     access: Access,
     keys: &[Bytes],
@@ -95,6 +95,6 @@ async fn finish(
     };
     let result = run.await;
     let commit_ts = result.as_ref().ok().copied().flatten();
-    let op = Terms::default().record(transaction.start_ts(), commit_ts, done);
+    let op = TxnMode::default().record(transaction.start_ts(), commit_ts, done);
     worker.record(begun, &result, op)
 }

@@ -48,9 +48,9 @@ pub(super) async fn leave(client: &Client, number: u64) -> Result<(), ClientErro
 }
 
 /// Waits until the drained store leads no range, and every other store is in service or decommissioned.
-pub(super) async fn come_to_rest(shared: &Shared, client: &Client) {
+pub(super) async fn wait_for_stores(shared: &Shared, client: &Client) {
     loop {
-        match under_way(shared, client).await {
+        match in_progress(shared, client).await {
             Ok(None) => return,
             Ok(Some(what)) => *shared.last_error.lock() = what,
             Err(error) => shared.failed(&error),
@@ -60,7 +60,7 @@ pub(super) async fn come_to_rest(shared: &Shared, client: &Client) {
 }
 
 /// Describes an unfinished operation, if there is one.
-async fn under_way(shared: &Shared, client: &Client) -> Result<Option<String>, ClientError> {
+async fn in_progress(shared: &Shared, client: &Client) -> Result<Option<String>, ClientError> {
     let drained = *shared.drained.lock();
     if let Some(store) = drained {
         // Repeating the request returns its progress.
@@ -70,7 +70,7 @@ async fn under_way(shared: &Shared, client: &Client) -> Result<Option<String>, C
         }
     }
     let nodes = client.admin().nodes().await?;
-    let rests = |state: &str| matches!(state, "up" | "draining" | "decommissioned");
-    let restless = nodes.iter().find(|node| !rests(&node.state));
-    Ok(restless.map(|node| format!("store {} is {}", node.store, node.state)))
+    let is_stable = |state: &str| matches!(state, "up" | "draining" | "decommissioned");
+    let unstable = nodes.iter().find(|node| !is_stable(&node.state));
+    Ok(unstable.map(|node| format!("store {} is {}", node.store, node.state)))
 }

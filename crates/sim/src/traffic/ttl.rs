@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Worker, insist};
-use crate::env::clock::right_ms;
+use super::{Worker, retry};
+use crate::env::clock::true_wall_ms;
 use crate::recorder::now;
 
 /// Keys that a worker owns at a time.
@@ -27,31 +27,31 @@ const WATCHED: Duration = Duration::from_secs(4);
 
 /// The results of the expiry check.
 #[derive(Default)]
-pub(crate) struct Judged {
+pub(crate) struct ExpiryResults {
     /// Number of key reads checked.
-    pub(crate) answers: u64,
+    pub(crate) reads: u64,
     /// The violations found.
     pub(crate) wrong: Vec<String>,
 }
 
 /// A key with a TTL, and its value.
-pub(super) struct Mortal {
+pub(super) struct TtlEntry {
     key: Bytes,
     value: Bytes,
     /// The true time from which no node may return it, Unix milliseconds; `None` if it outlasts the run.
-    gone_ms: Option<u64>,
+    expired_ms: Option<u64>,
 }
 
-impl Mortal {
+impl TtlEntry {
     /// The violation, if any, in the result of a read that began at `asked_ms`.
-    fn flaw(&self, found: Option<&Bytes>, asked_ms: u64) -> Option<String> {
-        let is_gone = self.gone_ms.is_some_and(|gone_ms| asked_ms >= gone_ms);
+    fn violation(&self, found: Option<&Bytes>, read_ms: u64) -> Option<String> {
+        let is_expired = self.expired_ms.is_some_and(|expired_ms| read_ms >= expired_ms);
         let what = match found {
             Some(found) if *found != self.value => {
                 format!("holds {}, which was overwritten", found.escape_ascii())
             }
-            Some(_) if is_gone => "is present after its TTL expired".to_owned(),
-            None if self.gone_ms.is_none() => "is missing before its TTL expired".to_owned(),
+            Some(_) if is_expired => "is present after its TTL expired".to_owned(),
+            None if self.expired_ms.is_none() => "is missing before its TTL expired".to_owned(),
             _ => return None,
         };
         Some(format!("{} {what}", self.key.escape_ascii()))
@@ -60,7 +60,7 @@ impl Mortal {
 
 /// Writes one key, or reads them all.
 pub(super) async fn once(worker: &mut Worker) -> bool {
-    match worker.mortals.is_empty() || worker.random.chance(15) {
+    match worker.ttl_entries.is_empty() || worker.random.chance(15) {
         true => write(worker).await,
         false => read(worker).await,
     }
@@ -70,8 +70,8 @@ async fn write(worker: &mut Worker) -> bool {
     let unique = worker.unique();
     let at = worker.random.below(KEYS) as usize;
     // If the write fails, the key is not used again, because the write may still take effect much later.
-    let key = match at < worker.mortals.len() {
-        true => worker.mortals.swap_remove(at).key,
+    let key = match at < worker.ttl_entries.len() {
+        true => worker.ttl_entries.swap_remove(at).key,
         false => Bytes::from(format!("mortal{unique}")),
     };
     let value = Bytes::from(unique.to_string());
@@ -84,39 +84,39 @@ async fn write(worker: &mut Worker) -> bool {
         worker.shared.failed(&error);
         return false;
     }
-    let gone_ms = if is_short { Some(gone_ms(worker).await) } else { None };
-    worker.mortals.push(Mortal { key, value, gone_ms });
+    let expired_ms = if is_short { Some(expired_ms(worker).await) } else { None };
+    worker.ttl_entries.push(TtlEntry { key, value, expired_ms });
     true
 }
 
 /// The time from which no node may return a value that was just written with the TTL [`SHORT`].
-async fn gone_ms(worker: &Worker) -> u64 {
+async fn expired_ms(worker: &Worker) -> u64 {
     // This timestamp exceeds every one that the writing node can have received.
     let Ok(newest) = worker.client.timestamp().await else { return u64::MAX };
     let off_ms = worker.shared.wall_off_max_ms;
-    let written_ms = newest.physical_ms().max(right_ms(now()) + off_ms);
+    let written_ms = newest.physical_ms().max(true_wall_ms(now()) + off_ms);
     written_ms + SHORT.as_millis() as u64 + off_ms + SLACK_MS
 }
 
 /// Checks that timestamps which are far ahead of the clock still advance, because locks expire by them.
 pub(super) async fn check_timestamps_advance(worker: &Worker) {
     let physical_ms =
-        async || insist(&worker.shared, || worker.client.timestamp()).await.physical_ms();
+        async || retry(&worker.shared, || worker.client.timestamp()).await.physical_ms();
     let first_ms = physical_ms().await;
-    if first_ms < right_ms(now()) + AHEAD_MS {
+    if first_ms < true_wall_ms(now()) + AHEAD_MS {
         return;
     }
     tokio::time::sleep(WATCHED).await;
     let advanced_ms = physical_ms().await.saturating_sub(first_ms);
     if advanced_ms < WATCHED.as_millis() as u64 / 4 {
         let what = format!("timestamps advanced by {advanced_ms} ms in {WATCHED:?}");
-        worker.shared.judged.lock().wrong.push(what);
+        worker.shared.expiry.lock().wrong.push(what);
     }
 }
 
 async fn read(worker: &mut Worker) -> bool {
-    let asked_ms = right_ms(now());
-    let keys: Vec<Bytes> = worker.mortals.iter().map(|mortal| mortal.key.clone()).collect();
+    let read_ms = true_wall_ms(now());
+    let keys: Vec<Bytes> = worker.ttl_entries.iter().map(|entry| entry.key.clone()).collect();
     let result = worker.client.raw().batch_get(keys).await;
     worker.shared.recorder.note(&format!("{:?} {result:?}", now()));
     let rows: BTreeMap<Bytes, Bytes> = match result {
@@ -126,12 +126,12 @@ async fn read(worker: &mut Worker) -> bool {
             return false;
         }
     };
-    let mut judged = worker.shared.judged.lock();
-    judged.answers += worker.mortals.len() as u64;
-    worker.mortals.retain(|mortal| {
-        let flaw = mortal.flaw(rows.get(&mortal.key), asked_ms);
-        let is_right = flaw.is_none();
-        judged.wrong.extend(flaw);
+    let mut expiry = worker.shared.expiry.lock();
+    expiry.reads += worker.ttl_entries.len() as u64;
+    worker.ttl_entries.retain(|entry| {
+        let violation = entry.violation(rows.get(&entry.key), read_ms);
+        let is_right = violation.is_none();
+        expiry.wrong.extend(violation);
         is_right
     });
     true
@@ -142,15 +142,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_certain_is_judged() {
+    fn only_certain_expiry_errors_are_reported() {
         let key = Bytes::from("k");
         let (written, other) = (Bytes::from("1"), Bytes::from("0"));
-        let mortal = |gone_ms| Mortal { key: key.clone(), value: written.clone(), gone_ms };
-        let flaw = |gone_ms, found, asked_ms| mortal(gone_ms).flaw(found, asked_ms).is_some();
+        let entry = |expired_ms| TtlEntry { key: key.clone(), value: written.clone(), expired_ms };
+        let violation =
+            |expired_ms, found, read_ms| entry(expired_ms).violation(found, read_ms).is_some();
         // The value may or may not have expired.
-        assert!(!flaw(Some(100), Some(&written), 99) && !flaw(Some(100), None, 99));
-        assert!(flaw(Some(100), Some(&written), 100) && !flaw(Some(100), None, 100));
-        assert!(!flaw(None, Some(&written), u64::MAX) && flaw(None, None, 0));
-        assert!(flaw(None, Some(&other), 0) && flaw(Some(100), Some(&other), 0));
+        assert!(!violation(Some(100), Some(&written), 99) && !violation(Some(100), None, 99));
+        assert!(violation(Some(100), Some(&written), 100) && !violation(Some(100), None, 100));
+        assert!(!violation(None, Some(&written), u64::MAX) && violation(None, None, 0));
+        assert!(violation(None, Some(&other), 0) && violation(Some(100), Some(&other), 0));
     }
 }

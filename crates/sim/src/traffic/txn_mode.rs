@@ -10,13 +10,13 @@ use crate::random::Random;
 
 /// The mode of one transaction.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Terms {
+pub(super) struct TxnMode {
     pub(super) options: TransactionOptions,
     /// Percentage of reads that lock their key.
     locked: u64,
 }
 
-impl Terms {
+impl TxnMode {
     /// Draws a mode from the run's mix.
     pub(super) fn draw(modes: Modes, random: &mut Random) -> Self {
         let mode = match random.chance(modes.pessimistic) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::blob::shown;
+use crate::blob::describe_value;
 use crate::{Blob, History, Operation, Outcome, Verdict};
 
 use super::{Events, Write, is_certain};
@@ -89,7 +89,7 @@ fn one_read(
     if explained || value.is_none() && register.any_certain.is_none() {
         return;
     }
-    let text = shown(value);
+    let text = describe_value(value);
     match (same.next(), register.any_certain) {
         (Some(write), _) => {
             let what = format!("overwritten or failed, but present: {key} holds {text}");

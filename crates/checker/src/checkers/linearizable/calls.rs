@@ -70,9 +70,9 @@ pub(super) struct Calls<'a> {
     /// Writes and swaps that may have taken effect, sorted by invocation.
     pub(super) optional: Vec<Call>,
     /// Responses that contradict themselves, whatever the order.
-    pub(super) absurd: Vec<(&'static str, usize)>,
+    pub(super) contradictory: Vec<(&'static str, usize)>,
     /// The number of operations checked.
-    pub(super) taking_part: usize,
+    pub(super) checked: usize,
     values: Vec<&'a Blob>,
     numbers: BTreeMap<&'a Blob, Value>,
 }
@@ -115,7 +115,7 @@ impl<'a> Calls<'a> {
             Outcome::Failed => return,
         };
         let Some(effect) = self.effect(index, &operation.op, known) else { return };
-        self.taking_part += 1;
+        self.checked += 1;
         let complete = operation.complete.filter(|_| known).unwrap_or(u64::MAX);
         let call = Call { index, invoke: operation.invoke, complete, effect };
         if known {
@@ -141,11 +141,12 @@ impl<'a> Calls<'a> {
                 }
                 match (*swapped, found) {
                     (Some(true), Some(found)) if found != expected => {
-                        self.absurd.push(("swapped although it found another value", index));
+                        self.contradictory.push(("swapped although it found another value", index));
                         None
                     }
                     (Some(false), Some(found)) if found == expected => {
-                        self.absurd.push(("did not swap although it found the value", index));
+                        self.contradictory
+                            .push(("did not swap although it found the value", index));
                         None
                     }
                     (Some(true), _) => Some(Effect::Swap(expected, value)),

@@ -20,7 +20,7 @@ use super::calls::{ABSENT, Call, Calls, Effect, Value};
 
 /// How a search ended.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Ended {
+pub(super) enum SearchResult {
     /// An order was found.
     Linearized,
     /// No valid order exists.
@@ -37,7 +37,7 @@ pub(super) enum Ended {
 }
 
 /// Searches for a linearization. Each attempt to place a call is one step.
-pub(super) fn search(calls: &Calls<'_>, steps_max: u64) -> Ended {
+pub(super) fn search(calls: &Calls<'_>, steps_max: u64) -> SearchResult {
     Search::new(calls).run(steps_max)
 }
 
@@ -122,7 +122,7 @@ impl Wanted {
 type Seen = (usize, Vec<usize>, Vec<u64>, Value);
 
 /// Only membership is tested, so the set's order has no effect. The hasher has no random key.
-type Memory = HashSet<Seen, BuildHasherDefault<DefaultHasher>>;
+type Visited = HashSet<Seen, BuildHasherDefault<DefaultHasher>>;
 
 struct Search<'a> {
     required: &'a [Call],
@@ -136,7 +136,7 @@ struct Search<'a> {
     count: usize,
     state: Value,
     trail: Vec<Place>,
-    memory: Memory,
+    visited: Visited,
     /// The best attempt so far: the number of calls placed, the value, and the candidates.
     best: (usize, Value, Vec<usize>),
 }
@@ -152,18 +152,18 @@ impl<'a> Search<'a> {
             count: 0,
             state: ABSENT,
             trail: Vec::new(),
-            memory: Memory::default(),
+            visited: Visited::default(),
             best: (0, ABSENT, Vec::new()),
         }
     }
 
-    fn run(mut self, steps_max: u64) -> Ended {
+    fn run(mut self, steps_max: u64) -> SearchResult {
         let mut steps = 0;
         let mut forks = vec![self.fork()];
         while self.count < self.required.len() {
             let Some(fork) = forks.last_mut() else {
                 let (placed, state, waiting) = self.best;
-                return Ended::Stuck { placed, state, waiting };
+                return SearchResult::Stuck { placed, state, waiting };
             };
             let (trail, state, lowest) = (fork.trail, fork.state, fork.lowest);
             let choice = fork.choices.pop();
@@ -175,7 +175,7 @@ impl<'a> Search<'a> {
                 Some(choice) => {
                     steps += 1;
                     if steps > steps_max {
-                        return Ended::Exhausted;
+                        return SearchResult::Exhausted;
                     }
                     self.place(choice);
                     let next = self.fork();
@@ -183,7 +183,7 @@ impl<'a> Search<'a> {
                 }
             }
         }
-        Ended::Linearized
+        SearchResult::Linearized
     }
 
     /// Places the read-only calls that fit, and returns the remaining choices.
@@ -193,7 +193,7 @@ impl<'a> Search<'a> {
             let waiting = candidates.iter().map(|&at| self.required[at].index).collect();
             self.best = (self.count, self.state, waiting);
         }
-        let choices = if self.remember() { self.choices(&candidates) } else { Vec::new() };
+        let choices = if self.memoize() { self.choices(&candidates) } else { Vec::new() };
         Fork { choices, trail: self.trail.len(), state: self.state, lowest: self.lowest }
     }
 
@@ -304,7 +304,7 @@ impl<'a> Search<'a> {
     }
 
     /// Memoizes the search state. Returns whether it is new.
-    fn remember(&mut self) -> bool {
+    fn memoize(&mut self) -> bool {
         let mut beyond = Vec::new();
         let mut rest = self.count - self.lowest;
         for at in self.lowest.. {
@@ -316,6 +316,6 @@ impl<'a> Search<'a> {
                 rest -= 1;
             }
         }
-        self.memory.insert((self.lowest, beyond, self.taken.clone(), self.state))
+        self.visited.insert((self.lowest, beyond, self.taken.clone(), self.state))
     }
 }

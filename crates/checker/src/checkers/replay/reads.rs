@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::blob::shown;
+use crate::blob::describe_value;
 use crate::{Blob, Dump, History, Isolation, Options, Outcome, Step, Txn, Verdict, decode_list};
 
 pub(super) fn check(history: &History, dump: &Dump, options: &Options, verdict: &mut Verdict) {
     for (index, operation, txn) in history.transactions() {
-        let judged = operation.outcome == Outcome::Ok && txn.start_ts >= options.gc_safe_point;
-        if !judged || txn.start_ts == 0 {
+        let applies = operation.outcome == Outcome::Ok && txn.start_ts >= options.gc_safe_point;
+        if !applies || txn.start_ts == 0 {
             continue;
         }
         if let Some(what) = at_start(txn, dump).or_else(|| at_commit(txn, dump)) {
@@ -54,7 +54,7 @@ fn wrong_read<'a>(
     txn: &'a Txn,
     dump: &'a Dump,
     stored: impl Fn(&Blob) -> Option<&'a Blob>,
-    judged: impl Fn(&Step, &Blob) -> bool,
+    applies: impl Fn(&Step, &Blob) -> bool,
 ) -> Option<String> {
     let mut own: BTreeMap<&Blob, Option<&Blob>> = BTreeMap::new();
     let mut appended: BTreeMap<&Blob, Vec<u64>> = BTreeMap::new();
@@ -67,13 +67,13 @@ fn wrong_read<'a>(
                 own.insert(key, None);
             }
             Step::Append { key, element } => appended.entry(key).or_default().push(*element),
-            Step::Get { key, value } if judged(step, key) => {
+            Step::Get { key, value } if applies(step, key) => {
                 let expected = own.get(key).copied().unwrap_or_else(|| stored(key));
                 if value.as_ref() != expected {
                     return Some(differs(key, value.as_ref(), expected));
                 }
             }
-            Step::List { key, elements } if judged(step, key) => {
+            Step::List { key, elements } if applies(step, key) => {
                 let value = stored(key).map(|value| &value[..]).unwrap_or_default();
                 let mut expected = decode_list(value).unwrap_or_default();
                 expected.extend(appended.get(key).into_iter().flatten());
@@ -86,7 +86,7 @@ fn wrong_read<'a>(
                 let known = dump.iter().map(|(key, _)| key).chain(own.keys().copied());
                 let known = known.filter(|key| inside(key)).chain(rows.keys());
                 let keys: BTreeSet<&Blob> = known.collect();
-                for key in keys.into_iter().filter(|key| judged(step, key)) {
+                for key in keys.into_iter().filter(|key| applies(step, key)) {
                     let value = || own.get(key).copied().unwrap_or_else(|| stored(key));
                     let expected = if inside(key) { value() } else { None };
                     if rows.get(key) != expected {
@@ -101,5 +101,5 @@ fn wrong_read<'a>(
 }
 
 fn differs(key: &Blob, found: Option<&Blob>, expected: Option<&Blob>) -> String {
-    format!("read {} of key {key}, not {}", shown(found), shown(expected))
+    format!("read {} of key {key}, not {}", describe_value(found), describe_value(expected))
 }

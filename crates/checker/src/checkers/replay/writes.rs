@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::blob::shown;
+use crate::blob::describe_value;
 use crate::{Blob, Dump, History, Options, Outcome, Txn, Verdict, Version, decode_list};
 
 /// What a transaction writes to a key.
-enum Left<'a> {
+enum Written<'a> {
     /// A register's value; `None` if deleted.
     Value(Option<&'a Blob>),
     /// The elements appended to a list.
@@ -56,14 +56,14 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    fn tell(&mut self, what: String) {
+    fn report(&mut self, what: String) {
         let what = format!("transaction {}: {what}", self.txn.start_ts);
         self.verdict.violation(what, [self.index]);
     }
 
     fn failed(&mut self, found: &[(&Blob, &Version)]) {
         for (key, version) in found {
-            self.tell(format!("failed, but key {key} has its version at {}", version.commit_ts));
+            self.report(format!("failed, but key {key} has its version at {}", version.commit_ts));
         }
     }
 
@@ -71,41 +71,45 @@ impl Writer<'_> {
     fn committed(&mut self, found: &[(&Blob, &Version)]) {
         let commit_ts = self.txn.commit_ts.or(found.first().map(|(_, version)| version.commit_ts));
         let versions: BTreeMap<&Blob, &Version> = found.iter().copied().collect();
-        let left = left(self.txn);
+        let written = written(self.txn);
         for (&key, version) in &versions {
             let at = version.commit_ts;
-            match left.get(key) {
+            match written.get(key) {
                 None => {
-                    self.tell(format!("did not write key {key}, which has its version at {at}"))
+                    self.report(format!("did not write key {key}, which has its version at {at}"))
                 }
-                Some(left) => self.content(key, version, left),
+                Some(written) => self.content(key, version, written),
             }
             if let Some(expected) = commit_ts.filter(|expected| *expected != at) {
-                self.tell(format!("key {key} is committed at {at}, not at {expected}"));
+                self.report(format!("key {key} is committed at {at}, not at {expected}"));
             }
         }
-        for (&key, left) in left.iter().filter(|(key, _)| !versions.contains_key(*key)) {
-            if !self.collected(key, commit_ts, left) {
-                self.tell(format!("committed, but its write of key {key} is missing"));
+        for (&key, written) in written.iter().filter(|(key, _)| !versions.contains_key(*key)) {
+            if !self.collected(key, commit_ts, written) {
+                self.report(format!("committed, but its write of key {key} is missing"));
             }
         }
     }
 
-    fn content(&mut self, key: &Blob, version: &Version, left: &Left<'_>) {
-        match left {
-            Left::Value(value) => {
+    fn content(&mut self, key: &Blob, version: &Version, written: &Written<'_>) {
+        match written {
+            Written::Value(value) => {
                 let found = version.value.as_ref();
                 if *value != found {
-                    self.tell(format!("key {key} holds {}, not {}", shown(found), shown(*value)));
+                    self.report(format!(
+                        "key {key} holds {}, not {}",
+                        describe_value(found),
+                        describe_value(*value)
+                    ));
                 }
             }
-            Left::Elements(elements) => self.list(key, version, elements),
+            Written::Elements(elements) => self.list(key, version, elements),
         }
     }
 
     fn list(&mut self, key: &Blob, version: &Version, elements: &[u64]) {
         let Some(list) = version.value.as_deref().and_then(decode_list) else {
-            return self.tell(format!("key {key} holds no list at {}", version.commit_ts));
+            return self.report(format!("key {key} holds no list at {}", version.commit_ts));
         };
         let older = self.dump.version_at(key, version.commit_ts.saturating_sub(1));
         if older.is_none() && version.commit_ts <= self.options.gc_safe_point {
@@ -117,12 +121,12 @@ impl Writer<'_> {
             expected
         });
         if expected.as_ref() != Some(&list) {
-            self.tell(format!("key {key} is {list:?} after {elements:?} was appended"));
+            self.report(format!("key {key} is {list:?} after {elements:?} was appended"));
         }
     }
 
     /// Whether GC may have removed the version: it is at or below the safe point, and is a deletion or was overwritten.
-    fn collected(&self, key: &Blob, commit_ts: Option<u64>, left: &Left<'_>) -> bool {
+    fn collected(&self, key: &Blob, commit_ts: Option<u64>, written: &Written<'_>) -> bool {
         let safe_point = self.options.gc_safe_point;
         commit_ts.is_some_and(|commit_ts| {
             let hidden = match self.dump.version_at(key, safe_point) {
@@ -132,14 +136,14 @@ impl Writer<'_> {
                     self.deletions.get(key).is_some_and(|at| at.iter().any(|at| *at > commit_ts))
                 }
             };
-            commit_ts <= safe_point && (matches!(left, Left::Value(None)) || hidden)
+            commit_ts <= safe_point && (matches!(written, Written::Value(None)) || hidden)
         })
     }
 }
 
-fn left(txn: &Txn) -> BTreeMap<&Blob, Left<'_>> {
+fn written(txn: &Txn) -> BTreeMap<&Blob, Written<'_>> {
     let registers = txn.final_writes().into_iter();
-    let registers = registers.map(|(key, value)| (key, Left::Value(value)));
+    let registers = registers.map(|(key, value)| (key, Written::Value(value)));
     let lists = txn.appends().into_iter();
-    registers.chain(lists.map(|(key, elements)| (key, Left::Elements(elements)))).collect()
+    registers.chain(lists.map(|(key, elements)| (key, Written::Elements(elements)))).collect()
 }
