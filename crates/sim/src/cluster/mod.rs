@@ -5,6 +5,8 @@
 
 mod conf_change;
 pub(crate) mod host;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -82,6 +82,12 @@ impl SimDisk {
         }
     }
 
+    /// Drops all unsynced writes: the worst outcome of a power loss. The node must be down.
+    #[cfg(test)]
+    pub(crate) fn lose_unsynced(&self) -> anyhow::Result<()> {
+        self.store.lock().lose_unsynced()
+    }
+
     /// Replaces the contents with an empty store. The node must be down.
     pub(crate) fn replace_with_empty(&self) {
         self.replace(Store::new(self.kind).unwrap_or_else(creation_failed), false);
