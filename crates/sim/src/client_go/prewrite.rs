@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cribwork_client::Placed;
+use cribwork_client::RangeLocation;
 use cribwork_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use cribwork_proto::kvrpcpb::{PrewriteRequest, PrewriteResponse};
 use cribwork_types::Timestamp;
@@ -116,7 +116,7 @@ impl<'t> Prewrite<'t> {
     async fn send_batch(
         &self,
         mut call: Call,
-        route: Placed,
+        route: RangeLocation,
         keys: Vec<Bytes>,
         txn_size: u64,
     ) -> Result<(), GoError> {
@@ -134,7 +134,7 @@ impl<'t> Prewrite<'t> {
     async fn repeat(
         &self,
         call: &mut Call,
-        mut route: Placed,
+        mut route: RangeLocation,
         keys: Vec<Bytes>,
         request: &PrewriteRequest,
     ) -> Result<(), GoError> {
@@ -165,7 +165,7 @@ impl<'t> Prewrite<'t> {
     async fn attempt(
         &self,
         call: &mut Call,
-        route: &Placed,
+        route: &RangeLocation,
         keys: &[Bytes],
         request: &PrewriteRequest,
     ) -> Result<Option<PrewriteResponse>, GoError> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cribwork_client::Placed;
+use cribwork_client::RangeLocation;
 use cribwork_types::{RangeDescriptor, RangeId, StoreId, key};
 
 use super::call::{Backoff, Call};
@@ -13,17 +13,17 @@ use super::{GoClient, GoError};
 #[derive(Default)]
 pub(super) struct Routes {
     /// No two of them overlap.
-    ranges: Vec<Placed>,
+    ranges: Vec<RangeLocation>,
     addresses: BTreeMap<StoreId, String>,
     streams: BTreeMap<StoreId, Stream>,
 }
 
 impl Routes {
     /// Adds a range in the place of those that it overlaps.
-    pub(super) fn learn(&mut self, placed: Placed) {
-        let RangeDescriptor { id, span, .. } = &placed.range;
+    pub(super) fn learn(&mut self, location: RangeLocation) {
+        let RangeDescriptor { id, span, .. } = &location.range;
         self.ranges.retain(|known| known.range.id != *id && !known.range.span.overlaps(span));
-        self.ranges.push(placed);
+        self.ranges.push(location);
     }
 
     pub(super) fn forget(&mut self, range: RangeId) {
@@ -37,21 +37,25 @@ impl Routes {
         }
     }
 
-    fn find(&self, matches: impl Fn(&RangeDescriptor) -> bool) -> Option<Placed> {
+    fn find(&self, matches: impl Fn(&RangeDescriptor) -> bool) -> Option<RangeLocation> {
         self.ranges.iter().find(|known| matches(&known.range)).cloned()
     }
 }
 
 impl GoClient {
     /// The range that holds the plain key `plain`.
-    pub(super) async fn locate(&self, call: &mut Call, plain: &[u8]) -> Result<Placed, GoError> {
+    pub(super) async fn locate(
+        &self,
+        call: &mut Call,
+        plain: &[u8],
+    ) -> Result<RangeLocation, GoError> {
         let encoded = Bytes::from(key::encode(plain));
         loop {
-            if let Some(placed) = self.routes.lock().find(|range| range.span.contains(&encoded)) {
-                return Ok(placed);
+            if let Some(location) = self.routes.lock().find(|range| range.span.contains(&encoded)) {
+                return Ok(location);
             }
             match self.pd.get_region(encoded.clone()).await {
-                Ok(Some(placed)) => self.routes.lock().learn(placed),
+                Ok(Some(location)) => self.routes.lock().learn(location),
                 Ok(None) => call.back_off(Backoff::Region, "no range holds the key").await?,
                 Err(error) => call.back_off(Backoff::Rpc, &error.to_string()).await?,
             }
@@ -63,19 +67,19 @@ impl GoClient {
         &self,
         call: &mut Call,
         plain: &[u8],
-    ) -> Result<Placed, GoError> {
+    ) -> Result<RangeLocation, GoError> {
         let encoded = Bytes::from(key::encode(plain));
         loop {
             let holder = self.locate(call, plain).await?;
             if holder.range.span.start != encoded {
                 return Ok(holder);
             }
-            if let Some(placed) = self.routes.lock().find(|range| range.span.end == encoded) {
-                return Ok(placed);
+            if let Some(location) = self.routes.lock().find(|range| range.span.end == encoded) {
+                return Ok(location);
             }
             match self.pd.get_prev_region(encoded.clone()).await {
-                Ok(Some(placed)) if placed.range.span.end == encoded => {
-                    self.routes.lock().learn(placed);
+                Ok(Some(location)) if location.range.span.end == encoded => {
+                    self.routes.lock().learn(location);
                 }
                 _ => {
                     self.routes.lock().forget(holder.range.id);
@@ -90,13 +94,13 @@ impl GoClient {
         &self,
         call: &mut Call,
         keys: Vec<Bytes>,
-    ) -> Result<Vec<(Placed, Vec<Bytes>)>, GoError> {
-        let mut groups: Vec<(Placed, Vec<Bytes>)> = Vec::new();
+    ) -> Result<Vec<(RangeLocation, Vec<Bytes>)>, GoError> {
+        let mut groups: Vec<(RangeLocation, Vec<Bytes>)> = Vec::new();
         for plain in keys {
-            let placed = self.locate(call, &plain).await?;
-            match groups.iter_mut().find(|(known, _)| known.range == placed.range) {
+            let location = self.locate(call, &plain).await?;
+            match groups.iter_mut().find(|(known, _)| known.range == location.range) {
                 Some((_, keys)) => keys.push(plain),
-                None => groups.push((placed, vec![plain])),
+                None => groups.push((location, vec![plain])),
             }
         }
         Ok(groups)

@@ -1,6 +1,6 @@
 //! The commands that the model sends, each paired with its response.
 
-use cribwork_client::{Answer, Command};
+use cribwork_client::{Command, CommandResponse};
 use cribwork_proto::{errorpb, kvrpcpb};
 
 /// A request that travels on a `BatchCommands` stream.
@@ -12,7 +12,7 @@ pub(super) trait Rpc: Clone + Send + Sync {
     fn into_command(self) -> Command;
 
     /// The response or its region error; `None` if `answer` belongs to another command.
-    fn response(response: Answer) -> Option<Result<Self::Response, Box<errorpb::Error>>>;
+    fn response(response: CommandResponse) -> Option<Result<Self::Response, Box<errorpb::Error>>>;
 }
 
 macro_rules! rpcs {
@@ -28,8 +28,8 @@ macro_rules! rpcs {
                 Command::$variant(self)
             }
 
-            fn response(response: Answer) -> Option<Result<Self::Response, Box<errorpb::Error>>> {
-                let Answer::$variant(mut response) = response else { return None };
+            fn response(response: CommandResponse) -> Option<Result<Self::Response, Box<errorpb::Error>>> {
+                let CommandResponse::$variant(mut response) = response else { return None };
                 Some(response.region_error.take().map_or(Ok(response), Err))
             }
         }

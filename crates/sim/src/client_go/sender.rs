@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_client::{Answer, Command, Placed};
+use cribwork_client::{Command, CommandResponse, RangeLocation};
 use cribwork_proto::errorpb;
 use cribwork_types::quirk::{Quirk, strikes};
 use cribwork_types::{RangeDescriptor, ReplicaDescriptor, StoreId};
@@ -47,7 +47,7 @@ impl GoClient {
     pub(super) async fn send<R: Rpc>(
         &self,
         call: &mut Call,
-        route: &Placed,
+        route: &RangeLocation,
         request: &R,
     ) -> Result<Option<R::Response>, GoError> {
         let range = &route.range;
@@ -130,7 +130,7 @@ impl GoClient {
         stream: Stream,
         command: Command,
         rpc_error_percent: u64,
-    ) -> Result<Answer, RpcError> {
+    ) -> Result<CommandResponse, RpcError> {
         let (fails, is_late, late_by, held_for) = {
             let mut random = self.random.lock();
             let (fails, is_late) = (random.chance(rpc_error_percent), random.chance(25));
@@ -189,7 +189,8 @@ impl GoClient {
             let current = current.filter_map(|region| RangeDescriptor::try_from(region).ok());
             // A replica that lags names ranges that are older than the route.
             for newer in current.filter(|it| it.epoch.version >= range.epoch.version) {
-                routes.learn(Placed { leader: newer.replica_on(replica.store), range: newer });
+                routes
+                    .learn(RangeLocation { leader: newer.replica_on(replica.store), range: newer });
             }
         }
         call.back_off(Backoff::Region, &error.message).await?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cribwork_client::Placed;
+use cribwork_client::RangeLocation;
 use cribwork_proto::kvrpcpb::{BatchGetRequest, GetRequest, KvPair, LockInfo, ScanRequest};
 use cribwork_types::{KeyRange, key};
 
@@ -138,7 +138,7 @@ impl Transaction {
     }
 
     /// The bounds of a range as plain keys. client-go cannot use a range whose bounds do not decode.
-    fn plain_span(&self, route: &Placed) -> Result<KeyRange, GoError> {
+    fn plain_span(&self, route: &RangeLocation) -> Result<KeyRange, GoError> {
         let plain = |bound: &Bytes| match bound.is_empty() {
             true => Ok(Bytes::new()),
             false => key::decode(bound).map(Bytes::from).map_err(|error| {

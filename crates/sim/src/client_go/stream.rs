@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_client::{Answer, Command, Dial};
+use cribwork_client::{Command, CommandResponse, Dial};
 use cribwork_proto::tikvpb::BatchCommandsRequest;
 use cribwork_proto::tikvpb::batch_commands_request::Request;
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
@@ -26,9 +26,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
 /// A command, and where its response goes.
-type Queued = (Command, oneshot::Sender<Option<Answer>>);
+type Queued = (Command, oneshot::Sender<Option<CommandResponse>>);
 /// Commands that were sent and have no response yet, by request id.
-type Pending = Arc<Mutex<BTreeMap<u64, oneshot::Sender<Option<Answer>>>>>;
+type Pending = Arc<Mutex<BTreeMap<u64, oneshot::Sender<Option<CommandResponse>>>>>;
 
 /// A handle of a stream. A stream that has broken stays closed.
 #[derive(Clone)]
@@ -57,7 +57,10 @@ impl Stream {
     }
 
     /// Sends one command. The response is `Ok(None)` if it carries no command.
-    pub(super) async fn call(&self, command: Command) -> Result<Option<Answer>, &'static str> {
+    pub(super) async fn call(
+        &self,
+        command: Command,
+    ) -> Result<Option<CommandResponse>, &'static str> {
         let broken = "the stream has ended";
         let (waiter, response) = oneshot::channel();
         self.queue.try_send((command, waiter)).map_err(|_| broken)?;

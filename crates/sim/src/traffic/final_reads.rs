@@ -27,7 +27,7 @@ pub(super) async fn read_everything(mut worker: Worker) {
     })
     .await;
     // The client's host stops after this, so background commits must finish now: nothing would retry them.
-    worker.client.settled().await;
+    worker.client.wait_for_cleanup().await;
 }
 
 /// Locks every transactional key, to resolve leftover locks. Reads alone would skip pessimistic locks.
