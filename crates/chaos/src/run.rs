@@ -235,9 +235,7 @@ fn conclude(mut findings: Findings, out: &Path) -> anyhow::Result<Report> {
 
 fn timings(findings: &Findings, out: &Path) -> anyhow::Result<Timings> {
     let register = findings.loads.iter().find(|load| load.name == "register");
-    let report = register
-        .and_then(|load| load.report.as_ref())
-        .context("the register workload printed no report")?;
+    let report = register.and_then(|load| load.report.as_ref()).context("no register report")?;
     let zero = report["clock_zero_unix_ms"].as_f64().context("no clock_zero_unix_ms")?;
     let path = history_path(out, "register");
     let file = std::fs::File::open(&path).with_context(|| format!("{}", path.display()))?;

@@ -121,10 +121,10 @@ fn a_bug_is_found_and_the_exit_code_says_so() {
     assert_eq!((output.status.code(), &report["ok"]), (Some(2), &Value::Bool(false)), "{report}");
     assert!(!report["violations"].as_array().unwrap().is_empty());
     // The nodes' own error output precedes the replay line.
-    let said = String::from_utf8(output.stderr).unwrap();
-    let replay: Vec<&str> = said.lines().filter(|line| line.starts_with("replay: ")).collect();
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    let replay: Vec<&str> = stderr.lines().filter(|line| line.starts_with("replay: ")).collect();
     let wanted = format!("replay: cribwork-sim {} --without split  # ", args.join(" "));
-    assert!(replay.len() == 1 && replay[0].starts_with(&wanted), "{said}");
+    assert!(replay.len() == 1 && replay[0].starts_with(&wanted), "{stderr}");
 }
 
 #[test]

@@ -155,7 +155,8 @@ impl InvariantChecker {
             }
             let end = ends.get(range).copied().flatten();
             if end < Some(acknowledged) {
-                lost.push(format!("{now:?}: range {range} on store {store} acknowledged {acknowledged:?}, but its log ends at {end:?}"));
+                let what = format!("acknowledged {acknowledged:?}, but its log ends at {end:?}");
+                lost.push(format!("{now:?}: range {range} on store {store} {what}"));
             }
         }
         lost.into_iter().for_each(|what| self.found("durability", what));
@@ -173,7 +174,8 @@ impl InvariantChecker {
             if let [.., (second, _), (first, false)] = terms[..]
                 && first > second + TERMS_AHEAD_MAX
             {
-                self.found("terms", format!("{now:?}: range {range}: one replica is at term {first}, the next at {second}"));
+                let what = format!("one replica is at term {first}, the next at {second}");
+                self.found("terms", format!("{now:?}: range {range}: {what}"));
             }
         }
     }
@@ -184,7 +186,8 @@ impl InvariantChecker {
             for (other, its_range, its_span) in &leases[at + 1..] {
                 if store != other && (range == its_range || span.overlaps(its_span)) {
                     let what = format!(
-                        "{now:?}: overlapping leases: store {store} for range {range}, store {other} for range {its_range}"
+                        "{now:?}: overlapping leases: store {store} for range {range}, \
+                         store {other} for range {its_range}"
                     );
                     self.found("lease-exclusivity", what);
                 }

@@ -43,7 +43,8 @@ enum Next {
 }
 
 impl GoClient {
-    /// Sends `request` to the range of `route`. `None` means that the route is stale: the caller locates its keys again.
+    /// Sends `request` to the range of `route`. `None` means that the route is stale: the caller locates its keys
+    /// again.
     pub(super) async fn send<R: Rpc>(
         &self,
         call: &mut Call,
