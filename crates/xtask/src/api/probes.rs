@@ -184,8 +184,9 @@ impl Generator<'_> {
                 ImplItem::Fn(it) if is_public(&it.vis) && is_unconditional(&it.attrs) => {
                     let name = &it.sig.ident;
                     let code = self.forwarder(&it.sig, &format!("Self::{name}")).map(|[head, body]| {
+let declared = capture_self(&head);
                         format!(
-                            "trait Probe{parameters}: Sized {bounds} {{ {head}; }} \
+                            "trait Probe{parameters}: Sized {bounds} {{ {declared}; }} \
                              impl{parameters} Probe{arguments} for {ty} {bounds} {{ {head} {body} }}"
                         )
                     });
@@ -361,6 +362,15 @@ impl Generator<'_> {
                 && block.generics.type_params().any(|it| ty.path.is_ident(&it.ident))
         })
     }
+}
+
+/// Adds `Self` to a `use<...>` bound, as a trait's declaration requires.
+fn capture_self(head: &str) -> String {
+    let parts =
+        head.split_once(" use <").and_then(|(start, rest)| Some((start, rest.split_once('>')?)));
+    let Some((start, (captured, end))) = parts else { return head.to_owned() };
+    let comma = if captured.trim().is_empty() { "" } else { "," };
+    format!("{start} use<{captured}{comma} Self>{end}")
 }
 
 fn is_exhaustive(attributes: &[Attribute]) -> bool {

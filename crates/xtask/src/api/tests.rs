@@ -16,6 +16,7 @@ const RELEASED: &str = "
             pub fn get(&self, _key: &str) -> &T { &self.value }
             pub async fn put(mut self, _: impl Into<Id>, _: time::Instant) -> Self { self }
         }
+        impl Mode { pub fn ids(&self) -> impl Iterator<Item = Id> + use<> { None.into_iter() } }
         impl From<&str> for Mode { fn from(_: &str) -> Self { Mode::Fast } }
         pub trait Clock: Send { type Time; fn now(&self) -> u64; fn tick(&self) {} }
         struct Private;
