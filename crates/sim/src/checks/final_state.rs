@@ -7,7 +7,7 @@ use anyhow::Context;
 use bytes::Bytes;
 use cribwork_checker::{Blob, Dump, History, Op, Options, Version, check_all};
 use cribwork_engine::EngineSnapshot;
-use cribwork_multiraft::fingerprints;
+use cribwork_multiraft::checksums;
 use cribwork_mvcc::{Lock, WriteKind, WriteRef};
 use cribwork_types::{Cf, KeyRange, RangeDescriptor, RangeEpoch, RangeId, key};
 
@@ -114,7 +114,7 @@ pub(crate) fn inspect(
     let mut found = Vec::new();
     for host in &cluster.hosts {
         let snapshot = host.disk.engine().snapshot();
-        let prints = fingerprints(&*snapshot)?;
+        let prints = checksums(&*snapshot)?;
         let held = prints.iter().filter(|print| print.range() != RangeId::PLACEMENT);
         let held: Vec<&KeyRange> = held.map(|print| &print.descriptor.span).collect();
         if let Some(what) = orphan(&*snapshot, &held)? {
