@@ -39,6 +39,25 @@ def command_line(binary: str, *words: str) -> Iterator[str]:
             yield from command_line(binary, *words, word)
 
 
+def accepts_choice(binary: str, item: str) -> bool:
+    """Whether `item` is a choice that the flag accepts. The help lists no choices for a flag with its own parser."""
+    match = re.fullmatch(r"flag cribwork (.*?)(--\S+) choice (\S+)", item)
+    if not match:
+        return False
+    command, flag, choice = match.groups()
+
+    def error(value: str, dry_run: str) -> str:
+        return run(binary, *command.split(), f"{flag}={value}", dry_run).stderr.partition("\n")[0]
+
+    # `start` validates some values only after parsing. A valid choice may fail there for another reason, such as a
+    # missing flag, so the test is whether it fails in the same way as an invalid one.
+    for dry_run in ("-h", "--print-config"):
+        rejection = error("no-such-choice", dry_run)
+        if "no-such-choice" in rejection:
+            return error(choice, dry_run) != rejection.replace("no-such-choice", choice)
+    return False
+
+
 def node_settings(binary: str, directory: Path, *table: str) -> Iterator[str]:
     """Yield the keys of the configuration file. A node lists those of a table when it rejects an unknown one."""
     file = directory / "unknown.toml"

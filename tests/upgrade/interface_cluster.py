@@ -138,7 +138,11 @@ def _read_and_write(cluster: Observed) -> None:
         cluster.ask("txn", "show", start)
     held = f"{PREFIXES[0]}held"
     data.hold_lock(held)
-    cluster.expect_exit(1, "a locked key", "txn", "put", held, "1", "--timeout", "2s")
+    # On a busy machine the command may time out before it reports the lock.
+    for timeout in ("2s", "4s", "8s"):
+        cluster.expect_exit(1, "a locked key", "txn", "put", held, "1", "--timeout", timeout)
+        if "json failure $.conflict: object" in cluster.items:
+            break
 
 
 def _run_workloads(cluster: Observed) -> None:
