@@ -23,8 +23,6 @@ pub(crate) struct RocksSnapshot {
     /// Options for point reads; they hold `snapshot`'s address.
     read_options: ReadOptions,
     snapshot: Snapshot<'static>,
-    /// The write count of [`Database::recent_locks`] before the snapshot was taken.
-    writes: u64,
     database: Arc<Database>,
 }
 
@@ -36,22 +34,15 @@ impl RocksSnapshot {
         // outlives `snapshot` (see the invariant above); nothing ever borrows it mutably.
         #[expect(unsafe_code, reason = "the binding's snapshots can only borrow their database")]
         let db: &'static DB = unsafe { &*db };
-        // Read the count first, so that the snapshot includes at least these writes.
-        let writes = database.recent_locks.writes();
         let snapshot = db.snapshot();
         let mut read_options = ReadOptions::default();
         read_options.set_snapshot(&snapshot);
-        RocksSnapshot { read_options, snapshot, writes, database }
+        RocksSnapshot { read_options, snapshot, database }
     }
 }
 
 impl EngineSnapshot for RocksSnapshot {
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        if cf == Cf::Lock
-            && let Some(lock) = self.database.recent_locks.get(key, self.writes)
-        {
-            return Ok(lock);
-        }
         let family = self.database.family(cf);
         let value = self.database.db.get_pinned_cf_opt(&family, key, &self.read_options);
         let value = value.map_err(|error| EngineError::from_rocks("read", error))?;

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use cribwork_types::Cf;
 use rocksdb::{ColumnFamily, DB};
 
-use super::recent_locks::RecentLocks;
 use crate::data_dir::format::DataDir;
 
 /// The open database and its directory. Shared by the engine and its snapshots; the last owner closes it.
@@ -13,12 +12,11 @@ pub(crate) struct Database {
     // Declared before `dir`, so that the database closes before the lock is released.
     pub(crate) db: DB,
     pub(crate) dir: DataDir,
-    pub(crate) recent_locks: RecentLocks,
 }
 
 impl Database {
     pub(crate) fn new(db: DB, dir: DataDir) -> Self {
-        Self { db, dir, recent_locks: RecentLocks::new() }
+        Self { db, dir }
     }
 
     pub(crate) fn family(&self, cf: Cf) -> &ColumnFamily {

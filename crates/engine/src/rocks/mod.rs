@@ -4,7 +4,6 @@
 //! - `log_check`: a check of the log files before they are opened.
 //! - `deletions`: the spans in which compaction may reclaim space.
 //! - `reclaim`: gradual freeing of deleted files.
-//! - `recent_locks`: a cache of the `lock` column family.
 //! - `database`: the open database.
 //! - `cursor`: snapshots and cursors.
 //! - `stopped`: read-only access to the store of a stopped node.
@@ -15,7 +14,6 @@ mod database;
 mod deletions;
 mod log_check;
 mod options;
-mod recent_locks;
 mod reclaim;
 pub(crate) mod stopped;
 
@@ -165,10 +163,8 @@ impl Engine for RocksEngine {
         let deletes_ranges =
             batch.mutations.iter().any(|one| matches!(one, Mutation::DeleteRange { .. }));
         let options = &self.write_options[usize::from(deletes_ranges)];
-        self.database.recent_locks.write_through(batch, || {
-            let written = self.database.db.write_opt(self.batch(batch), options);
-            written.map_err(|error| self.fail("write", error))
-        })?;
+        let written = self.database.db.write_opt(self.batch(batch), options);
+        written.map_err(|error| self.fail("write", error))?;
         self.deletions.record(batch);
         Ok(())
     }

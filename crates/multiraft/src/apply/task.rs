@@ -24,7 +24,6 @@ use crate::format::keys::data_spans;
 use crate::format::log_id::LogId;
 use crate::format::records::{AppliedRecord, Payload, ReplicaRecord};
 use crate::format::{conditional_delete, keys, tombstone};
-use crate::machine::coalesce::coalesce_writes;
 use crate::machine::effect::{Effect, RangeState, SplitEffect};
 use crate::machine::outcome::{Applied, ProposalOutcome};
 use crate::options::APPLY_BATCH_BYTES_MAX;
@@ -305,9 +304,6 @@ fn prepare(
             batch.mutations.truncate(mark);
             return Err(error);
         }
-    }
-    if count > 1 {
-        coalesce_writes(&mut batch.mutations, mark);
     }
     replica.applied().raise_safe_point(working.state.applied.safe_point);
     let range = replica.range_id();

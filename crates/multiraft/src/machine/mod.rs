@@ -2,12 +2,10 @@
 //!
 //! * [`effect`]: what a committed entry does to its range.
 //! * [`outcome`]: what the proposer of a command learns.
-//! * [`coalesce`]: drops writes that a later write of the same batch replaces.
 //! * [`checksum`]: checksums over the data of a replica.
 //! * [`overlay`]: in-memory writes on top of an engine snapshot.
 
 pub(crate) mod checksum;
-pub(crate) mod coalesce;
 pub(crate) mod effect;
 pub(crate) mod outcome;
 pub(crate) mod overlay;
