@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, at_work};
-use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{StoreId, limits};
 
 /// How a node runs its groups.
@@ -112,7 +112,7 @@ impl MultiRaftOptions {
     /// The part of the lease within which a leader reads without a round trip: the whole minus a
     /// bound on clock drift (5 %) and a margin for the time between the check and its use.
     pub fn safe_lease(&self) -> Duration {
-        if has(Bug::LeaseTooLong) {
+        if mutant!(LeaseTooLong) {
             return self.lease * 3 / 2;
         }
         (self.lease * 95 / 100).saturating_sub(Duration::from_millis(25))

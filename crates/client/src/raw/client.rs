@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_proto::kvrpcpb;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{KeyRange, RangeDescriptor};
 
 use super::paged_scan::{RawPagedScan, RawRow};
@@ -365,7 +365,7 @@ impl RawClient {
                     continue;
                 }
             }
-            match range.span.end.is_empty() || has(Bug::IntervalCutShort) {
+            match range.span.end.is_empty() || mutant!(IntervalCutShort) {
                 true => return Ok(()),
                 false => start = range.span.end.clone(),
             }

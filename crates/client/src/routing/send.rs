@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_proto::{errorpb, kvrpcpb, metapb};
 use cribwork_router::Route;
+use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, hold_up};
-use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor, RuntimeExt, StoreId};
 use futures_util::StreamExt;
 
@@ -466,7 +466,7 @@ fn set_target(
 }
 
 fn lost<T>(call: &Call, effect: Effect, why: String) -> Result<Attempt<T>, ClientError> {
-    if effect == Effect::Once && !has(Bug::RepeatUnknown) {
+    if effect == Effect::Once && !mutant!(RepeatUnknown) {
         return Err(ClientError::Unknown { what: call.what, why });
     }
     Ok(Err(RetryReason { pause: RetryDelay::Grow, why, lost: true }))

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use cribwork_proto::cribwork::txn::ReadSpan;
 use cribwork_proto::kvrpcpb::{self, Mutation, Op};
 use cribwork_types::Timestamp;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use futures_util::future::{Either, select};
 
 use super::finish;
@@ -211,7 +211,7 @@ impl Committer {
                 // No commit request is outstanding, so rolling back is safe.
                 Err(error) => return Err(Failed { error, to_roll_back: locked }),
             };
-            if has(Bug::CommitSecondariesFirst) {
+            if mutant!(CommitSecondariesFirst) {
                 let rest = locked.iter().filter(|key| key.0 != self.primary).cloned().collect();
                 finish::commit(&self.core, self.start_ts, commit_ts, rest, true).await;
             }
@@ -248,7 +248,7 @@ impl Committer {
             call.pause(&*self.core.runtime, vec![reason]).await?;
             commit_ts = self.core.timestamp(call).await?;
         }
-        if self.reads.is_empty() || has(Bug::RefreshSkipped) {
+        if self.reads.is_empty() || mutant!(RefreshSkipped) {
             return Ok(commit_ts);
         }
         if *refreshes >= REFRESHES_MAX {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cribwork_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
 use cribwork_proto::kvrpcpb::{LockInfo, Mutation, Op, PrewriteRequest, PrewriteResponse};
 use cribwork_types::Timestamp;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 
 use super::commit::{Committed, Committer, is_undetermined};
 use super::resolve::{Waiter, key_failure};
@@ -247,7 +247,7 @@ impl Tally {
         // Zero means that the store declined async commit.
         self.undecided |= protocol != CommitProtocol::Async || response.min_commit_ts == 0;
         self.min_commit_ts = match self.min_commit_ts {
-            known if known > 0 && has(Bug::AsyncCommitTooLow) => known.min(response.min_commit_ts),
+            known if known > 0 && mutant!(AsyncCommitTooLow) => known.min(response.min_commit_ts),
             known => known.max(response.min_commit_ts),
         };
         None

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use cribwork_proto::deadlock::WaitForEntry;
 use cribwork_proto::kvrpcpb::{self, LockInfo};
 use cribwork_types::Timestamp;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 
@@ -240,7 +240,7 @@ impl Core {
         lock: &LockInfo,
         caller: u64,
     ) -> Result<TxnStatus, ClientError> {
-        if has(Bug::RollBackCommitted) {
+        if mutant!(RollBackCommitted) {
             return Ok(TxnStatus::RolledBack);
         }
         if let Some(status) = self.statuses.get(lock.lock_version) {

@@ -12,7 +12,7 @@ use cribwork_proto::kvrpcpb::{
 };
 use cribwork_rpc::dialect::Dialect;
 use cribwork_types::Timestamp;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 
 use crate::request::checks;
 use crate::request::context::all_inside;
@@ -75,7 +75,7 @@ impl CommitOptions {
         // locks. So a prewrite that takes no lock must not raise it.
         let only_checks = params.mutations.iter().all(|it| it.op == PrewriteOp::CheckNotExists)
             && self.max_commit_ts != Timestamp::ZERO
-            && !has(Bug::CheckedKeyLocked);
+            && !mutant!(CheckedKeyLocked);
         params.min_commit_ts = if only_checks { earliest_commit(params) } else { commit_ts };
         if self.has_all_keys {
             params.mode = CommitMode::OnePhase;

@@ -22,7 +22,7 @@ use cribwork_proto::cribwork::txn::{self, RefreshRequest, RefreshResponse};
 use cribwork_proto::errorpb;
 use cribwork_proto::kvrpcpb::Context;
 use cribwork_rpc::dialect::Dialect;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{KeyRange, Timestamp};
 use tokio::task::yield_now;
 
@@ -110,7 +110,7 @@ async fn check_spans(
     mut params: RefreshParams<'_>,
 ) -> Result<RefreshResponse, Failure> {
     let spans: Vec<KeySpan> = params.reads.iter().map(|read| KeySpan::of(&read.keys)).collect();
-    let read_ts = if has(Bug::RefreshUnnoted) { Timestamp::MAX } else { params.to };
+    let read_ts = if mutant!(RefreshUnnoted) { Timestamp::MAX } else { params.to };
     let handle = scheduler.read_at(target, ReadSet::Spans(&spans), read_ts).await?;
     let snapshot = scheduler.open(target, &handle)?;
     for read in params.reads {

@@ -18,7 +18,7 @@ use cribwork_proto::kvrpcpb::{
     TxnHeartBeatRequest, TxnHeartBeatResponse,
 };
 use cribwork_rpc::dialect::Dialect;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{KeyRange, Timestamp, WriteBatch};
 
 use crate::commands::async_commit::{
@@ -55,7 +55,7 @@ fn check_prewrite(request: &PrewriteRequest) -> Result<(), Failure> {
 /// `SKIP_PESSIMISTIC_CHECK` for every key of an optimistic one.
 fn key_checks(request: &PrewriteRequest) -> Result<Vec<KeyCheck>, Failure> {
     let count = request.mutations.len();
-    let uses_actions = has(Bug::OptimisticUnchecked) && !request.pessimistic_actions.is_empty();
+    let uses_actions = mutant!(OptimisticUnchecked) && !request.pessimistic_actions.is_empty();
     if request.for_update_ts == 0 && !uses_actions {
         return Ok(vec![KeyCheck::SinceStart; count]);
     }

@@ -24,7 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_multiraft::WriteToken;
 use cribwork_mvcc::KeySpan;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{RangeId, Runtime, RuntimeExt, Timestamp, key};
 use dashmap::DashMap;
 use parking_lot::Mutex;
@@ -118,7 +118,7 @@ impl MaxTs {
         self.count.fetch_add(1, Ordering::SeqCst);
         let mut locks = self.locks.lock();
         let newest = Timestamp(self.newest.load(Ordering::SeqCst));
-        let newest = if has(Bug::CommitBelowReaders) { Timestamp::ZERO } else { newest };
+        let newest = if mutant!(CommitBelowReaders) { Timestamp::ZERO } else { newest };
         let commit_ts = newest.next().max(at_least);
         for key in &keys {
             locks.insert(key.clone(), LockedKey { commit_ts, readers: Vec::new() });
@@ -135,7 +135,7 @@ impl MaxTs {
 
     fn blocker(&self, read_set: ReadSet<'_>, ts: Timestamp) -> Option<oneshot::Receiver<()>> {
         let idle = self.count.load(Ordering::SeqCst) == 0;
-        if idle || ts == Timestamp::MAX || has(Bug::ReadersPassCommits) {
+        if idle || ts == Timestamp::MAX || mutant!(ReadersPassCommits) {
             return None;
         }
         let mut locks = self.locks.lock();

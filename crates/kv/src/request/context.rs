@@ -11,8 +11,8 @@ use bytes::Bytes;
 use cribwork_multiraft::{MultiRaft, Replica};
 use cribwork_mvcc::KeySpan;
 use cribwork_proto::kvrpcpb::Context;
+use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, at_work};
-use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{KeyRange, RangeDescriptor, RangeEpoch, RangeId, StoreId, key};
 
 use crate::request::failure::{self, Failure};
@@ -88,7 +88,7 @@ impl Target {
         multi: &MultiRaft,
         epoch: RangeEpoch,
     ) -> Result<(), Failure> {
-        match self.epoch.version == epoch.version || has(Bug::SkipRequestCheck) {
+        match self.epoch.version == epoch.version || mutant!(SkipRequestCheck) {
             true => Ok(()),
             false => Err(self.epoch_not_match(multi)),
         }
@@ -114,7 +114,7 @@ impl Target {
 
 /// Checks that a raw key lies in the range. Raw keys are compared unencoded.
 pub(crate) fn raw_key(range: &RangeDescriptor, raw: &[u8]) -> Result<(), Failure> {
-    match range.span.contains(raw) || has(Bug::SkipRequestCheck) {
+    match range.span.contains(raw) || mutant!(SkipRequestCheck) {
         true => Ok(()),
         false => Err(failure::key_not_in_region(raw, range)),
     }
@@ -122,7 +122,7 @@ pub(crate) fn raw_key(range: &RangeDescriptor, raw: &[u8]) -> Result<(), Failure
 
 /// Checks that a plain transactional key lies in the range. Its encoded form is compared.
 pub(crate) fn txn_key(range: &RangeDescriptor, plain: &[u8]) -> Result<(), Failure> {
-    match range.span.contains(&key::encode(plain)) || has(Bug::SkipRequestCheck) {
+    match range.span.contains(&key::encode(plain)) || mutant!(SkipRequestCheck) {
         true => Ok(()),
         false => Err(failure::key_not_in_region(plain, range)),
     }
@@ -135,7 +135,7 @@ pub(crate) fn all_inside(range: &RangeDescriptor, keys: &[Bytes]) -> Result<(), 
 
 /// Checks that an interval of transactional keys (plain) lies in the range.
 pub(crate) fn txn_keys_between(range: &RangeDescriptor, keys: &KeyRange) -> Result<(), Failure> {
-    if range.span.covers(KeySpan::of(keys).encoded()) || has(Bug::SkipRequestCheck) {
+    if range.span.covers(KeySpan::of(keys).encoded()) || mutant!(SkipRequestCheck) {
         return Ok(());
     }
     let start_inside = range.span.contains(&key::encode(&keys.start));

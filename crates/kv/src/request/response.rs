@@ -2,7 +2,7 @@
 
 use cribwork_proto::{errorpb, kvrpcpb};
 use cribwork_rpc::dialect::Dialect;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use tonic::Status;
 
 use crate::request::failure::{self, Failure};
@@ -116,7 +116,7 @@ pub(crate) fn failed_in_batch<A: KvResponse>(
     failure: Failure,
 ) -> Option<A> {
     let is_unknown = matches!(failure, Failure::Undetermined(_));
-    match dialect == Dialect::Cribwork || (is_unknown && has(Bug::UndeterminedAsAbort)) {
+    match dialect == Dialect::Cribwork || (is_unknown && mutant!(UndeterminedAsAbort)) {
         true => Some(A::of(failure)),
         false => failed(kind, dialect, failure).ok(),
     }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_multiraft::{ReadHandle, Replica};
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{KeyRange, RangeId, ReplicaDescriptor, Timestamp};
 
 use crate::request::context::Target;
@@ -127,7 +127,7 @@ impl ReadIndexBatcher {
     async fn fetch(&self, range: RangeId, leader: ReplicaDescriptor) -> Option<(Timestamp, u64)> {
         // Allocated before the ReadIndex, so that every commit after the leader's response is above it.
         let ts = self.ranges.tso(1).await.ok()?;
-        if has(Bug::SettledTooSoon) {
+        if mutant!(SettledTooSoon) {
             return Some((ts, 0));
         }
         let batch =

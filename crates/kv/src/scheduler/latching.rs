@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_multiraft::WriteToken;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{Cf, RangeId, RuntimeExt, Timestamp};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
@@ -112,7 +112,7 @@ impl Scheduler {
                 slots
             }
         };
-        let slots = if has(Bug::NoLatches) { Vec::new() } else { slots };
+        let slots = if mutant!(NoLatches) { Vec::new() } else { slots };
         let held = self.latches.acquire(slots, || self.flush_deferred(range)).await;
         let held = held.map_err(|_| self.busy("too many commands wait for latches"))?;
         if held.waited() {

@@ -36,7 +36,7 @@ use cribwork_multiraft::{MultiRaft, Replica};
 use cribwork_mvcc::raw::expiry_ms;
 use cribwork_proto::kvrpcpb::{Context, DiskFullOpt};
 use cribwork_rpc::HybridClock;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{ClusterId, RangeDescriptor, RangeId, Runtime, StoreId, Timestamp};
 use parking_lot::Mutex;
 
@@ -134,7 +134,7 @@ impl Scheduler {
         range: &RangeDescriptor,
         context: Option<&Context>,
     ) -> Result<(), Failure> {
-        if has(Bug::FullAfterAll) {
+        if mutant!(FullAfterAll) {
             return Ok(());
         }
         let refused = DiskFullOpt::NotAllowedOnFull as i32;

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use cribwork_multiraft::{RaftError, ReadHandle};
 use cribwork_mvcc::KeySpan;
 use cribwork_proto::kvrpcpb::{Context, KeyRange as WireRange, ReadIndexRequest};
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{KeyRange, RangeId, ReplicaDescriptor, Runtime, RuntimeExt, Timestamp, key};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
@@ -95,7 +95,7 @@ impl Scheduler {
     pub(crate) async fn read_index(&self, request: ReadIndexRequest) -> Result<u64, Failure> {
         let target = self.target(request.context.as_ref())?;
         target.replica.hurry_followers();
-        let ts = match has(Bug::FollowersUnheeded) {
+        let ts = match mutant!(FollowersUnheeded) {
             true => Timestamp::ZERO,
             false => Timestamp(request.start_ts),
         };

@@ -6,7 +6,7 @@
 use cribwork_mvcc::{CommitMode, KeyError, MvccError};
 use cribwork_types::Timestamp;
 use cribwork_types::limits::RECORD_GONE;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 
 use crate::request::failure::Failure;
 use crate::scheduler::snapshot::RangeSnapshot;
@@ -19,7 +19,7 @@ impl RangeSnapshot<'_> {
 
     /// Refuses a read at `ts` if GC may have deleted versions that it would see.
     pub(crate) fn check_read(&self, ts: Timestamp) -> Result<(), Failure> {
-        match ts >= self.safe_point || has(Bug::SafePointUnchecked) {
+        match ts >= self.safe_point || mutant!(SafePointUnchecked) {
             true => Ok(()),
             false => Err(self.too_old(ts)),
         }

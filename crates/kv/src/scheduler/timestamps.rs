@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cribwork_proto::kvrpcpb::Context;
 use cribwork_types::Timestamp;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 
 use crate::concurrency::max_ts::term_version;
 use crate::request::failure::{self, Failure};
@@ -84,7 +84,7 @@ impl Scheduler {
         let range = target.replica.range_id();
         let term_version = term_version(target.replica.token().await?);
         if !self.max_ts.is_synced(range, term_version) {
-            let fresh = match has(Bug::EarlierReadsForgotten) {
+            let fresh = match mutant!(EarlierReadsForgotten) {
                 true => Timestamp::ZERO,
                 // A retryable error: the placement driver may be back for the retry.
                 false => self.ranges.tso(1).await.map_err(|_| failure::not_leader(range, None))?,

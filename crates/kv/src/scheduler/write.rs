@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use cribwork_multiraft::{RaftError, Replica, WriteToken};
 use cribwork_proto::kvrpcpb::Context;
+use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, hold_up};
-use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{RangeDescriptor, WriteBatch};
 
 use crate::request::context::Target;
@@ -188,7 +188,7 @@ impl Scheduler {
             Urgency::Immediate | Urgency::Deferred => target.replica.propose(&token, batch).await,
         };
         match proposed {
-            Ok(_) if has(Bug::FullAfterAll) => {
+            Ok(_) if mutant!(FullAfterAll) => {
                 Ok(self.multi.check_room(target.replica.range_id(), false)?)
             }
             Ok(_) => Ok(()),
@@ -196,7 +196,7 @@ impl Scheduler {
             Err(error) => {
                 let failure = Failure::of_proposal(error);
                 let undetermined = matches!(failure, Failure::Undetermined(_));
-                if undetermined && !guard.is_empty() && !has(Bug::LatchesLetGo) {
+                if undetermined && !guard.is_empty() && !mutant!(LatchesLetGo) {
                     let holding =
                         hold_until_decided(self.clone(), target.replica.clone(), token, guard);
                     self.runtime.spawn(Box::pin(holding));
@@ -209,7 +209,7 @@ impl Scheduler {
     /// Confirms that what was read under `token` was the current state of the range: this replica still leads in the
     /// same term, with the same bounds.
     async fn confirm_leadership(&self, target: &Target, token: WriteToken) -> Result<(), Failure> {
-        if has(Bug::RefusalUnproven) {
+        if mutant!(RefusalUnproven) {
             return Ok(());
         }
         let now = target.replica.read().await?.token;

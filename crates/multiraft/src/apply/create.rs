@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cribwork_transport::{Class, Message};
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{RangeDescriptor, ReplicaId, StoreId, WriteBatch};
 
 use crate::apply::Applier;
@@ -32,7 +32,7 @@ impl Applier {
             return;
         }
         match tombstone::read(self.context.engine.as_ref(), range) {
-            Ok(Some(gone)) if gone >= id && !has(Bug::BuriedReturns) => {
+            Ok(Some(gone)) if gone >= id && !mutant!(BuriedReturns) => {
                 let tombstoned = Message {
                     range,
                     from: id,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{RangeDescriptor, RangeId, WriteBatch};
 use tokio::sync::oneshot;
 
@@ -86,7 +86,7 @@ fn replace(
     // The merged range may have been split again on other stores.
     replaced.extend(absorbed.iter().flat_map(|source| data_spans(&source.descriptor())));
     for (cf, span) in replaced.into_iter().chain(data_spans(&descriptor)) {
-        if !has(Bug::SnapshotOverOldData) {
+        if !mutant!(SnapshotOverOldData) {
             batch.delete_range(cf, span);
         }
     }
@@ -94,7 +94,7 @@ fn replace(
         tombstone::write_tombstone(&mut batch, source.range_id(), source.replica_id());
     }
     let mut applied = AppliedRecord { merging, safe_point, ..applied };
-    if has(Bug::SnapshotKeepsMembers) && replica.is_initialised() {
+    if mutant!(SnapshotKeepsMembers) && replica.is_initialised() {
         applied.members = replica.applied_record().members;
     }
     replica.applied().raise_safe_point(applied.safe_point);

@@ -17,7 +17,7 @@ pub(crate) mod task;
 
 use std::sync::Arc;
 
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{RangeDescriptor, ReplicaId, StoreId};
 use tokio::sync::{mpsc, oneshot};
 
@@ -136,7 +136,7 @@ impl Applier {
         self.submit_apply(job).await?;
         installed.await.map_err(|_| RaftError::Shutdown)??;
         // The response tells the leader that this member has everything up to here, so it must be durable.
-        if !has(Bug::SnapshotUnsynced) {
+        if !mutant!(SnapshotUnsynced) {
             self.context.writer.barrier().await?;
         }
         if let Some(active) = replica.active() {

@@ -1,7 +1,7 @@
 //! Mutants of the apply task that need logic of their own. The simulator must detect each of them.
 
 use cribwork_engine::Engine;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{Cf, RangeId, ReplicaId, StoreId, WriteBatch};
 
 use crate::format::command::Command;
@@ -17,7 +17,7 @@ pub(super) fn write_applied_apart(
     range: RangeId,
     applied: &AppliedRecord,
 ) -> bool {
-    if !has(Bug::AppliedApart) {
+    if !mutant!(AppliedApart) {
         return false;
     }
     let mut apart = WriteBatch::new();
@@ -28,11 +28,11 @@ pub(super) fn write_applied_apart(
 
 /// Makes store 1 act like an old build that skips the commands it does not know. Returns their outcome.
 pub(super) fn skip_unknown(store: StoreId, command: &Command) -> Option<ProposalOutcome> {
-    let skips = has(Bug::UnknownSkipped) && store.get() == 1 && command.feature().is_some();
+    let skips = mutant!(UnknownSkipped) && store.get() == 1 && command.feature().is_some();
     skips.then_some(ProposalOutcome::Refused("this build does not know the command"))
 }
 
 /// Makes each replica skip the writes of one entry in 32, a different one on each replica.
 pub(super) fn skips_write(replica: ReplicaId, position: LogId) -> bool {
-    has(Bug::SkipApply) && (position.index + replica.get()).is_multiple_of(32)
+    mutant!(SkipApply) && (position.index + replica.get()).is_multiple_of(32)
 }

@@ -10,8 +10,8 @@ use std::mem::take;
 use std::sync::Arc;
 
 use cribwork_engine::Engine;
+use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, strikes};
-use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{Cf, Mutation, RangeDescriptor, RangeId, WriteBatch};
 use tokio::sync::mpsc;
 
@@ -107,7 +107,7 @@ fn apply_batch(applier: &Arc<Applier>, group: impl Iterator<Item = Job>) {
             // entries and more, or the replica may be gone. Closing waits for a barrier in this queue, so nothing from
             // a closed instance is applied after it.
             Job::Entries { replica, log, done, .. } | Job::Install { replica, log, done, .. }
-                if log.is_closed() && !has(Bug::LateApplies) =>
+                if log.is_closed() && !mutant!(LateApplies) =>
             {
                 let why = "this instance of the replica is closed".to_owned();
                 let _ = done.send(Err(RaftError::Fatal { range: replica.range_id(), why }));
@@ -162,7 +162,7 @@ fn apply_entries(
         let _ = done.send(Ok(()));
         return Ok(());
     }
-    if has(Bug::ApplyOutOfOrder) {
+    if mutant!(ApplyOutOfOrder) {
         entries.reverse();
     }
     replica.activity().note_written(commands_bytes(&entries));
@@ -293,7 +293,7 @@ fn prepare(
     };
     let (mut term, mut count) = (0, 0);
     let mark = batch.mutations.len();
-    while (working.checksum.is_none() || has(Bug::FingerprintLate))
+    while (working.checksum.is_none() || mutant!(FingerprintLate))
         && working.absorbed.is_none()
         && let Some(entry) = entries.next()
     {
@@ -314,8 +314,8 @@ fn prepare(
     let RangeState { descriptor, applied } = state;
     let descriptor = changed.then_some(descriptor);
     if let Some(descriptor) = &descriptor
-        && !has(Bug::SplitNotWritten)
-        && (!has(Bug::MembersNotWritten) || !children.is_empty())
+        && !mutant!(SplitNotWritten)
+        && (!mutant!(MembersNotWritten) || !children.is_empty())
     {
         let id = replica.replica_id();
         let descriptor = descriptor.as_ref().clone();

@@ -26,7 +26,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_engine::{Engine, LogWriter};
 use cribwork_transport::{Class, Message};
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{Feature, FeatureLevel, RangeId, ReplicaId, Runtime, StoreId};
 use parking_lot::Mutex;
 
@@ -194,7 +194,7 @@ impl StoreContext {
     /// neither votes nor campaigns in that time.
     pub(crate) fn within_first_lease(&self) -> bool {
         let age = self.runtime.now().saturating_sub(self.started_at);
-        age < self.options.lease && !has(Bug::PromiseForgotten)
+        age < self.options.lease && !mutant!(PromiseForgotten)
     }
 
     /// True if every store of the cluster can read what `feature` writes.

@@ -1,6 +1,6 @@
 //! How a Raft membership maps to the replicas and roles of a range descriptor.
 
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{RangeDescriptor, ReplicaDescriptor, ReplicaId, ReplicaRole};
 
 use crate::format::records::Members;
@@ -28,7 +28,7 @@ pub(crate) fn with_members(old: &RangeDescriptor, members: &Members) -> RangeDes
         Some(ReplicaDescriptor { id, store, role: role(members, id) })
     };
     let mut new = old.clone();
-    new.epoch.conf_ver += u64::from(!has(Bug::ConfVerUnchanged));
+    new.epoch.conf_ver += u64::from(!mutant!(ConfVerUnchanged));
     new.replicas = ids.into_iter().filter_map(replica).collect();
     new
 }

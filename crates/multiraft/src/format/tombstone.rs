@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_engine::{Engine, EngineSnapshot};
 use cribwork_types::codec::Reader;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{Cf, CodecError, RangeId, ReplicaId, WriteBatch};
 
 use crate::error::RaftError;
@@ -65,7 +65,7 @@ pub(crate) fn delete_log(engine: &dyn Engine, range: RangeId) -> Result<(), Raft
 
 /// Deletes the log and records of a replica, but not its data, and writes its tombstone.
 pub(crate) fn write_tombstone(batch: &mut WriteBatch, range: RangeId, id: ReplicaId) {
-    if !has(Bug::RemovalLeavesLog) {
+    if !mutant!(RemovalLeavesLog) {
         batch.delete_range(Cf::Raft, keys::whole_group(range));
     }
     batch.delete(Cf::State, keys::applied(range));

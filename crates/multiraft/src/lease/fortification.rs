@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cribwork_types::StoreId;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use parking_lot::Mutex;
 
 use crate::lease::support::Support;
@@ -47,7 +47,7 @@ impl Fortification {
     pub(crate) fn acknowledge(&self, support: &Support, term: u64, store: StoreId) -> bool {
         let mut to = self.to.lock();
         let known = self.term.load(Ordering::SeqCst);
-        if term < known && !has(Bug::BondComesLate) {
+        if term < known && !mutant!(BondComesLate) {
             return false;
         }
         self.term.store(term, Ordering::SeqCst);
@@ -55,7 +55,7 @@ impl Fortification {
         // on nothing.
         *to =
             support.given_to(store).map(|(incarnation, _)| FortifiedLeader { store, incarnation });
-        if has(Bug::BondForgotten) {
+        if mutant!(BondForgotten) {
             *to = None;
         }
         true
@@ -71,7 +71,7 @@ impl Fortification {
         asked: bool,
     ) -> bool {
         let mut to = self.to.lock();
-        if !asked && Self::held(*to, support, store).is_some() && !has(Bug::SupportUnchecked) {
+        if !asked && Self::held(*to, support, store).is_some() && !mutant!(SupportUnchecked) {
             return false;
         }
         if term > self.term.load(Ordering::SeqCst) {
@@ -98,7 +98,7 @@ impl Fortification {
         support: &Support,
         store: StoreId,
     ) -> Option<(StoreId, Duration)> {
-        Self::held(*self.to.lock(), support, store).filter(|_| !has(Bug::SupportUnchecked))
+        Self::held(*self.to.lock(), support, store).filter(|_| !mutant!(SupportUnchecked))
     }
 
     fn held(

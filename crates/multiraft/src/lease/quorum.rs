@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{ReplicaId, Runtime, StoreId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -108,7 +108,7 @@ impl QuorumTracker {
             false => table.acks.iter().find(|ack| ack.member == *member).map(|ack| ack.newest.sent),
         };
         let agreed = |voters: &BTreeSet<ReplicaId>| {
-            let mut times: Vec<Duration> = match has(Bug::LeaseOfLearners) && table.term == term {
+            let mut times: Vec<Duration> = match mutant!(LeaseOfLearners) && table.term == term {
                 true => table.acks.iter().map(|ack| ack.newest.sent).chain([now]).collect(),
                 false => voters.iter().filter_map(of).collect(),
             };

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 use cribwork_types::codec::Reader;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{CodecError, Runtime, StoreId};
 use dashmap::DashMap;
 use parking_lot::Mutex;
@@ -36,8 +36,8 @@ pub(crate) struct SupportEpoch {
 
 impl SupportEpoch {
     fn is_same(self, other: Self) -> bool {
-        let incarnation = self.incarnation == other.incarnation || has(Bug::SupportOfAnotherLife);
-        incarnation && self.epoch == other.epoch || has(Bug::SupportEpochIgnored)
+        let incarnation = self.incarnation == other.incarnation || mutant!(SupportOfAnotherLife);
+        incarnation && self.epoch == other.epoch || mutant!(SupportEpochIgnored)
     }
 }
 
@@ -152,7 +152,7 @@ impl Support {
         let now = self.clock.now();
         let until = now + self.lease;
         let before = given.get(&peer).copied();
-        let lapsed = |it: &Given| now >= it.until && !has(Bug::SupportGoesOn);
+        let lapsed = |it: &Given| now >= it.until && !mutant!(SupportGoesOn);
         let next = match before {
             Some(it) if it.incarnation == incarnation && !lapsed(&it) => {
                 Given { until, peer_sent: it.peer_sent.max(sent), ..it }
@@ -167,7 +167,7 @@ impl Support {
 
     fn take(&self, peer: StoreId, epoch_id: SupportEpoch, peer_sent: Duration) {
         let now = self.clock.now();
-        let counted_from = if has(Bug::SupportFromReceipt) { now } else { peer_sent.min(now) };
+        let counted_from = if mutant!(SupportFromReceipt) { now } else { peer_sent.min(now) };
         let until = counted_from + self.safe_lease;
         let mut taken = self.taken.entry(peer).or_insert(Taken { epoch_id, until });
         if taken.epoch_id == epoch_id {

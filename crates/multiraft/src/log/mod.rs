@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cribwork_engine::{Cursor, Engine, EngineError, LogWrite, LogWriter};
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{Cf, RangeId, WriteBatch};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -149,7 +149,7 @@ impl RangeLog {
             let (term, _) = records::decode_entry(Bytes::copy_from_slice(cursor.value()))
                 .map_err(io::Error::other)?;
             inner.last = inner.last.max(Some(LogId { term, index }));
-            if !has(Bug::LogReadWithAHole) {
+            if !mutant!(LogReadWithAHole) {
                 inner.load_tail(&mut *cursor)?;
             }
         }
@@ -203,7 +203,7 @@ impl RangeLog {
             }
             inner.vote = Some(vote);
         }
-        if has(Bug::LostVote) && !vote.committed {
+        if mutant!(LostVote) && !vote.committed {
             self.inner.lock().saved_vote = Some(vote);
             return Ok(());
         }
@@ -213,7 +213,7 @@ impl RangeLog {
         let done = Box::new(move |result| {
             let _ = sender.send(result);
         });
-        self.submit(batch, !has(Bug::VoteUnsynced), done).await?;
+        self.submit(batch, !mutant!(VoteUnsynced), done).await?;
         receiver.await.map_err(|_| closed())?.map_err(io::Error::other)?;
         self.inner.lock().saved_vote = Some(vote);
         Ok(())
@@ -283,7 +283,7 @@ impl RangeLog {
             if inner.closed {
                 return Err(closed());
             }
-            let end = if has(Bug::TruncationForgotten) { first } else { inner.next_index() };
+            let end = if mutant!(TruncationForgotten) { first } else { inner.next_index() };
             for index in first..end {
                 batch.delete(Cf::Raft, keys::entry(self.range, index));
             }
@@ -320,7 +320,7 @@ impl RangeLog {
             let [held, kept] =
                 [first, upto.index + 1].map(|from| inner.next_index().saturating_sub(from));
             inner.unpurged_bytes = inner.unpurged_bytes / held.max(1) * kept.min(held);
-            let more = if has(Bug::PurgeTooFar) { 8 } else { 0 };
+            let more = if mutant!(PurgeTooFar) { 8 } else { 0 };
             batch.delete_range(Cf::Raft, keys::entries(self.range, first, upto.index + 1 + more));
             inner.purged = inner.purged.max(Some(upto));
             // Compare by index: a snapshot may replace entries of a later term.
@@ -365,7 +365,7 @@ impl RangeLog {
             (from, tail)
         };
         let mut entries = match start < cached_from {
-            true if has(Bug::LogReadWithAHole) => return Ok(cached),
+            true if mutant!(LogReadWithAHole) => return Ok(cached),
             true => self.read_engine(start, cached_from)?,
             false => Vec::new(),
         };

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{
     RangeDescriptor, RangeEpoch, ReplicaDescriptor, ReplicaRole, StoreId, Timestamp, WriteBatch,
 };
@@ -87,12 +87,12 @@ impl RangeState {
         command: Command,
     ) -> Result<Effect, ProposalOutcome> {
         let Command { evaluated, body } = command;
-        if evaluated.term != position.term && !has(Bug::StaleEvaluation) {
+        if evaluated.term != position.term && !mutant!(StaleEvaluation) {
             return Err(ProposalOutcome::StaleLeader);
         }
         let now = self.descriptor.epoch;
         let stale = match &body {
-            Body::Write(_) if has(Bug::SkipEpochCheck) => false,
+            Body::Write(_) if mutant!(SkipEpochCheck) => false,
             // A write evaluated before a freeze also has the version from before it.
             Body::Write(_) | Body::SafePoint(_) | Body::ConditionalDelete(_) => {
                 evaluated.epoch.version != now.version || self.applied.is_frozen()
@@ -193,10 +193,10 @@ impl RangeState {
     }
 
     fn split(&mut self, position: LogId, split: &SplitCommand) -> Result<Effect, ProposalOutcome> {
-        if self.applied.merging.is_some() && !has(Bug::SplitWhilePinned) {
+        if self.applied.merging.is_some() && !mutant!(SplitWhilePinned) {
             return Err(ProposalOutcome::Refused("the range is about to be merged"));
         }
-        if self.applied.members.voter_sets.len() != 1 && !has(Bug::SplitWhileJoint) {
+        if self.applied.members.voter_sets.len() != 1 && !mutant!(SplitWhileJoint) {
             return Err(ProposalOutcome::Refused("the range has a conf change in progress"));
         }
         let proposer = self.descriptor.replica_on(split.leader);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_transport::Message;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{BoxFuture, ReplicaId, StoreId};
 use openraft::errors::{
     ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError as Openraft,
@@ -182,10 +182,10 @@ where
             self.replica.context().metrics.malformed_messages.inc();
             return;
         };
-        request.leadership_transfer |= has(Bug::PromiseBroken);
+        request.leadership_transfer |= mutant!(PromiseBroken);
         let may_grant = self.replica.may_grant(from, message.from, request.leadership_transfer);
         // The mutant grants the pre-vote here, because openraft would enforce its own vote lease.
-        if !may_grant || (pre_vote && has(Bug::PromiseBroken)) {
+        if !may_grant || (pre_vote && mutant!(PromiseBroken)) {
             let response = self.vote_response(may_grant);
             self.replica.context().answer(
                 from,
@@ -389,7 +389,7 @@ where
             let (responder, answer) =
                 OneshotResponder::<Types<A>, ClientWriteResult<Types<A>>>::new_pair();
             let mut write = raft.write(Commands(payload));
-            if !has(Bug::StaleEvaluation) {
+            if !mutant!(StaleEvaluation) {
                 write = write.with_leader(CommittedLeaderId::new(term));
             }
             // This fails only if openraft has stopped and never received the request.
@@ -450,7 +450,7 @@ where
     fn campaign(&self) -> BoxFuture<()> {
         let raft = self.raft.clone();
         Box::pin(async move {
-            let _ = raft.trigger().elect(!has(Bug::NoPreVote)).await;
+            let _ = raft.trigger().elect(!mutant!(NoPreVote)).await;
         })
     }
 

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_transport::{Class, Message};
+use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, strikes};
-use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{ReplicaId, StoreId};
 use futures::Stream;
 use futures::future::BoxFuture;
@@ -142,7 +142,7 @@ impl<A: AsyncRuntime> Network<A> {
         let mut asked = asked;
         let now = self.replica.context().runtime.now();
         let took = now.saturating_sub(asked.sent);
-        if has(Bug::LeaseFromReceipt) {
+        if mutant!(LeaseFromReceipt) {
             asked.sent = now;
         }
         if answer.promised {

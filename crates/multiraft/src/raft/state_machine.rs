@@ -5,8 +5,8 @@ use std::io;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
+use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, hold_up};
-use cribwork_types::seeded::{Bug, has};
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{AsyncRuntime, OptionalSend, RaftSnapshotBuilder};
@@ -137,7 +137,7 @@ impl<A: AsyncRuntime> RaftStateMachine<Types<A>> for StateMachine<A> {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
-        if has(Bug::SnapshotMissing) {
+        if mutant!(SnapshotMissing) {
             return Ok(None);
         }
         self.snapshot()

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, hold_up, strikes};
-use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{RangeId, RuntimeExt};
 
 use crate::replica::quiesced_election::NotElected;
@@ -119,7 +119,7 @@ fn is_leaderless(replica: &Arc<Replica>) -> bool {
 /// find out, because an unapplied entry may have promoted it.
 fn votes(replica: &Arc<Replica>) -> bool {
     let is_member = || replica.descriptor().replica(replica.replica_id()).is_some();
-    let cold = || is_member() && !has(Bug::ColdSleepsOn);
+    let cold = || is_member() && !mutant!(ColdSleepsOn);
     // A retired replica gets no instance, and must not keep asking for one.
     let goes = replica.lifecycle.is_retired();
     !goes
@@ -181,7 +181,7 @@ pub(crate) fn campaign(replica: &Arc<Replica>) {
     // Retry less often if the quorum seems to be lost.
     let retry = if has_live_quorum(replica) { RETRY_MS } else { NO_QUORUM_RETRY_MS };
     let again = replica.now_ms() + retry + delay_ms(replica);
-    let again = if has(Bug::CampaignOnce) { u64::MAX } else { again };
+    let again = if mutant!(CampaignOnce) { u64::MAX } else { again };
     replica.leadership.campaign_timer().start(again);
     context.metrics.campaigns.inc();
     let replica = replica.clone();

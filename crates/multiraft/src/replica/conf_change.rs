@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_transport::{Class, Message};
+use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, strikes};
-use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{
     RangeDescriptor, ReplicaDescriptor, ReplicaId, ReplicaRole, RuntimeExt, StoreId,
 };
@@ -74,7 +74,7 @@ impl Replica {
         let term = self.token().await?.term();
         // Check only now: this leader has applied everything from earlier terms, and its own merge steps wait for this
         // change.
-        if self.is_merging() && !has(Bug::SplitWhilePinned) {
+        if self.is_merging() && !mutant!(SplitWhilePinned) {
             return Err(RaftError::ChangeFailed { range, why: "it is about to be merged" });
         }
         if self.descriptor().is_joint() {
@@ -290,7 +290,7 @@ impl Replica {
     /// Leaves a joint membership in the background. The ticker calls this until the membership is no longer joint.
     pub(crate) fn finish_joint(self: &Arc<Self>) {
         let term = self.leadership.serving_term();
-        if term == 0 || !self.descriptor().is_joint() || has(Bug::JointLeft) {
+        if term == 0 || !self.descriptor().is_joint() || mutant!(JointLeft) {
             return;
         }
         let replica = self.clone();

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_types::RuntimeExt;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 
 use crate::error::RaftError;
 use crate::replica::Replica;
@@ -48,11 +48,11 @@ impl Replica {
             });
         };
 
-        if applied.is_frozen() && !has(Bug::FrozenServes) {
+        if applied.is_frozen() && !mutant!(FrozenServes) {
             return Err(RaftError::Merging { range });
         }
         let reached = applied.position.map_or(0, |at| at.index);
-        if reached < index && !has(Bug::FollowerInAHurry) {
+        if reached < index && !mutant!(FollowerInAHurry) {
             // Another replica of the range has replaced this one.
             return Err(RaftError::Behind { range, index });
         }
@@ -80,7 +80,7 @@ impl Replica {
         let deadline = runtime.now() + limit;
         loop {
             let more = self.applied.advanced();
-            if self.applied_index() >= index || has(Bug::FollowerInAHurry) {
+            if self.applied_index() >= index || mutant!(FollowerInAHurry) {
                 return Ok(());
             }
             if self.lifecycle.is_retired() {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cribwork_transport::Message;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{RangeDescriptor, StoreId};
 
 use crate::context::StoreContext;
@@ -19,7 +19,7 @@ impl Replica {
         if let Some(active) = self.active() {
             return Ok(active);
         }
-        Box::pin(self.build(has(Bug::SameTermRestore))).await
+        Box::pin(self.build(mutant!(SameTermRestore))).await
     }
 
     /// Builds the Raft instance unless one exists. `restore` lets a leader resume its term, which is safe only for the
@@ -112,7 +112,7 @@ impl Replica {
             return Ok(());
         };
         self.leadership.stop_serving();
-        if has(Bug::GenerationsOverlap) {
+        if mutant!(GenerationsOverlap) {
             std::mem::forget(active);
             self.context.metrics.live_replicas.dec();
         } else {

@@ -22,7 +22,7 @@
 
 use std::sync::Arc;
 
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{RangeDescriptor, RangeEpoch, RangeId};
 
 use crate::error::RaftError;
@@ -140,7 +140,7 @@ impl Replica {
     /// # Errors
     /// [`RaftError::Refused`] if the entry is not applied here. [`RaftError::Engine`] if the sync fails.
     pub async fn check_merge_prepared(&self, merge: u64) -> Result<(), RaftError> {
-        if !has(Bug::MergeUnready) {
+        if !mutant!(MergeUnready) {
             let prepared = self.applied.record().merging.is_some_and(|it| it.id == merge);
             let is_whole =
                 self.is_initialised() && !self.context.installations.contains(self.range_id());
@@ -187,7 +187,7 @@ impl Replica {
 
     /// True while the range is frozen for a merge, and serves neither reads nor writes.
     pub(crate) fn is_frozen(&self) -> bool {
-        self.applied.is_frozen() && !has(Bug::FrozenServes)
+        self.applied.is_frozen() && !mutant!(FrozenServes)
     }
 
     /// True while the range takes part in a merge, on either side.

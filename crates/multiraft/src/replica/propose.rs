@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_types::limits::ENTRY_BYTES_MAX;
+use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, strikes};
-use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{RuntimeExt, Timestamp, WriteBatch};
 use tokio::sync::oneshot;
 
@@ -242,7 +242,7 @@ impl Replica {
             let left = deadline.saturating_sub(context.runtime.now());
             match context.runtime.timeout(left, active.raft.write(term, payload.clone())).await {
                 Ok(Ok(())) => return,
-                Ok(Err(WriteError::NotLeader)) if has(Bug::StaleEvaluation) && !left.is_zero() => {
+                Ok(Err(WriteError::NotLeader)) if mutant!(StaleEvaluation) && !left.is_zero() => {
                     context.runtime.sleep(Duration::from_millis(20)).await;
                 }
                 Ok(Err(WriteError::NotLeader)) => {
@@ -320,7 +320,7 @@ impl Replica {
     }
 
     async fn retry_noop(self: &Arc<Self>, term: u64) {
-        if has(Bug::SkipBarrier) {
+        if mutant!(SkipBarrier) {
             return self.serve(term);
         }
         loop {
@@ -344,7 +344,7 @@ impl Replica {
                 RaftError::EpochChanged { range, epoch: now.epoch, current: vec![*now] }
             }
             ProposalOutcome::Refused(why) => RaftError::Refused { range, why: why.into() },
-            ProposalOutcome::Lost(_) if has(Bug::UnknownAsRefused) => self.not_leader(),
+            ProposalOutcome::Lost(_) if mutant!(UnknownAsRefused) => self.not_leader(),
             ProposalOutcome::Lost(why) => RaftError::Undetermined { range, why },
             ProposalOutcome::StaleLeader
             | ProposalOutcome::NotProposed

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{RangeId, ReplicaRole};
 
 use crate::error::RaftError;
@@ -59,7 +59,7 @@ impl Replica {
             [Event::Write, Event::LeaderWait, Event::Message].map(|it| self.activity.last_ms(it));
         let last = times.into_iter().fold(self.lifecycle.active_since_ms(), u64::max);
         !is_read && self.now_ms().saturating_sub(last) > after.as_millis() as u64
-            || has(Bug::ColdMidWork)
+            || mutant!(ColdMidWork)
     }
 
     /// The replica's vote and log end, if it is settled: nothing is in flight, everything is applied, and the leader is
@@ -69,7 +69,7 @@ impl Replica {
         let (known, last) = (self.leadership.known(), last?);
         let leads = known.leader == Some(self.replica_id());
         let settled = QuiescedState { vote, last, leads };
-        if has(Bug::ColdMidWork) && leads {
+        if mutant!(ColdMidWork) && leads {
             return Some(settled);
         }
         let is_led = match leads {
@@ -112,7 +112,7 @@ impl Replica {
         }
         // The instance stays if another task still holds it, or if the replica is not settled.
         let taken = self.lifecycle.take_instance_if(&lock, |active| {
-            let alone = Arc::strong_count(active) == 1 || has(Bug::ColdMidWork);
+            let alone = Arc::strong_count(active) == 1 || mutant!(ColdMidWork);
             self.settled_state(active).filter(|_| alone)
         });
         let closed = match taken {
@@ -149,7 +149,7 @@ impl Replica {
         self.context.metrics.gone_cold.inc();
         let (vote, (_, last)) = (active.log.vote(), active.log.bounds());
         let unchanged = vote == Some(settled.vote) && last == Some(settled.last);
-        match unchanged || has(Bug::ColdMidWork) {
+        match unchanged || mutant!(ColdMidWork) {
             true => self.lifecycle.note_quiesced(lock, settled.leads),
             false => {
                 // The instance accepted a vote or entries from another replica just before it stopped.

@@ -18,8 +18,8 @@ use std::io;
 use std::sync::Arc;
 
 use cribwork_transport::{Class, Message};
+use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, hold_up};
-use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{BoxFuture, ReplicaDescriptor, StoreId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -70,7 +70,7 @@ impl VoteRound {
         while let Some((store, ballot)) = self.answers.next().await {
             let Some(ballot) = ballot else { continue };
             let is_taken = !ballot.granted && ballot.vote.term >= self.candidacy.vote.term;
-            if is_taken || (ballot.last != self.candidacy.last && !has(Bug::ColdVoteBlind)) {
+            if is_taken || (ballot.last != self.candidacy.last && !mutant!(ColdVoteBlind)) {
                 return Err(NotElected::NeedsInstance);
             }
             if ballot.granted {
@@ -100,7 +100,7 @@ impl Replica {
         }
         let log = self.open_log().ok()?;
         let (vote, last) = (log.vote()?, log.bounds().1?);
-        let is_applied = self.applied.record().position == Some(last) || has(Bug::ColdUnapplied);
+        let is_applied = self.applied.record().position == Some(last) || mutant!(ColdUnapplied);
         is_applied.then_some(Stored { log, vote, last, lock })
     }
 
@@ -168,7 +168,7 @@ impl Replica {
         if !self.may_grant(from, request.from, false) {
             return ballot(stored.vote, false);
         }
-        let is_level = asked.last == Some(stored.last) || has(Bug::ColdVoteBlind);
+        let is_level = asked.last == Some(stored.last) || mutant!(ColdVoteBlind);
         if !is_level || asked.vote.term <= stored.vote.term || asked.vote.committed {
             return None;
         }

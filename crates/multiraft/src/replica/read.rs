@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_engine::EngineSnapshot;
+use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, hold_up};
-use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{Cf, RangeDescriptor, RangeEpoch, RuntimeExt, Timestamp};
 
 use crate::error::RaftError;
@@ -94,7 +94,7 @@ impl Replica {
 
     /// The second half of a lease read: returns the view if the lease holds now.
     pub(super) fn finish_read(&self, (snapshot, term): BegunRead) -> Option<ReadHandle> {
-        let stale = has(Bug::StaleLeaseRead) && self.quorum_age(term).is_some();
+        let stale = mutant!(StaleLeaseRead) && self.quorum_age(term).is_some();
         if !(self.holds_lease(term) || stale) || !self.may_serve(term) {
             return None;
         }
@@ -103,7 +103,7 @@ impl Replica {
 
     async fn read_by_lease(&self) -> Option<ReadHandle> {
         let begun = self.begin_read()?;
-        if has(Bug::LeaseBeforeSnapshot) {
+        if mutant!(LeaseBeforeSnapshot) {
             return mutants::read_after_lease_check(self, begun).await;
         }
         hold_up(Quirk::HeldRead, &*self.context.runtime).await;
@@ -138,7 +138,7 @@ impl Replica {
             if left.is_zero() {
                 return Err(self.not_leader());
             }
-            let confirmed = match has(Bug::SkipReadIndex) {
+            let confirmed = match mutant!(SkipReadIndex) {
                 true => Ok(term),
                 false => self.read_index(&active, left.min(Duration::from_millis(500))).await,
             };
@@ -212,7 +212,7 @@ impl Replica {
     /// left on a minority (Ongaro's thesis, 3.6.2), and a commit would appear below a snapshot read here. Only the
     /// winner of a quiesced election serves before that point.
     fn has_applied_in(&self, term: u64) -> bool {
-        self.applied.record().position.is_some_and(|at| at.term == term) || has(Bug::SkipBarrier)
+        self.applied.record().position.is_some_and(|at| at.term == term) || mutant!(SkipBarrier)
     }
 
     pub(super) fn handle(&self, snapshot: Arc<dyn EngineSnapshot>, term: u64) -> ReadHandle {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cribwork_router::SplitError;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaId, StoreId};
 
 use crate::error::RaftError;
@@ -37,7 +37,7 @@ impl Replica {
         right: NewRange,
     ) -> Result<(RangeDescriptor, RangeDescriptor), RaftError> {
         let range = self.range_id();
-        if self.is_merging() && !has(Bug::SplitWhilePinned) {
+        if self.is_merging() && !mutant!(SplitWhilePinned) {
             return Err(RaftError::ChangeFailed { range, why: "it is about to be merged" });
         }
         let now = self.descriptor();

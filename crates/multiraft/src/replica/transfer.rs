@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{ReplicaId, ReplicaRole, RuntimeExt, StoreId};
 
 use crate::error::RaftError;
@@ -50,9 +50,9 @@ impl Replica {
         if self.leader_moved(view.term, limit).await {
             return Ok(());
         }
-        if has(Bug::TransferResumed) {
+        if mutant!(TransferResumed) {
             self.leadership.end_transfer();
-        } else if !has(Bug::TransferStuck) {
+        } else if !mutant!(TransferStuck) {
             self.recover_from_transfer(view.term).await;
         }
         Err(failed("timed out waiting for a new leader"))

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use cribwork_transport::Message;
 use cribwork_types::codec::Reader;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{RangeId, StoreId, WriteBatch};
 use tokio::sync::oneshot;
 
@@ -127,7 +127,7 @@ impl SnapshotManager {
             return Ok(Taken::Accepted);
         }
         let state = arriving.get_mut(&key).ok_or("a chunk without a head")?;
-        let missing = state.next != number && !has(Bug::SnapshotWithAHole);
+        let missing = state.next != number && !mutant!(SnapshotWithAHole);
         let asks = flags & ASK != 0;
         if (state.head.call != message.call && !asks) || missing {
             return Err("a chunk is missing");

@@ -7,8 +7,8 @@ use bytes::{Bytes, BytesMut};
 use cribwork_engine::EngineSnapshot;
 use cribwork_transport::{Class, Message};
 
+use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, strikes};
-use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{
     Cf, Feature, KeyRange, RangeDescriptor, ReplicaId, RuntimeExt, StoreId, WriteBatch,
 };
@@ -60,7 +60,7 @@ pub(crate) async fn send(
             why: "a received snapshot cannot be forwarded".into(),
         });
     };
-    let newest = has(Bug::SnapshotAhead).then(|| replica.applied_record());
+    let newest = mutant!(SnapshotAhead).then(|| replica.applied_record());
     let applied = newest.as_ref().unwrap_or(applied);
     let (call, answer) = context.rpcs.open_slow(store);
     let _open = OpenCall { context, call };
@@ -153,8 +153,8 @@ impl Outbox<'_> {
         descriptor: &RangeDescriptor,
     ) -> Result<(), RaftError> {
         for (cf, span) in data_spans(descriptor) {
-            if cf == Cf::Lock && has(Bug::SnapshotWithoutLocks)
-                || cf == Cf::Meta && has(Bug::GroupWithoutTables)
+            if cf == Cf::Lock && mutant!(SnapshotWithoutLocks)
+                || cf == Cf::Meta && mutant!(GroupWithoutTables)
             {
                 continue;
             }

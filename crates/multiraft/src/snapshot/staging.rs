@@ -29,8 +29,8 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_engine::Engine;
 use cribwork_types::codec::{Reader, put_bytes};
+use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, hold_up};
-use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{Cf, CodecError, KeyRange, RangeDescriptor, RangeId, WriteBatch};
 use tokio::sync::{mpsc, oneshot};
 
@@ -293,7 +293,7 @@ pub(crate) fn resume(engine: &dyn Engine) -> Result<Unfinished, RaftError> {
 
 fn finish(engine: &dyn Engine, installation: &Installation) -> Result<(), RaftError> {
     let rows = keys::staged_rows(installation.staged);
-    let mut left = (!has(Bug::HalfIsWhole)).then_some(rows);
+    let mut left = (!mutant!(HalfIsWhole)).then_some(rows);
     while let Some(span) = left {
         left = move_piece(engine, &span)?;
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cribwork_rpc::ServerError;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{BoxFuture, RuntimeExt, StoreId};
 use tonic::Request;
 use tonic::metadata::MetadataValue;
@@ -127,7 +127,7 @@ fn forward_target(
     mut others: Vec<StoreId>,
 ) -> Option<StoreId> {
     if let Some(leader) = leader
-        && (attempt == 0 || has(Bug::OldLeaderAsked))
+        && (attempt == 0 || mutant!(OldLeaderAsked))
     {
         return Some(leader);
     }

@@ -3,7 +3,7 @@
 use cribwork_placement::{IdAllocator, IdKind, StoreState};
 use cribwork_proto::cribwork::admin::{RegisterRequest, RegisterResponse};
 use cribwork_rpc::{ServerError, StoreInfo};
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{FeatureLevel, StoreId};
 
 use super::PlacementDriver;
@@ -97,7 +97,7 @@ impl LeaderState {
             Some(instance) if *instance == request.instance && *instance != PLANNED => {
                 Ok(Caller::Known(last.clone()))
             }
-            Some(_) if self.is_silent(id, now) => match has(Bug::EmptyIsTheOld) {
+            Some(_) if self.is_silent(id, now) => match mutant!(EmptyIsTheOld) {
                 true => Ok(Caller::Known(last.clone())),
                 false => Ok(Caller::New { replaces: Some(last.clone()) }),
             },

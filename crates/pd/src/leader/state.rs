@@ -8,7 +8,7 @@ use cribwork_placement::{
     Decision, Directory, IdAllocator, InconsistentReplica, Operator, RangeView, SlowDisks, Tso,
 };
 use cribwork_rpc::{ServerError, StoreInfo};
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{Cf, FeatureLevel, RangeId, ReplicaId, StoreId, WriteBatch};
 
 use super::PlacementDriver;
@@ -273,7 +273,7 @@ impl PlacementDriver {
         let handle = replica.read().await?;
         let term = handle.token.term();
         let mut stored = Stored::load(handle.snapshot.as_ref())?;
-        if stored.cluster.is_none() || has(Bug::TablesOfInit) {
+        if stored.cluster.is_none() || mutant!(TablesOfInit) {
             self.write(term, self.first_rows()).await?;
             let handle = replica.read().await?;
             stored = Stored::load(handle.snapshot.as_ref())?;

@@ -10,7 +10,7 @@ use cribwork_placement::{PlacementError, TsoError};
 use cribwork_proto::pdpb;
 use cribwork_rpc::ServerError;
 use cribwork_types::Timestamp;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 
 use super::forward::forwarded;
 use super::state::LeaderState;
@@ -68,7 +68,7 @@ impl PlacementDriver {
         let Some(upper) = needed else {
             return Ok(());
         };
-        if has(Bug::WindowNotPersisted) {
+        if mutant!(WindowNotPersisted) {
             return self.with_state(|state| state.tso.window_persisted(upper));
         }
         let needed = |state: &LeaderState| {
@@ -122,7 +122,7 @@ impl PlacementDriver {
     /// Checks that this node is still the leader in `term`, by its leader lease or a ReadIndex. The check happens after
     /// this call began.
     async fn prove_leadership(&self, term: u64) -> Result<(), ServerError> {
-        if has(Bug::TsoUnproven) {
+        if mutant!(TsoUnproven) {
             return Ok(());
         }
         let replica = self.replica().ok_or_else(|| self.not_leader())?;

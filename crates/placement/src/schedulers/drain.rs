@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{RangeId, StoreId};
 
 use crate::{
@@ -51,7 +51,7 @@ pub(crate) fn decide(view: &ClusterView, policy: &PlacementPolicy, range: &Range
 /// Why a store's leaders must be evicted, if they must.
 fn eviction_reason(store: &StoreView) -> Option<String> {
     match store.state {
-        StoreState::Draining if has(Bug::DrainedLeads) => None,
+        StoreState::Draining if mutant!(DrainedLeads) => None,
         StoreState::Draining | StoreState::Decommissioning => {
             Some(format!("is {}", store.state.name()))
         }

@@ -22,7 +22,7 @@ mod explain;
 use std::collections::BTreeMap;
 
 use cribwork_types::StoreId;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 
 use crate::schedulers::repair;
 use crate::schedulers::replica_ledger::{ReplicaLedger, Urgency};
@@ -73,7 +73,7 @@ impl Spread {
 
     /// True if the replica counts alone call for a move from a store with `from` replicas to one with `to`.
     fn counts_differ(&self, from: u64, to: u64) -> bool {
-        if has(Bug::BalanceRestless) {
+        if mutant!(BalanceRestless) {
             return to < from;
         }
         to + 2 <= from && (from > *self.fair.end() || to < *self.fair.start())

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cribwork_types::StoreId;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 
 use crate::CheckedClock;
 
@@ -69,7 +69,7 @@ impl ClusterClock {
 
     /// Records a reading of a peer's clock, in Unix milliseconds, that arrived at `now`.
     pub fn observe_peer(&mut self, peer: StoreId, time_ms: u64, now: Duration) {
-        if has(Bug::ClockUnchecked) {
+        if mutant!(ClockUnchecked) {
             return;
         }
         let offset = i128::from(time_ms) - now.as_millis() as i128;

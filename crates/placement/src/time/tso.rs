@@ -10,7 +10,7 @@
 //! [`ClusterClock`](crate::ClusterClock).
 
 use cribwork_types::Timestamp;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 
 /// How far ahead a window is persisted, in milliseconds. It is renewed when less than half is left, which costs the
 /// placement group one write every 1.5 s.
@@ -78,7 +78,7 @@ impl Tso {
     pub fn recover(persisted_window_ms: Option<u64>, now_wall_ms: u64) -> Self {
         let window_ms = persisted_window_ms.unwrap_or(0).min(PHYSICAL_LIMIT_MS);
         let wall_ms = fitting(now_wall_ms);
-        let physical_ms = if has(Bug::WindowIgnored) { wall_ms } else { window_ms.max(wall_ms) };
+        let physical_ms = if mutant!(WindowIgnored) { wall_ms } else { window_ms.max(wall_ms) };
         Self { physical_ms, logical: 0, window_ms }
     }
 
@@ -125,7 +125,7 @@ impl Tso {
     /// up: at half speed within the offset that failovers cause, and at nine tenths beyond it.
     pub fn advance(&mut self, elapsed_ms: u64, now_wall_ms: u64) {
         let ahead_ms = self.physical_ms.saturating_sub(fitting(now_wall_ms));
-        if ahead_ms == 0 || has(Bug::TimestampsFrozen) {
+        if ahead_ms == 0 || mutant!(TimestampsFrozen) {
             return;
         }
         let slower_by_ms = elapsed_ms / if ahead_ms <= 2 * WINDOW_MS { 2 } else { 10 };

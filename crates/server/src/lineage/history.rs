@@ -2,7 +2,7 @@
 
 use cribwork_proto::cribwork::lineage::Mark;
 use cribwork_types::StoreId;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 
 /// Runs that a store remembers, the current one included. A handshake carries all of them.
 pub(super) const RUNS_MAX: usize = 128;
@@ -37,7 +37,7 @@ pub(super) fn check(history: &[Mark], seen: Mark) -> Result<(), Gap> {
         return Ok(());
     }
     let run = history.iter().find(|mark| mark.run == seen.run).ok_or(Gap::Behind)?;
-    if run.incarnation != seen.incarnation && !has(Bug::ForkUnnoticed) {
+    if run.incarnation != seen.incarnation && !mutant!(ForkUnnoticed) {
         return Err(Gap::Forked);
     }
     if run.step < seen.step { Err(Gap::Behind) } else { Ok(()) }

@@ -13,7 +13,7 @@ use cribwork_proto::cribwork::admin::IdentifyRequest;
 use cribwork_proto::cribwork::lineage::lineage_client::LineageClient;
 use cribwork_proto::cribwork::lineage::{Mark, RecallRequest};
 use cribwork_rpc::{PeerClients, ServerError};
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{Runtime, RuntimeExt, StoreId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -109,7 +109,7 @@ impl Asker<'_> {
         let mut client = self.peers.node_client(address).await.ok()?;
         let answer = client.identify(IdentifyRequest { cluster_id }).await.ok()?.into_inner();
         let is_same = (answer.cluster_id, answer.store_id) == (cluster_id, store);
-        (is_same && !has(Bug::DuplicateUnnoticed))
+        (is_same && !mutant!(DuplicateUnnoticed))
             .then(|| Objection::Running { address: address.to_owned() })
     }
 }

@@ -16,8 +16,8 @@ use cribwork_kv::RangeOps;
 use cribwork_multiraft::{MultiRaft, Replica};
 use cribwork_pd::SPLIT_LOAD;
 use cribwork_router::{LOAD_SAMPLES_MIN, LoadSample, load_bounds};
+use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, at_work};
-use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{KeyRange, RangeId, Runtime};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
@@ -235,7 +235,7 @@ impl LoadSplitter {
             let unreadable = |error: EngineError| format!("its data cannot be read: {error}");
             divides(&*snapshot, span, bound).map_err(unreadable)
         };
-        if let Some(bound) = mutants::lowest_split_key(span).filter(|_| has(Bug::BusyCutsNothing)) {
+        if let Some(bound) = mutants::lowest_split_key(span).filter(|_| mutant!(BusyCutsNothing)) {
             assert!(!cfg!(debug_assertions) || check(&bound)?, "a split that leaves nothing");
             return Ok(bound);
         }

@@ -17,8 +17,8 @@ use cribwork_kv::maintenance::key_form;
 use cribwork_multiraft::{MultiRaft, Replica};
 use cribwork_pd::SPLIT_SIZE_BYTES;
 use cribwork_router::SplitSampler;
+use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, at_work};
-use cribwork_types::seeded::{Bug, has};
 use cribwork_types::{Cf, KeyRange, RangeId, Runtime};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
@@ -259,7 +259,7 @@ impl SplitChecker {
             sampler.end_of_family();
         }
         let live_bytes = sampler.total_bytes();
-        let bound = match has(Bug::SplitCutsNothing) {
+        let bound = match mutant!(SplitCutsNothing) {
             true => mutants::lowest_split_key(span),
             false => sampler.choose(span),
         };

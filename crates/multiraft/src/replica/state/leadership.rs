@@ -10,7 +10,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 use cribwork_types::{ReplicaId, StoreId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -140,10 +140,10 @@ impl Leadership {
     /// state.
     pub(crate) fn may_serve(&self, term: u64, is_readable: impl FnOnce() -> bool) -> bool {
         let transferring = self.transfer_target.load(Ordering::SeqCst) != 0;
-        let fenced = self.fences.load(Ordering::SeqCst) != 0 && !has(Bug::FenceForgotten);
+        let fenced = self.fences.load(Ordering::SeqCst) != 0 && !mutant!(FenceForgotten);
         !fenced
             && is_readable()
-            && (!transferring || has(Bug::TransferKeepsLease))
+            && (!transferring || mutant!(TransferKeepsLease))
             && self.fortification.term() <= term
             && self.serving_term.load(Ordering::SeqCst) == term
     }
@@ -165,7 +165,7 @@ impl Leadership {
         if known.contacted && known.incarnation.is_none() {
             known.incarnation = now;
         }
-        now.is_some() && (known.incarnation == now || has(Bug::OldLifeLeads))
+        now.is_some() && (known.incarnation == now || mutant!(OldLifeLeads))
     }
 
     /// The leader hint for a peer: this replica and its term if it leads, or else the first term in which it may lead.

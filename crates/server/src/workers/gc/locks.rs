@@ -8,7 +8,7 @@ use cribwork_kv::maintenance::{MaintenanceError, View, txn_span};
 use cribwork_multiraft::Replica;
 use cribwork_mvcc::{LockInfo, scan_locks};
 use cribwork_types::Timestamp;
-use cribwork_types::seeded::{Bug, has};
+use cribwork_types::mutant;
 
 use super::Collector;
 use crate::workers::txn_status::{TxnStatus, check_txn_status};
@@ -32,7 +32,7 @@ impl Collector {
         let (range, version) = (&handle.descriptor, handle.descriptor.epoch.version);
         let span = txn_span(range);
         let locks = scan_locks(&View(&*handle.snapshot), &span, ts, LOCKS_MAX)?;
-        if locks.is_empty() || has(Bug::LocksLeftBehind) {
+        if locks.is_empty() || mutant!(LocksLeftBehind) {
             return Ok(Some(version));
         }
         let context = self.parts.kv.context(&handle);
