@@ -16,7 +16,7 @@ use cribwork_client::{
 };
 use cribwork_server::RunningNode;
 use cribwork_server::kv::KvService;
-use cribwork_server::place::Place;
+use cribwork_server::place::PlacementDriver;
 use cribwork_types::{CodedError, KeyRange, RangeId, Runtime, StoreId, Timestamp};
 use tokio::sync::oneshot;
 
@@ -26,7 +26,7 @@ pub struct LocalNode {
     /// The gRPC address that it advertises.
     address: String,
     kv: KvService,
-    place: Place,
+    place: PlacementDriver,
     /// The node's runtime.
     runtime: Arc<dyn Runtime>,
 }

@@ -11,7 +11,7 @@ use cribwork_engine::{LogWriter, LogWriterMetrics, LogWriterOptions, MemoryEngin
 use cribwork_multiraft::{
     MultiRaft, MultiRaftMetrics, MultiRaftOptions, NewRange, NodeParts, Sender,
 };
-use cribwork_placement::{Refused, Wait, WaitGraph, WaitId};
+use cribwork_placement::{DeadlockVictim, Wait, WaitGraph, WaitId};
 use cribwork_proto::kvrpcpb::{Context, LockInfo, ReadIndexRequest, ReadIndexResponse};
 use cribwork_proto::tikvpb::tikv_server::Tikv;
 use cribwork_rpc::dialect::Dialect;
@@ -114,7 +114,7 @@ impl Detector {
     fn begin(&mut self, wait: Wait, waiter: oneshot::Sender<Vec<Wait>>) -> WaitId {
         let (id, victims) = self.graph.begin(wait).expect("the graph has room");
         self.waiters.insert(id, waiter);
-        for Refused { id, cycle } in victims {
+        for DeadlockVictim { id, cycle } in victims {
             self.waiters.remove(&id).unwrap().send(cycle).unwrap();
         }
         id

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_client::{Client, ClientError, Placed};
+use cribwork_client::{Client, ClientError, RangeLocation};
 use cribwork_types::{Runtime, StoreId, Timestamp};
 
 use crate::WorkloadError;
@@ -82,7 +82,7 @@ async fn split_missing(client: &Client, space: &KeySpace) -> Result<(), ClientEr
     Ok(())
 }
 
-fn begins_at(ranges: &[Placed], bound: &Bytes) -> bool {
+fn begins_at(ranges: &[RangeLocation], bound: &Bytes) -> bool {
     ranges.iter().any(|placed| placed.range.span.start == *bound)
 }
 
@@ -109,7 +109,7 @@ async fn imbalance(client: &Client, space: &KeySpace) -> Result<Option<String>, 
 
 /// Describes any leader imbalance among the ranges that start at `bounds`. With N ranges, no store may lead more than
 /// `ceil(N / nodes) + 1`.
-fn describe_imbalance(ranges: &[Placed], bounds: &[Bytes], nodes: usize) -> Option<String> {
+fn describe_imbalance(ranges: &[RangeLocation], bounds: &[Bytes], nodes: usize) -> Option<String> {
     let own: Vec<_> =
         ranges.iter().filter(|placed| bounds.contains(&placed.range.span.start)).collect();
     if own.len() < bounds.len() {
@@ -137,15 +137,15 @@ mod tests {
 
     use super::*;
 
-    fn placed(id: u64, start: &Bytes, leader: u64) -> Placed {
+    fn placed(id: u64, start: &Bytes, leader: u64) -> RangeLocation {
         let store = StoreId(leader);
         let replica = ReplicaDescriptor { id: ReplicaId(id), store, role: ReplicaRole::Voter };
         let span = KeyRange { start: start.clone(), end: Bytes::new() };
         let range = RangeDescriptor { id: RangeId(id), span, ..Default::default() };
-        Placed { range, leader: (leader > 0).then_some(replica) }
+        RangeLocation { range, leader: (leader > 0).then_some(replica) }
     }
 
-    fn cluster(leaders: &[u64]) -> (Vec<Placed>, Vec<Bytes>) {
+    fn cluster(leaders: &[u64]) -> (Vec<RangeLocation>, Vec<Bytes>) {
         let bounds = KeySpace::new(*b"test", leaders.len() as u32).bounds();
         let own = bounds
             .iter()

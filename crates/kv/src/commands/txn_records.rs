@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cribwork_mvcc::{TracesParams, WriteKind, traces};
+use cribwork_mvcc::{TxnRecordsParams, WriteKind, traces};
 use cribwork_proto::cribwork::txn::{Trace, TracesRequest, TracesResponse};
 use cribwork_proto::errorpb;
 use cribwork_proto::kvrpcpb::{Context, Op};
@@ -49,7 +49,7 @@ impl Call for TracesRequest {
     }
 }
 
-fn trace(found: cribwork_mvcc::Trace) -> Trace {
+fn trace(found: cribwork_mvcc::TxnWrite) -> Trace {
     let op = match found.kind {
         WriteKind::Put => Op::Put,
         WriteKind::Delete => Op::Del,
@@ -72,7 +72,7 @@ impl Command for TracesRequest {
         let mut response = TracesResponse::default();
         for step in 1.. {
             let (rows_max, bytes_max) = (STEP_ROWS, FOUND_BYTES);
-            let params = TracesParams { start_ts, stored: &stored, rows_max, bytes_max };
+            let params = TxnRecordsParams { start_ts, stored: &stored, rows_max, bytes_max };
             let outcome = traces(&snapshot.view, &params)?;
             response.locks.extend(outcome.locks.into_iter().map(lock_info));
             response.records.extend(outcome.records.into_iter().map(trace));

@@ -437,6 +437,6 @@ fn an_inconsistent_replica_is_replaced_if_the_setting_allows_it() {
     eventually("all are equal", || {
         cluster.compare(RangeId(1)).is_some_and(|(_, stores)| stores.is_empty())
     });
-    assert!(cluster.explains("it goes, and is made anew from them"));
+    assert!(cluster.explains("remove it and re-replicate the range"));
     cluster.shutdown();
 }

@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_multiraft::{FamilySums, MultiRaft, Replica};
+use cribwork_multiraft::{CfChecksums, MultiRaft, Replica};
 use cribwork_pd::PlacementDriver;
-use cribwork_placement::Differing;
+use cribwork_placement::InconsistentReplica;
 use cribwork_proto::cribwork::admin::{
     FamilySum, ReadFingerprintRequest, ReplicaSums, VerifyRangeResponse,
 };
@@ -138,7 +138,7 @@ impl ConsistencyChecker {
     async fn compare_once(
         &self,
         range: RangeId,
-    ) -> Result<(VerifyRangeResponse, Option<Differing>), ServerError> {
+    ) -> Result<(VerifyRangeResponse, Option<InconsistentReplica>), ServerError> {
         let replica = self.parts.ranges.group(range)?;
         let index = replica.ask_for_fingerprints().await?;
         let descriptor = replica.descriptor();
@@ -152,7 +152,7 @@ impl ConsistencyChecker {
     }
 
     /// Checks again, and reports the replica if it still differs. The first mismatch may have been a memory error.
-    async fn confirm(&self, first: &Differing) {
+    async fn confirm(&self, first: &InconsistentReplica) {
         let range = first.range;
         let reported = match self.compare_once(range).await {
             Ok((_, Some(again))) if again.replica == first.replica => {
@@ -291,7 +291,7 @@ fn period(led: usize) -> Duration {
     (RECHECK_INTERVAL / led).clamp(PERIOD_MIN, PERIOD_MAX)
 }
 
-fn to_proto(store: StoreId, sums: FamilySums) -> ReplicaSums {
+fn to_proto(store: StoreId, sums: CfChecksums) -> ReplicaSums {
     let family = |(cf, sum): &(cribwork_types::Cf, u64)| FamilySum {
         family: cf.name().to_owned(),
         sum: *sum,
@@ -320,7 +320,7 @@ fn inconsistent_voter(
     range: &RangeDescriptor,
     replicas: &[ReplicaSums],
     index: u64,
-) -> Option<Differing> {
+) -> Option<InconsistentReplica> {
     if range.is_joint() {
         return None;
     }
@@ -338,7 +338,7 @@ fn inconsistent_voter(
     let mut others = present.iter().filter(|(voter, _)| !agreeing.contains(&voter.id));
     match (others.next(), others.next()) {
         (Some((replica, _)), None) => {
-            Some(Differing { range: range.id, replica: *replica, agreeing, index })
+            Some(InconsistentReplica { range: range.id, replica: *replica, agreeing, index })
         }
         _ => None,
     }

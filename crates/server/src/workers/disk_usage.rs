@@ -2,14 +2,14 @@
 //!
 //! A write that fails for lack of space stops the node, so the monitor keeps a *reserve* free. The reserve is for
 //! deletes, commits and rollbacks, Raft's own entries, and RocksDB's compactions, which write new files before they
-//! delete old ones. `cribwork_multiraft` decides which writes each level of [`Room`] allows.
+//! delete old ones. `cribwork_multiraft` decides which writes each level of [`DiskUsage`] allows.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cribwork_engine::{DiskSpace, Engine};
-use cribwork_multiraft::{MultiRaft, Room};
+use cribwork_multiraft::{DiskUsage, MultiRaft};
 use cribwork_types::Runtime;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
@@ -29,12 +29,12 @@ const UNSET: u64 = u64::MAX;
 
 /// Classifies disk usage, given the reserve and the previous level. For hysteresis, the level only improves once an
 /// extra eighth of the reserve is free.
-fn room(space: DiskSpace, reserve_bytes: u64, before: Room) -> Room {
+fn room(space: DiskSpace, reserve_bytes: u64, before: DiskUsage) -> DiskUsage {
     let of = |available_bytes: u64| match available_bytes {
-        _ if space.capacity_bytes == 0 => Room::Enough,
-        bytes if bytes < reserve_bytes / 4 => Room::Spent,
-        bytes if bytes < reserve_bytes => Room::Reserve,
-        _ => Room::Enough,
+        _ if space.capacity_bytes == 0 => DiskUsage::Enough,
+        bytes if bytes < reserve_bytes / 4 => DiskUsage::Spent,
+        bytes if bytes < reserve_bytes => DiskUsage::Reserve,
+        _ => DiskUsage::Enough,
     };
     let now = of(space.available_bytes);
     match now < before {
@@ -50,7 +50,7 @@ pub(crate) struct DiskMonitor {
     queue: Arc<ReportQueue>,
     runtime: Arc<dyn Runtime>,
     reserve_bytes: AtomicU64,
-    seen: Mutex<(DiskSpace, Room)>,
+    seen: Mutex<(DiskSpace, DiskUsage)>,
     available_bytes: Gauge,
     full: Gauge,
 }
@@ -101,7 +101,7 @@ impl DiskMonitor {
 
     /// True if this store accepts no new data.
     pub(crate) fn is_full(&self) -> bool {
-        self.seen.lock().1 != Room::Enough
+        self.seen.lock().1 != DiskUsage::Enough
     }
 
     fn check(&self) {
@@ -123,15 +123,15 @@ impl DiskMonitor {
         self.queue.send_soon();
         let available = space.available_bytes;
         match now {
-            Room::Enough => tracing::info!(available, "the disk has free space again"),
-            Room::Reserve => {
+            DiskUsage::Enough => tracing::info!(available, "the disk has free space again"),
+            DiskUsage::Reserve => {
                 tracing::warn!(
                     available,
                     reserve_bytes,
                     "the disk is full: rejecting new data until space is freed"
                 );
             }
-            Room::Spent => {
+            DiskUsage::Spent => {
                 tracing::error!(
                     available,
                     reserve_bytes,
@@ -152,23 +152,27 @@ mod tests {
 
     #[test]
     fn a_disk_counts_as_full_when_only_the_reserve_is_left() {
-        let fresh = |available| room(space(available), 800, Room::Enough);
+        let fresh = |available| room(space(available), 800, DiskUsage::Enough);
         assert_eq!([800, 799, 200, 199, 0].map(fresh), {
-            use Room::{Enough, Reserve, Spent};
+            use DiskUsage::{Enough, Reserve, Spent};
             [Enough, Reserve, Reserve, Spent, Spent]
         });
-        assert_eq!(room(DiskSpace::default(), 800, Room::Enough), Room::Enough, "unknown");
-        assert_eq!(room(space(0), 0, Room::Spent), Room::Enough, "without a reserve");
+        assert_eq!(
+            room(DiskSpace::default(), 800, DiskUsage::Enough),
+            DiskUsage::Enough,
+            "unknown"
+        );
+        assert_eq!(room(space(0), 0, DiskUsage::Spent), DiskUsage::Enough, "without a reserve");
     }
 
     #[test]
     fn the_disk_level_improves_with_hysteresis() {
         let after = |before, available| room(space(available), 800, before);
-        assert_eq!(after(Room::Reserve, 899), Room::Reserve);
-        assert_eq!(after(Room::Reserve, 900), Room::Enough);
-        assert_eq!(after(Room::Spent, 299), Room::Spent);
-        assert_eq!(after(Room::Spent, 300), Room::Reserve);
-        assert_eq!(after(Room::Spent, 850), Room::Reserve);
-        assert_eq!(after(Room::Spent, 5000), Room::Enough);
+        assert_eq!(after(DiskUsage::Reserve, 899), DiskUsage::Reserve);
+        assert_eq!(after(DiskUsage::Reserve, 900), DiskUsage::Enough);
+        assert_eq!(after(DiskUsage::Spent, 299), DiskUsage::Spent);
+        assert_eq!(after(DiskUsage::Spent, 300), DiskUsage::Reserve);
+        assert_eq!(after(DiskUsage::Spent, 850), DiskUsage::Reserve);
+        assert_eq!(after(DiskUsage::Spent, 5000), DiskUsage::Enough);
     }
 }

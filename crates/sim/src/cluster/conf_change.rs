@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_multiraft::{MultiRaft, NewRange, Replica, ReplicaChange};
 use cribwork_placement::IdKind;
-use cribwork_server::place::Place;
+use cribwork_server::place::PlacementDriver;
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaId, ReplicaRole, StoreId, key};
 use parking_lot::Mutex;
 
@@ -49,7 +49,7 @@ pub(crate) fn remove_former_leaders(multi: &MultiRaft, leaving: &Leaving) {
 /// the change.
 pub(crate) async fn change_one(
     multi: MultiRaft,
-    place: Place,
+    place: PlacementDriver,
     number: u64,
     nodes: usize,
     leaving: Leaving,
@@ -99,7 +99,7 @@ async fn change_and_split(
     replica: &Arc<Replica>,
     promote: Vec<ReplicaId>,
     remove: Vec<ReplicaId>,
-    place: &Place,
+    place: &PlacementDriver,
     number: u64,
     nodes: usize,
 ) {

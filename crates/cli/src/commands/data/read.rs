@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_client::{Client, ClientError, KvPair, RawWalk, RowsWalk};
+use cribwork_client::{Client, ClientError, KvPair, PagedScan, RawPagedScan};
 use cribwork_types::{KeyRange, key};
 use serde::Serialize;
 
@@ -41,8 +41,8 @@ struct Ttl {
 
 /// A paged scan over either API.
 enum Scanner {
-    Raw(RawWalk),
-    Txn(RowsWalk),
+    Raw(RawPagedScan),
+    Txn(PagedScan),
 }
 
 impl Scanner {

@@ -1,7 +1,7 @@
 //! `txn show`: the status of a transaction, derived from its locks and its commit and rollback records.
 
 use bytes::Bytes;
-use cribwork_client::{Client, Traces};
+use cribwork_client::{Client, TxnRecords};
 use cribwork_proto::cribwork::txn::Trace;
 use cribwork_proto::kvrpcpb::{LockInfo, Op};
 use cribwork_types::{KeyRange, RangeId, Timestamp};
@@ -87,7 +87,7 @@ struct TxnScan {
 }
 
 impl TxnScan {
-    fn add(&mut self, part: Traces) {
+    fn add(&mut self, part: TxnRecords) {
         for lock in part.locks {
             self.locked += 1;
             self.in_async_commit += u64::from(lock.use_async_commit);
@@ -352,7 +352,7 @@ mod tests {
 
     fn found(locks: Vec<LockInfo>, records: Vec<Trace>) -> TxnScan {
         let mut found = TxnScan { limit: 1, ..TxnScan::default() };
-        found.add(Traces { range: RangeId(7), locks, records });
+        found.add(TxnRecords { range: RangeId(7), locks, records });
         found
     }
 

@@ -181,7 +181,7 @@ fn compared_table(compared: &Compared) -> Table {
 
 #[cfg(test)]
 mod tests {
-    use cribwork_multiraft::Fingerprint;
+    use cribwork_multiraft::Checksum;
     use cribwork_types::{RangeDescriptor, StoreId};
 
     use super::*;
@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn the_json_has_the_documented_shape() {
-        let fingerprint = Fingerprint {
+        let fingerprint = Checksum {
             descriptor: RangeDescriptor::default(),
             replica: cribwork_types::ReplicaId(9),
             applied_index: 12,

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use comfy_table::Table;
 use cribwork_engine::{EngineError, EngineSnapshot, TableFile};
-use cribwork_multiraft::{Fingerprint, fingerprints};
+use cribwork_multiraft::{Checksum, fingerprints};
 use cribwork_types::{Cf, KeyRange, RangeId};
 use serde::Serialize;
 
@@ -53,8 +53,8 @@ struct ShownRange {
     fingerprint: String,
 }
 
-impl From<Fingerprint> for ShownRange {
-    fn from(checksum: Fingerprint) -> Self {
+impl From<Checksum> for ShownRange {
+    fn from(checksum: Checksum) -> Self {
         Self {
             id: checksum.range().get(),
             replica: checksum.replica.get(),

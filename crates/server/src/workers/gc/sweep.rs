@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_kv::maintenance::{MaintenanceError, View, txn_span};
-use cribwork_multiraft::{ReadHandle, Replica, StaleRow};
+use cribwork_multiraft::{ConditionalDelete, ReadHandle, Replica};
 use cribwork_mvcc::raw::expired_rows;
 use cribwork_mvcc::{CollectParams, collect};
 use cribwork_types::quirk::{Quirk, at_work};
@@ -217,8 +217,9 @@ impl Collector {
                 let ends = [result.next_end_ms, found.next_end_ms];
                 result.next_end_ms = ends.into_iter().flatten().min();
                 let stale = found.rows.into_iter();
-                let stale: Vec<_> =
-                    stale.map(|row| StaleRow { cf, key: row.key, head: row.head }).collect();
+                let stale: Vec<_> = stale
+                    .map(|row| ConditionalDelete { cf, key: row.key, head: row.head })
+                    .collect();
                 if !stale.is_empty() {
                     let (token, count) = (handle.token, stale.len() as u64);
                     drop(handle);
