@@ -196,14 +196,14 @@ mod tests {
     #[test]
     fn explain_states_the_role_of_a_store_in_the_group() {
         let (view, group) = (view(&[Up; 4]), group(&[1, 2, 3]));
-        let told = |store: u64| {
+        let summary = |store: u64| {
             let policy = PlacementPolicy::default();
             let notes = crate::explain_store(&view, &policy, Some(&group), StoreId(store));
             notes.last().expect("a known store").summary.clone()
         };
-        assert_eq!(told(1), "store 1: leads the placement group");
-        assert_eq!(told(2), "store 2: holds a replica of the placement group");
-        assert_eq!(told(4), "store 4: holds no replica of the placement group");
+        assert_eq!(summary(1), "store 1: leads the placement group");
+        assert_eq!(summary(2), "store 2: holds a replica of the placement group");
+        assert_eq!(summary(4), "store 4: holds no replica of the placement group");
     }
 
     #[test]
@@ -225,8 +225,8 @@ mod tests {
         view.stores[0].wrong_clock = true;
         assert_eq!(to(&view), Some(StoreId(2)));
         let notes = crate::explain_store(&view, &Default::default(), Some(&group), StoreId(1));
-        let told = &notes.last().expect("a known store").summary;
-        assert_eq!(told, "store 1: leads the placement group, and has a wrong clock");
+        let summary = &notes.last().expect("a known store").summary;
+        assert_eq!(summary, "store 1: leads the placement group, and has a wrong clock");
         view.stores[1].slow_for_ms = 1;
         assert_eq!(to(&view), Some(StoreId(3)));
         view.recently_moved.insert(RangeId::PLACEMENT);

@@ -26,17 +26,17 @@ fn count(counts: &Counts, store: StoreId) -> u64 {
 }
 
 /// The decisions that spread `ranges` further, at most one per range. Empty if they are as spread out as the limits
-/// allow. The ranges in `beside` are counted but not moved, because the ranges of one table are often submitted one
+/// allow. The ranges in `settled` are counted but not moved, because the ranges of one table are often submitted one
 /// after another.
 pub fn scatter(
     view: &ClusterView,
     policy: &PlacementPolicy,
     ranges: &BTreeSet<RangeId>,
-    beside: &BTreeSet<RangeId>,
+    settled: &BTreeSet<RangeId>,
 ) -> Vec<Decision> {
     let mut ledger = ReplicaLedger::new(view, policy);
     let moves = |range: &&RangeView| ranges.contains(&range.descriptor.id);
-    let counted = |range: &&RangeView| moves(range) || beside.contains(&range.descriptor.id);
+    let counted = |range: &&RangeView| moves(range) || settled.contains(&range.descriptor.id);
     let all: Vec<&RangeView> = view.ranges.iter().filter(counted).collect();
     let (mut held, mut led) = counts(view, &all);
     let mut transfers_left = policy.leaders.operators_max.saturating_sub(view.operators.len());

@@ -181,7 +181,7 @@ fn the_placement_group_grows_from_one_member_to_three_in_one_change() {
     assert!(matches!(operator, Operator::ChangeReplicas { remove: None, .. }));
     model.view.ranges.push(group.clone());
     let steps =
-        ["learner on store 2", "learner on store 3", "replica 1000001,1000002 votes", "done"];
+        ["learner on store 2", "learner on store 3", "promote replica 1000001,1000002", "done"];
     assert_eq!(walk(&mut model, operator), steps);
 }
 

@@ -71,20 +71,20 @@ fn on_the_same_stores_it_is_one_step() {
 fn replicas_move_one_at_a_time_and_the_leader_last() {
     let wanted = [
         "learner on store 4",
-        "replica 1000001 votes, 2002 goes",
+        "promote replica 1000001, remove 2002",
         "learner on store 5",
-        "replica 1000003 votes, 2003 goes",
+        "promote replica 1000003, remove 2003",
         "learner on store 6",
         "leader to store 4",
-        "replica 1000005 votes, 2001 goes",
+        "promote replica 1000005, remove 2001",
         "absorbed by range 1",
     ];
     assert_eq!(walk(&mut pair(6, &[4, 5, 6], &[1, 2, 3]), merge()), wanted);
     let alone = [
         "learner on store 1",
-        "replica 1000001 votes",
+        "promote replica 1000001",
         "leader to store 1",
-        "replica 2002 goes",
+        "remove replica 2002",
         "absorbed by range 1",
     ];
     assert_eq!(walk(&mut pair(2, &[1], &[2]), merge()), alone);
@@ -92,15 +92,15 @@ fn replicas_move_one_at_a_time_and_the_leader_last() {
 
 #[test]
 fn more_or_fewer_replicas_only_go_or_only_come() {
-    let fewer = ["replica 2003 goes", "replica 2004 goes", "absorbed by range 1"];
+    let fewer = ["remove replica 2003", "remove replica 2004", "absorbed by range 1"];
     assert_eq!(walk(&mut pair(5, &[1, 2, 5], &[1, 2, 3, 4, 5]), merge()), fewer);
-    let more = ["learner on store 3", "replica 1000001 votes", "absorbed by range 1"];
+    let more = ["learner on store 3", "promote replica 1000001", "absorbed by range 1"];
     assert_eq!(walk(&mut pair(3, &[1, 2, 3], &[1, 2]), merge()), more);
     // And on other stores, until there are as many.
     let steps = walk(&mut pair(5, &[1, 2, 3], &[1, 2, 4, 5]), merge());
-    assert_eq!(steps[..2], ["replica 2004 goes", "learner on store 3"]);
+    assert_eq!(steps[..2], ["remove replica 2004", "learner on store 3"]);
     let steps = walk(&mut pair(4, &[1, 2, 3], &[1, 4]), merge());
-    assert_eq!(steps[..2], ["learner on store 2", "replica 1000001 votes"]);
+    assert_eq!(steps[..2], ["learner on store 2", "promote replica 1000001"]);
     assert_eq!(steps.last().unwrap(), "absorbed by range 1");
 }
 
@@ -114,10 +114,10 @@ fn learners_of_the_source_go_or_get_their_vote() {
     let mut begun = pair(5, &[1, 4, 5], &[1, 2, 3]);
     learner(&mut begun, 5);
     let steps = walk(&mut begun, merge());
-    assert_eq!(steps[0], "replica 2005 votes, 2002 goes", "the existing learner is used");
+    assert_eq!(steps[0], "promote replica 2005, remove 2002", "the existing learner is used");
     let mut stray = pair(5, &[1, 2, 4], &[1, 2, 3]);
     learner(&mut stray, 5);
-    assert_eq!(walk(&mut stray, merge())[..2], ["replica 2005 goes", "learner on store 4"]);
+    assert_eq!(walk(&mut stray, merge())[..2], ["remove replica 2005", "learner on store 4"]);
 }
 
 #[test]

@@ -448,9 +448,9 @@ pub(crate) fn describe(step: &Step) -> String {
         Step::TransferLeader { to } => format!("leader to store {to}"),
         Step::AddLearner { store } => format!("learner on store {store}"),
         Step::ChangeMembers { promote, remove } => match (promote.is_empty(), remove.is_empty()) {
-            (false, false) => format!("replica {} votes, {} goes", ids(promote), ids(remove)),
-            (false, true) => format!("replica {} votes", ids(promote)),
-            (true, _) => format!("replica {} goes", ids(remove)),
+            (false, false) => format!("promote replica {}, remove {}", ids(promote), ids(remove)),
+            (false, true) => format!("promote replica {}", ids(promote)),
+            (true, _) => format!("remove replica {}", ids(remove)),
         },
         Step::Merge { into } => format!("absorbed by range {into}"),
         Step::Wait { why } => format!("waits: {why}"),

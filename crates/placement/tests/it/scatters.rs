@@ -31,11 +31,11 @@ fn a_store_with_a_slow_or_full_disk_gets_no_leaders() {
 fn ranges_submitted_one_by_one_are_scattered_too() {
     let ranges = (1..=6).map(|id| range(id, &[1, 2, 3], 1)).collect();
     let mut model = Model::new(stores(6), ranges);
-    let mut beside = BTreeSet::new();
+    let mut settled = BTreeSet::new();
     for id in (1..=6).map(RangeId) {
         let moving = BTreeSet::from([id]);
         let ended = (0..ROUNDS_MAX).any(|_| {
-            let decisions = scatter(&model.view, &model.policy, &moving, &beside);
+            let decisions = scatter(&model.view, &model.policy, &moving, &settled);
             assert!(decisions.iter().all(|it| it.subject == id), "{decisions:?}");
             let ended = decisions.is_empty() && model.is_idle();
             model.start(&decisions);
@@ -43,7 +43,7 @@ fn ranges_submitted_one_by_one_are_scattered_too() {
             ended
         });
         assert!(ended, "range {id} does not settle");
-        beside.insert(id);
+        settled.insert(id);
     }
     for store in (1..=6).map(StoreId) {
         let holds = |it: &&cribwork_placement::RangeView| it.descriptor.replica_on(store).is_some();

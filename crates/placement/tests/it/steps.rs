@@ -41,7 +41,7 @@ pub(crate) fn walk(model: &mut Model, operator: Operator) -> Vec<String> {
 #[test]
 fn a_replica_moves_by_learner_and_one_change() {
     let steps = walk(&mut model(4, &[1, 2, 3]), change(Some(4), Some(2)));
-    assert_eq!(steps, ["learner on store 4", "replica 1000001 votes, 1002 goes", "done"]);
+    assert_eq!(steps, ["learner on store 4", "promote replica 1000001, remove 1002", "done"]);
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn a_leader_transfers_leadership_before_it_is_removed() {
     three.store_mut(2).leaders = 9;
     let steps = walk(&mut three, change(Some(4), Some(1)));
     let wanted =
-        ["learner on store 4", "leader to store 3", "replica 1000001 votes, 1001 goes", "done"];
+        ["learner on store 4", "leader to store 3", "promote replica 1000001, remove 1001", "done"];
     assert_eq!(steps, wanted, "to the store that leads least");
     let mut three = model(4, &[1, 2, 3]);
     three.store_mut(2).leaders = 9;
@@ -60,9 +60,9 @@ fn a_leader_transfers_leadership_before_it_is_removed() {
     let steps = walk(&mut model(2, &[1]), change(Some(2), Some(1)));
     let alone = [
         "learner on store 2",
-        "replica 1000001 votes",
+        "promote replica 1000001",
         "leader to store 2",
-        "replica 1001 goes",
+        "remove replica 1001",
         "done",
     ];
     assert_eq!(steps, alone, "the only voter waits for its successor");
@@ -72,7 +72,7 @@ fn a_leader_transfers_leadership_before_it_is_removed() {
 fn a_half_finished_change_is_resumed() {
     let mut model = model(4, &[1, 2, 3]);
     Arc::make_mut(&mut model.view.ranges[0].descriptor).replicas[1].role = ReplicaRole::Learner;
-    assert_eq!(walk(&mut model, change(Some(2), None)), ["replica 1002 votes", "done"]);
+    assert_eq!(walk(&mut model, change(Some(2), None)), ["promote replica 1002", "done"]);
     assert_eq!(walk(&mut model, change(None, Some(4))), ["done"]);
     Arc::make_mut(&mut model.view.ranges[0].descriptor).replicas[2].role = ReplicaRole::Outgoing;
     let steps = walk(&mut model, change(Some(4), Some(2)));
@@ -92,7 +92,7 @@ fn an_obsolete_operator_is_cancelled() {
     assert_eq!(steps, ["cancelled: store 4 is down"]);
     let steps = walk(&mut dead(3), change(None, Some(2)));
     assert_eq!(steps, ["cancelled: too few live voters would remain"]);
-    assert_eq!(walk(&mut dead(3), change(None, Some(3))), ["replica 1003 goes", "done"]);
+    assert_eq!(walk(&mut dead(3), change(None, Some(3))), ["remove replica 1003", "done"]);
     let steps = walk(&mut model(1, &[1]), change(None, Some(1)));
     assert_eq!(steps, ["cancelled: its leader must be removed, but no other voter can take over"]);
     let mut model = model(4, &[1, 2, 3]);
