@@ -22,6 +22,6 @@ async fn a_program_uses_the_node_that_it_runs() {
     keys.iter().for_each(|key| transaction.put(*key, "one in each range").unwrap());
     let commit_ts = transaction.commit().await.unwrap();
     assert_eq!(client.snapshot(commit_ts).batch_get(keys).await.unwrap().len(), 2);
-    client.settled().await;
+    client.wait_for_cleanup().await;
     node.shutdown().await.unwrap();
 }

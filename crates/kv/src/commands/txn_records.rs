@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cribwork_mvcc::{TxnRecordsParams, WriteKind, traces};
+use cribwork_mvcc::{TxnRecordsParams, WriteKind, txn_records};
 use cribwork_proto::cribwork::txn::{Trace, TracesRequest, TracesResponse};
 use cribwork_proto::errorpb;
 use cribwork_proto::kvrpcpb::{Context, Op};
@@ -73,7 +73,7 @@ impl Command for TracesRequest {
         for step in 1.. {
             let (rows_max, bytes_max) = (STEP_ROWS, FOUND_BYTES);
             let params = TxnRecordsParams { start_ts, stored: &stored, rows_max, bytes_max };
-            let outcome = traces(&snapshot.view, &params)?;
+            let outcome = txn_records(&snapshot.view, &params)?;
             response.locks.extend(outcome.locks.into_iter().map(lock_info));
             response.records.extend(outcome.records.into_iter().map(trace));
             let Some(next) = outcome.next else { break };

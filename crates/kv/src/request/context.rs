@@ -63,7 +63,7 @@ impl Target {
         let epoch = context.region_epoch.map(RangeEpoch::from).unwrap_or_default();
         let stale_read = context.stale_read || at_work(Quirk::ReadAnywhere);
         // An inconsistent replica serves no follower reads: it redirects the client to the leader.
-        let follower_read = (context.replica_read || stale_read) && !replica.differs();
+        let follower_read = (context.replica_read || stale_read) && !replica.is_inconsistent();
         let stale_read = stale_read && follower_read;
         Ok(Self { replica, epoch, term: context.term, follower_read, stale_read })
     }

@@ -53,7 +53,7 @@ impl Scheduler {
         if ts > closed.ts {
             return None;
         }
-        let handle = target.replica.read_behind(closed.index, Duration::ZERO).await.ok()?;
+        let handle = target.replica.follower_read(closed.index, Duration::ZERO).await.ok()?;
         self.metrics.follower_reads.inc();
         Some(handle)
     }

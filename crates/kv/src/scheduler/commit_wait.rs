@@ -43,7 +43,7 @@ impl Scheduler {
             return false;
         }
         // The writes may be deferred proposals.
-        replica.hurry_proposals();
+        replica.flush_proposals();
         let all_over = async {
             for write in writes {
                 // The channel closes when the latch is released.

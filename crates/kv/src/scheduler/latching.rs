@@ -133,7 +133,7 @@ impl Scheduler {
     /// Proposes the deferred writes of `range` at once, because a command waits for them.
     fn flush_deferred(&self, range: RangeId) {
         if let Some(replica) = self.multi.replica(range) {
-            replica.hurry_proposals();
+            replica.flush_proposals();
         }
     }
 

@@ -139,7 +139,7 @@ impl Scheduler {
         }
         let refused = DiskFullOpt::NotAllowedOnFull as i32;
         let from_reserve = context.is_some_and(|context| context.disk_full_opt != refused);
-        Ok(self.multi.check_room(range.id, from_reserve)?)
+        Ok(self.multi.check_disk_space(range.id, from_reserve)?)
     }
 
     /// When a raw value expires that is written now with a TTL of `ttl_s` seconds; `None` if that is zero.

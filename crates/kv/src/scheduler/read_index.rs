@@ -73,7 +73,7 @@ impl Scheduler {
             let outcome = match self.read_indexes.read_index(range, leader, read_set, ts).await {
                 Ok(index) => {
                     let left = deadline.saturating_sub(self.runtime.now());
-                    target.replica.read_behind(index, left).await.map_err(Failure::from)
+                    target.replica.follower_read(index, left).await.map_err(Failure::from)
                 }
                 Err(failure) => Err(failure),
             };
@@ -94,7 +94,7 @@ impl Scheduler {
     /// Serves a follower's ReadIndex request. Returns the index that the follower must apply before it reads.
     pub(crate) async fn read_index(&self, request: ReadIndexRequest) -> Result<u64, Failure> {
         let target = self.target(request.context.as_ref())?;
-        target.replica.hurry_followers();
+        target.replica.flush_followers();
         let ts = match mutant!(FollowersUnheeded) {
             true => Timestamp::ZERO,
             false => Timestamp(request.start_ts),

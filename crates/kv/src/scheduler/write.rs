@@ -183,13 +183,13 @@ impl Scheduler {
         let proposed = match urgency {
             // A write that releases a lock with waiters is never deferred.
             Urgency::Deferred if guard.release.is_none() => {
-                target.replica.propose_lazily(&token, batch, || guard.has_waiters()).await
+                target.replica.propose_deferred(&token, batch, || guard.has_waiters()).await
             }
             Urgency::Immediate | Urgency::Deferred => target.replica.propose(&token, batch).await,
         };
         match proposed {
             Ok(_) if mutant!(FullAfterAll) => {
-                Ok(self.multi.check_room(target.replica.range_id(), false)?)
+                Ok(self.multi.check_disk_space(target.replica.range_id(), false)?)
             }
             Ok(_) => Ok(()),
             Err(RaftError::EpochChanged { .. }) => Err(target.epoch_not_match(&self.multi)),

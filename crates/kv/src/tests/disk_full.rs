@@ -48,7 +48,7 @@ async fn a_full_disk_refuses_only_new_data() {
         assert_eq!(response, PrewriteResponse::default());
     }
 
-    node.multi.set_room(DiskUsage::Reserve);
+    node.multi.set_disk_usage(DiskUsage::Reserve);
     let context = || node.context(LOW);
     refused(node.call(put(&node, usual)).await.region_error);
     let pair = KvPair { key: "k".into(), ..Default::default() };
@@ -81,8 +81,8 @@ async fn a_full_disk_refuses_only_new_data() {
     let urgent = DiskFullOpt::AllowedOnAlmostFull;
     assert_eq!(node.call(put(&node, urgent)).await, RawPutResponse::default(), "uses the reserve");
 
-    node.multi.set_room(DiskUsage::Spent);
+    node.multi.set_disk_usage(DiskUsage::Spent);
     refused(node.call(put(&node, urgent)).await.region_error);
-    node.multi.set_room(DiskUsage::Enough);
+    node.multi.set_disk_usage(DiskUsage::Enough);
     assert_eq!(node.call(put(&node, usual)).await, RawPutResponse::default());
 }

@@ -227,13 +227,13 @@ async fn an_inconsistent_replica_redirects_reads_to_the_leader() {
     })
     .await;
     let replica = follower.multi.replica(LOW).unwrap().replica_id();
-    follower.multi.set_differing(BTreeSet::from([(LOW, replica)]));
+    follower.multi.set_inconsistent(BTreeSet::from([(LOW, replica)]));
     for request in [get(follower, committed), stale(follower, committed)] {
         let refused = follower.call(request).await.region_error.unwrap();
         let leader = refused.not_leader.unwrap().leader.unwrap();
         assert_eq!(leader.store_id, nodes[0].store.get());
     }
     assert_eq!(nodes[2].call(get(&nodes[2], committed)).await.value, "x", "another follower");
-    follower.multi.set_differing(BTreeSet::new());
+    follower.multi.set_inconsistent(BTreeSet::new());
     assert_eq!(follower.call(get(follower, committed)).await.value, "x");
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use cribwork_multiraft::COLD_AFTER;
+use cribwork_multiraft::QUIESCE_AFTER;
 use cribwork_placement::{
     BalancePolicy, MERGE_AFTER_MS, MERGE_BELOW_BYTES, PlacementPolicy, REPAIR_AFTER_MS,
     ReplicationFactor, SLOW_SYNC_MS,
@@ -256,7 +256,7 @@ impl Settings {
             MERGE => ON.to_owned(),
             MERGE_BELOW => format!("{}MiB", MERGE_BELOW_BYTES >> 20),
             MERGE_AFTER => format!("{}m", MERGE_AFTER_MS / 60_000),
-            COLD_AFTER_NAME => format!("{}s", COLD_AFTER.as_secs()),
+            COLD_AFTER_NAME => format!("{}s", QUIESCE_AFTER.as_secs()),
             GC_LIFE_TIME => format!("{}m", GC_LIFE_TIME_DEFAULT.as_secs() / 60),
             DISK_RESERVE => AUTO.to_owned(),
             REPLACE_DIFFERING | HOLD_FEATURES => OFF.to_owned(),
@@ -296,7 +296,7 @@ impl Settings {
 
     /// How long a replica is idle before it is quiesced; zero disables quiescence.
     pub(super) fn quiesce_after(&self) -> Duration {
-        parse_duration(&self.value(COLD_AFTER_NAME)).unwrap_or(COLD_AFTER)
+        parse_duration(&self.value(COLD_AFTER_NAME)).unwrap_or(QUIESCE_AFTER)
     }
 
     /// How long overwritten versions are kept; zero keeps them forever.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::time::Duration;
 
-use cribwork_multiraft::unhurried;
+use cribwork_multiraft::scan_interval;
 use cribwork_pd::{PollFindings, placement_view};
 use cribwork_placement::StoreState;
 use cribwork_rpc::{ServerError, StoreInfo};
@@ -35,7 +35,7 @@ pub(super) async fn run(node: &Weak<NodeState>) {
             match &figures {
                 None => misses.clear(),
                 Some(it) if it.health.problems.is_empty() => {
-                    pause = unhurried(PERIOD, it.status.ranges as usize);
+                    pause = scan_interval(PERIOD, it.status.ranges as usize);
                 }
                 Some(_) => {}
             }

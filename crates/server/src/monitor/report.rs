@@ -81,7 +81,7 @@ fn add_store(report: &mut NodeReport, mut row: NodeInfo, node: &NodeState, runni
         row.replicas += 1;
         row.leaders += u64::from(replica.leads());
         report.leaderless += u64::from(is_leaderless(replica));
-        report.differing += u64::from(replica.differs());
+        report.differing += u64::from(replica.is_inconsistent());
     }
     report.node = Some(row);
     report.sync_ms =

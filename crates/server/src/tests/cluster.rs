@@ -389,7 +389,7 @@ fn the_consistency_check_covers_all_groups_and_quarantines_an_inconsistent_repli
     });
     let serves_no_reads = || {
         let replica = cluster.nodes[1].node().multi().unwrap().replica(RangeId(1));
-        replica.is_some_and(|replica| replica.differs())
+        replica.is_some_and(|replica| replica.is_inconsistent())
     };
     eventually("the replica is quarantined", serves_no_reads);
     cluster.repair(1);

@@ -267,7 +267,7 @@ fn destroying_continues_past_a_busy_range_and_after_a_client_timeout() {
     let (merge, planned) = (u64::MAX, busy.descriptor().epoch);
     let left = node.node().multi().unwrap().replica(RangeId(range - 1)).unwrap().descriptor();
     let part = MergePart { merge, planned, with: left.id, with_version: left.epoch.version };
-    node.wait(busy.freeze(part)).unwrap();
+    node.wait(busy.prepare_merge_source(part)).unwrap();
     let mut request = Request::new(UnsafeDestroyRangeRequest {
         start_key: "A".into(),
         end_key: "z".into(),
@@ -276,7 +276,7 @@ fn destroying_continues_past_a_busy_range_and_after_a_client_timeout() {
     request.set_timeout(Duration::from_millis(200));
     node.wait(client.tikv.unsafe_destroy_range(request)).unwrap_err();
     eventually("the other range is empty", || client.rows(Cf::Write) == 1);
-    node.wait(busy.abandon_merge(merge, planned)).unwrap();
+    node.wait(busy.rollback_merge(merge, planned)).unwrap();
     drop(busy);
     eventually("so is this one", || client.rows(Cf::Write) == 0);
     drop(client);

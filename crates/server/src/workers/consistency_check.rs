@@ -140,7 +140,7 @@ impl ConsistencyChecker {
         range: RangeId,
     ) -> Result<(VerifyRangeResponse, Option<InconsistentReplica>), ServerError> {
         let replica = self.parts.ranges.group(range)?;
-        let index = replica.ask_for_fingerprints().await?;
+        let index = replica.start_consistency_check().await?;
         let descriptor = replica.descriptor();
         let asked =
             descriptor.replicas.iter().map(|member| self.fetch_checksums(*member, range, index));
@@ -183,9 +183,9 @@ impl ConsistencyChecker {
         range: RangeId,
         index: u64,
     ) -> Result<ReplicaSums, ServerError> {
-        let sums = self.parts.multi.fingerprint_at(range, index, CHECKSUM_TIMEOUT).await?;
+        let sums = self.parts.multi.checksum_at(range, index, CHECKSUM_TIMEOUT).await?;
         let replica = self.parts.multi.replica(range);
-        let quarantined = replica.is_some_and(|replica| replica.differs());
+        let quarantined = replica.is_some_and(|replica| replica.is_inconsistent());
         Ok(ReplicaSums { quarantined, ..to_proto(self.parts.store, sums) })
     }
 

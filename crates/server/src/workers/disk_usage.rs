@@ -118,7 +118,7 @@ impl DiskMonitor {
             return;
         }
         self.full.set(now as i64);
-        self.multi.set_room(now);
+        self.multi.set_disk_usage(now);
         // The placement leader moves leaderships away, and informs the other stores.
         self.queue.send_soon();
         let available = space.available_bytes;

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cribwork_engine::LogWriter;
-use cribwork_multiraft::{MultiRaft, Replica, unhurried};
+use cribwork_multiraft::{MultiRaft, Replica, scan_interval};
 use cribwork_pd::PlacementDriver;
 use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::admin::{
@@ -65,7 +65,7 @@ impl ReplicaScan {
     /// Rate-limits scans. During elections, heartbeats are milliseconds apart, and a store with 10,000 replicas would
     /// do little but scan them. On an idle store, scans would also be most of the work.
     fn is_due(&self, now: Duration, replicas: usize) -> bool {
-        let rest = unhurried(PERIOD, replicas);
+        let rest = scan_interval(PERIOD, replicas);
         replicas <= FEW_REPLICAS || self.at.is_none_or(|at| now >= at + rest)
     }
 }
@@ -344,7 +344,7 @@ impl HeartbeatSender {
         }
         for descriptor in response.gone {
             match RangeDescriptor::decode(descriptor) {
-                Ok(now) => drop(self.parts.multi.check_gone(&now)),
+                Ok(now) => drop(self.parts.multi.remove_if_stale(&now)),
                 Err(error) => {
                     tracing::warn!(%error, "the placement leader sent a malformed descriptor")
                 }
@@ -352,7 +352,7 @@ impl HeartbeatSender {
         }
         for merged in response.merged {
             match RangeDescriptor::decode(merged.descriptor) {
-                Ok(now) => drop(self.parts.multi.check_merged(RangeId(merged.range), &now)),
+                Ok(now) => drop(self.parts.multi.remove_if_merged(RangeId(merged.range), &now)),
                 Err(error) => {
                     tracing::warn!(%error, "the placement leader sent a malformed descriptor")
                 }
@@ -367,7 +367,7 @@ impl HeartbeatSender {
         self.parts.disk.set_reserve(response.disk_reserve_bytes);
         self.parts.multi.set_full_stores(response.full_stores.into_iter().map(StoreId).collect());
         if let Some(after) = response.cold_after_ms {
-            self.parts.multi.set_cold_after(Duration::from_millis(after));
+            self.parts.multi.set_quiesce_after(Duration::from_millis(after));
         }
         // A new placement leader's list is incomplete until it has received this store's full heartbeat.
         if !response.want_full {
@@ -393,7 +393,7 @@ impl HeartbeatSender {
     /// Replaces the set of inconsistent replicas. Exactly these serve no reads.
     fn quarantine(&self, differing: Vec<ReportDifferingRequest>) {
         let replica = |it: &ReportDifferingRequest| (RangeId(it.range), ReplicaId(it.replica));
-        self.parts.multi.set_differing(differing.iter().map(replica).collect());
+        self.parts.multi.set_inconsistent(differing.iter().map(replica).collect());
         *self.inconsistent.lock() = differing;
     }
 

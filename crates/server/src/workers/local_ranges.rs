@@ -130,14 +130,14 @@ impl LocalRanges {
         let (merge, with) = (step.merge, RangeId(step.with_range));
         let part = MergePart { merge, planned, with, with_version: step.with_version };
         match step.kind() {
-            MergeStepKind::Freeze => return Ok(replica.freeze(part).await?),
-            MergeStepKind::Pin => return Ok(replica.pin(part).await?),
-            MergeStepKind::Ready => replica.has_promised(merge).await?,
+            MergeStepKind::Freeze => return Ok(replica.prepare_merge_source(part).await?),
+            MergeStepKind::Pin => return Ok(replica.prepare_merge_target(part).await?),
+            MergeStepKind::Ready => replica.check_merge_prepared(merge).await?,
             MergeStepKind::Absorb => {
                 let right = RangeDescriptor::decode(step.right)?;
-                return Ok(replica.absorb(merge, planned, right).await?);
+                return Ok(replica.commit_merge(merge, planned, right).await?);
             }
-            MergeStepKind::Abandon => replica.abandon_merge(merge, planned).await?,
+            MergeStepKind::Abandon => replica.rollback_merge(merge, planned).await?,
             MergeStepKind::Unspecified => {
                 return Err(ServerError::Invalid("the merge step is not specified".to_owned()));
             }

@@ -57,7 +57,7 @@ async fn read_raw(
 ) -> Result<(), ClientError> {
     let families = Family::value_variants().iter().copied().map(Some);
     for family in families.filter(|family| only.is_none() || only == *family) {
-        let mut walk = raw(client, family).walk(span.clone());
+        let mut walk = raw(client, family).scan_pages(span.clone());
         while let Some(page) = walk.next_with_ttl().await? {
             let rows = page.into_iter().map(|(key, value, ttl)| Row { key, value, ttl, family });
             if pages.send(rows.collect()).await.is_err() {
@@ -74,7 +74,7 @@ async fn read_txn(
     pages: mpsc::Sender<Vec<Row>>,
 ) -> Result<(), ClientError> {
     let safe_point = client.keep_versions(client.timestamp().await?, Duration::MAX).await?;
-    let mut walk = client.snapshot(safe_point.ts()).walk(span);
+    let mut walk = client.snapshot(safe_point.ts()).scan_pages(span);
     while let Some(page) = walk.next().await? {
         let rows = page.into_iter().map(|(key, value)| Row { key, value, ..Row::default() });
         if pages.send(rows.collect()).await.is_err() {

@@ -57,12 +57,20 @@ impl Scanner {
         Ok(match api {
             Api::Raw(family) => {
                 let raw = raw(client, family);
-                let walk = if listing.reverse { raw.reverse_walk(span) } else { raw.walk(span) };
+                let walk = if listing.reverse {
+                    raw.reverse_scan_pages(span)
+                } else {
+                    raw.scan_pages(span)
+                };
                 Scanner::Raw(if keys_only { walk.keys_only() } else { walk }.page_rows(rows))
             }
             Api::Txn => {
                 let now = client.snapshot(client.timestamp().await?);
-                let walk = if listing.reverse { now.reverse_walk(span) } else { now.walk(span) };
+                let walk = if listing.reverse {
+                    now.reverse_scan_pages(span)
+                } else {
+                    now.scan_pages(span)
+                };
                 Scanner::Txn(if keys_only { walk.keys_only() } else { walk }.page_rows(rows))
             }
         })

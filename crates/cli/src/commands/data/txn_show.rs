@@ -299,7 +299,7 @@ async fn find_on(
     found: &mut TxnScan,
 ) -> Result<(), Failure> {
     let next = [&key[..], &[0]].concat();
-    let mut walk = client.traces(ts, &KeyRange::new(key.clone(), next));
+    let mut walk = client.txn_records(ts, &KeyRange::new(key.clone(), next));
     while let Some(part) = walk.next().await? {
         found.add(part);
     }
@@ -317,7 +317,7 @@ async fn find_all(
         ProgressStyle::with_template("{wide_bar} {pos}/{len} ranges read, {eta} left")
             .unwrap_or_else(|_| ProgressStyle::default_bar()),
     );
-    let (mut walk, mut last) = (client.traces(ts, &KeyRange::all()), None);
+    let (mut walk, mut last) = (client.txn_records(ts, &KeyRange::all()), None);
     while let Some(part) = walk.next().await? {
         if last.replace(part.range) != Some(part.range) {
             bar.inc(1);

@@ -116,7 +116,7 @@ async fn delete_in_transaction(
 }
 
 async fn delete_span(transaction: Transaction, span: KeyRange) -> Result<(), ClientError> {
-    let mut walk = transaction.walk(span).keys_only();
+    let mut walk = transaction.scan_pages(span).keys_only();
     while let Some(page) = walk.next().await? {
         page.into_iter().try_for_each(|(key, _)| transaction.delete(key))?;
     }
@@ -179,7 +179,7 @@ where
     let options = TransactOptions { timeout: left(), transaction, ..Default::default() };
     let outcome = client.transact(options, body).await;
     // The outcome is final even if this times out.
-    let _ = context.runtime.timeout(left(), client.settled()).await;
+    let _ = context.runtime.timeout(left(), client.wait_for_cleanup()).await;
     outcome
 }
 

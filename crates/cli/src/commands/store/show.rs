@@ -5,7 +5,7 @@ use std::path::Path;
 
 use comfy_table::Table;
 use cribwork_engine::{EngineError, EngineSnapshot, TableFile};
-use cribwork_multiraft::{Checksum, fingerprints};
+use cribwork_multiraft::{Checksum, checksums};
 use cribwork_types::{Cf, KeyRange, RangeId};
 use serde::Serialize;
 
@@ -88,7 +88,7 @@ pub(super) fn show(format: Format, dir: &Path) -> Result<(), Failure> {
             files: files.map(|file| File { name: file.name, bytes: file.bytes }).collect(),
         });
     }
-    let checksums = fingerprints(&*view).map_err(|error| dir_failure(dir, &error))?;
+    let checksums = checksums(&*view).map_err(|error| dir_failure(dir, &error))?;
     let shown = Shown {
         store: identity.store.get(),
         cluster_id: identity.cluster.get(),

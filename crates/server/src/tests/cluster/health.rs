@@ -34,7 +34,7 @@ fn a_replica_that_takes_no_entries_is_not_healthy_although_its_store_is_up() {
     let stuck = (0..3).find(is_follower).unwrap();
     // The disk itself has free space, so the store reports nothing wrong.
     let multi = |at: usize| cluster.nodes[at].node().multi().unwrap();
-    multi(stuck).set_room(DiskUsage::Spent);
+    multi(stuck).set_disk_usage(DiskUsage::Spent);
     let replica = multi(leader).replica(range).unwrap();
     cluster.nodes[leader].wait(async {
         let mut batch = WriteBatch::new();
@@ -57,7 +57,7 @@ fn a_replica_that_takes_no_entries_is_not_healthy_although_its_store_is_up() {
     let status = survey.placement.unwrap().status;
     assert_eq!((status.nodes_up, status.under_replicated), (3, 1));
 
-    multi(stuck).set_room(DiskUsage::Enough);
+    multi(stuck).set_disk_usage(DiskUsage::Enough);
     eventually("it has caught up", || judge(&cluster.survey()).verdict == Verdict::Healthy);
 }
 

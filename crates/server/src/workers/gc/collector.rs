@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cribwork_kv::maintenance::{Maintenance, MaintenanceError};
-use cribwork_multiraft::{MultiRaft, Replica, unhurried};
+use cribwork_multiraft::{MultiRaft, Replica, scan_interval};
 use cribwork_pd::InternalKvClient;
 use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::{RangeId, Runtime, Timestamp};
@@ -111,11 +111,11 @@ impl Collector {
     async fn wait_for_next_pass(&self) {
         let period = if at_work(Quirk::BriefVersions) { BRIEF_PERIOD } else { PERIOD };
         let replicas = self.parts.multi.replicas().len();
-        self.parts.runtime.sleep(unhurried(period, replicas)).await;
+        self.parts.runtime.sleep(scan_interval(period, replicas)).await;
         // After a restart, checking each newly elected leader would delay the elections of the other ranges. The wait
         // is bounded, because ranges without a quorum campaign forever.
         for _ in 0..ELECTION_WAITS_MAX {
-            if !self.parts.multi.elects_many() {
+            if !self.parts.multi.has_election_backlog() {
                 return;
             }
             self.parts.runtime.sleep(period).await;

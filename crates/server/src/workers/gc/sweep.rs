@@ -188,7 +188,7 @@ impl Collector {
             if resume.is_none() {
                 break;
             }
-            match self.parts.multi.check_room(replica.range_id(), false) {
+            match self.parts.multi.check_disk_space(replica.range_id(), false) {
                 Ok(()) => self.pause_after_deleting(found.records, begun).await,
                 // The disk is full, so no writes will end a longer pause: they are waiting for this sweep.
                 Err(_) => self.pause(begun).await,
@@ -223,7 +223,7 @@ impl Collector {
                 if !stale.is_empty() {
                     let (token, count) = (handle.token, stale.len() as u64);
                     drop(handle);
-                    replica.delete_stale(&token, stale).await?;
+                    replica.delete_if_unchanged(&token, stale).await?;
                     self.parts.metrics.expired.inc_by(count);
                 }
                 rest = found.resume.map(|from| KeyRange { start: from, end: span.end });

@@ -108,7 +108,7 @@ async fn read_account(
     ledger: &Ledger,
     account: u32,
 ) -> Result<(u32, Vec<Option<Row>>), ClientError> {
-    let (mut rows, mut walk) = (Vec::new(), snapshot.walk(ledger.account_span(account)));
+    let (mut rows, mut walk) = (Vec::new(), snapshot.scan_pages(ledger.account_span(account)));
     while let Some(page) = walk.next().await? {
         rows.extend(page.iter().map(|(key, value)| Ledger::parse(key, value)));
     }
