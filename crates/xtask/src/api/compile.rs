@@ -78,7 +78,9 @@ pub(super) fn failures(
         let errors = output.lines().filter_map(|it| serde_json::from_str::<Diagnostic>(it).ok());
         for error in errors.filter(|it| it.level == DiagnosticLevel::Error) {
             if let Some(span) = error.spans.iter().find(|span| Path::new(&span.file_name) == file) {
-                let label = span.label.as_ref().map(|label| format!(" ({label})"));
+                // "mismatched types" names the types only in its label.
+                let label = span.label.as_ref().filter(|label| label.starts_with("expected"));
+                let label = label.map(|label| format!(" ({label})"));
                 let message = error.message.clone() + &label.unwrap_or_default();
                 failed.entry(span.line_start - 1).or_insert(message);
             }

@@ -146,7 +146,9 @@ impl Generator<'_> {
         }
         let Subject { parameters, bounds, .. } = self.subject("", &signature.generics)?;
         let (asyncness, output) = (self.text(&signature.asyncness)?, self.text(&signature.output)?);
-        Some(format!("{asyncness} fn {name}{parameters}({}) {output} {bounds}", inputs.join(", ")))
+        let safety = if matches!(signature.safety, syn::Safety::Unsafe(_)) { "unsafe" } else { "" };
+        let inputs = inputs.join(", ");
+        Some(format!("{asyncness} {safety} fn {name}{parameters}({inputs}) {output} {bounds}"))
     }
 
     /// Returns the head and the body of a function that has `signature` and forwards to `callee`.

@@ -19,6 +19,7 @@ const RELEASED: &str = "
         impl Mode { pub fn ids(&self) -> impl Iterator<Item = Id> + use<> { None.into_iter() } }
         impl From<&str> for Mode { fn from(_: &str) -> Self { Mode::Fast } }
         pub trait Clock: Send { type Time; fn now(&self) -> u64; fn tick(&self) {} }
+        pub unsafe fn raw(_: *mut u8) {}
         struct Private;
         pub(crate) fn hidden(_: Private) {}
     }
