@@ -240,13 +240,13 @@ impl Core {
         mut request: R,
     ) -> Result<Attempt<R::Response>, ClientError> {
         hold_up(Quirk::HeldRequest, &*self.runtime).await;
+        let retry = |why: String| Ok(Err(RetryReason::new(RetryDelay::Grow, why)));
         let (range, mut limit) = (&route.descriptor, self.attempt_limit(call));
         let context = request.context().get_or_insert_default();
         let anywhere = context.replica_read || context.stale_read;
         let Some(replica) = self.pick(call, route, anywhere) else {
             self.cache.write().on_gone(range.id);
-            let why = format!("range {} has no voters", range.id);
-            return Ok(Err(RetryReason::new(RetryDelay::Grow, why)));
+            return retry(format!("range {} has no voters", range.id));
         };
         set_target(context, call, range, replica, limit);
         let slot = self.stores.slot(replica.store);
@@ -256,8 +256,7 @@ impl Core {
                 let (left, opening) =
                     (call.remaining(&*self.runtime), self.open(replica.store, &slot));
                 let Ok(opened) = Box::pin(self.runtime.timeout(left, opening)).await else {
-                    let why = format!("connecting to store {} timed out", replica.store);
-                    return Ok(Err(RetryReason::new(RetryDelay::Grow, why)));
+                    return retry(format!("connecting to store {} timed out", replica.store));
                 };
                 limit = self.attempt_limit(call);
                 opened
@@ -273,8 +272,7 @@ impl Core {
             }
             // With no time left to wait for the response, a write would have an unknown outcome.
             _ if limit.is_zero() => {
-                let why = format!("no time was left to send to store {}", replica.store);
-                return Ok(Err(RetryReason::new(RetryDelay::Grow, why)));
+                return retry(format!("no time was left to send to store {}", replica.store));
             }
             Ok(channel) => {
                 let sent = request.into_wire().send(&**channel);

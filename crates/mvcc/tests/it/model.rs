@@ -375,9 +375,9 @@ impl World {
             Ok(rows) => {
                 let newest = self.snapshot(Timestamp::MAX);
                 assert_eq!(rows[0].value.as_ref(), newest.get(KEYS[key].as_bytes()));
-                let anew = self.txns[txn].release_lock.remove(&key);
+                let released = self.txns[txn].release_lock.remove(&key);
                 let since = self.txns[txn].held.entry(key).or_insert(params.for_update_ts);
-                *since = if anew { params.for_update_ts } else { *since };
+                *since = if released { params.for_update_ts } else { *since };
             }
             Err(KeyError::Locked(info)) => {
                 self.met.push((*info).clone());

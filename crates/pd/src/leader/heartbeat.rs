@@ -94,6 +94,14 @@ impl PlacementDriver {
             self.change(rows, |_, ()| {}).await?;
         }
         self.raise_feature_level().await?;
+        self.heartbeat_response(request)
+    }
+
+    fn heartbeat_response(
+        &self,
+        request: &HeartbeatRequest,
+    ) -> Result<HeartbeatResponse, ServerError> {
+        let store = StoreId(request.store);
         let time_ms = self.time_ms();
         self.with_state(|state| HeartbeatResponse {
             placement_leader_store: self.parts().store.get(),

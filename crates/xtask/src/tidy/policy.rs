@@ -24,7 +24,12 @@ pub const REGION_ALLOWED: &[(&str, &str)] = &[
     ("crates/rpc/src/", "converts errors to and from the wire format"),
     ("crates/kv/src/", "implements the wire format's key-value service"),
     ("crates/pd/src/api/", "implements the wire format's placement service"),
-    ("crates/server/src/finisher.rs", "speaks the wire format to the leaders of other ranges"),
+    (
+        "crates/server/src/workers/async_commit_recovery.rs",
+        "speaks the wire format to range leaders",
+    ),
+    ("crates/server/src/workers/destroy_range.rs", "speaks the wire format to range leaders"),
+    ("crates/server/src/workers/txn_status.rs", "speaks the wire format to range leaders"),
     ("crates/client/src/", "speaks the wire format to nodes"),
     ("crates/embedded/src/connector.rs", "speaks the wire format to nodes in the same process"),
     ("crates/sim/src/client_go", "models a foreign client that speaks the wire format"),
@@ -41,10 +46,9 @@ pub const SLEEP_ALLOWED: &[(&str, &str)] = &[
     ("tests/src/poll.rs", "the one loop that waits, with a deadline, for a condition to hold"),
     ("crates/multiraft/tests/cluster/harness.rs", "the test clock, and the loop that waits"),
     ("crates/server/src/tests/harness.rs", "the loop that waits for a condition"),
-    ("crates/transport/src/tests/support.rs", "the test clock"),
     ("crates/workload/src/drive/tests.rs", "the test clock"),
     ("crates/client/src/tests/", "the test clock"),
-    ("tests/tests/simulated/runtime.rs", "the simulated clock, and the loop that waits on it"),
+    ("crates/sim/src/cluster/tests.rs", "the loop that retries, in simulated time"),
     ("benches/", "the benchmarks' clock"),
 ];
 

@@ -4,7 +4,7 @@
 //!
 //! 1. The instance is set or taken only under the [`BuildLock`], so a replica has at most one open log.
 //! 2. While an instance is built or closed, messages wait in a bounded queue, in arrival order. The queue is removed
-//!    only    when it is empty, so no later message overtakes them.
+//!    only when it is empty, so no later message overtakes them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,0 +1,136 @@
+//! [`TokioRuntime`], and the tokio runtime that a node runs on.
+
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use cribwork_types::{BoxFuture, Runtime};
+use parking_lot::Mutex;
+use tokio::runtime::{Builder, Handle};
+use tokio::time::Instant;
+
+/// Polling interval while waiting for worker threads to exit.
+const JOIN_POLL: Duration = Duration::from_millis(2);
+
+/// The [`Runtime`] of a real node: clocks, timers, tasks, threads and random numbers.
+#[derive(Clone, Debug)]
+pub struct TokioRuntime {
+    handle: Handle,
+    start: Instant,
+    workers: Arc<Mutex<Vec<JoinHandle<()>>>>,
+}
+
+impl TokioRuntime {
+    /// Creates a runtime that spawns its tasks on `handle`.
+    pub fn new(handle: Handle) -> Self {
+        Self { handle, start: Instant::now(), workers: Arc::default() }
+    }
+
+    /// Waits for all worker threads, which exit once their node has stopped. Returns false if one is still running
+    /// after `limit`. If the process exits earlier, the storage engine is torn down while they still use it.
+    pub fn join_workers(&self, limit: Duration) -> bool {
+        let until = self.now() + limit;
+        loop {
+            self.workers.lock().retain(|worker| !worker.is_finished());
+            match self.workers.lock().is_empty() {
+                true => return true,
+                false if self.now() >= until => return false,
+                false => std::thread::sleep(JOIN_POLL),
+            }
+        }
+    }
+}
+
+impl Runtime for TokioRuntime {
+    fn now(&self) -> Duration {
+        self.start.elapsed()
+    }
+
+    fn wall_ms(&self) -> u64 {
+        let since = SystemTime::now().duration_since(UNIX_EPOCH);
+        // A clock before 1970 is treated as unset.
+        since.map_or(0, |since| since.as_millis() as u64)
+    }
+
+    fn random_u64(&self) -> u64 {
+        rand::random()
+    }
+
+    fn spawn(&self, task: BoxFuture<()>) {
+        self.handle.spawn(task);
+    }
+
+    /// Runs the worker on its own thread with its own single-threaded runtime. It may then block without delaying any
+    /// task, and its timers fire even when all of the node's threads are busy.
+    fn spawn_worker(&self, name: &str, worker: BoxFuture<()>) {
+        let started = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+            match Builder::new_current_thread().enable_time().build() {
+                Ok(runtime) => runtime.block_on(worker),
+                Err(error) => tracing::error!(%error, "cannot start a worker's timers"),
+            }
+        });
+        match started {
+            Ok(worker) => {
+                let mut workers = self.workers.lock();
+                workers.retain(|worker| !worker.is_finished());
+                workers.push(worker);
+            }
+            // The worker's future is dropped, so a task that waits for it sees its channel close.
+            Err(error) => tracing::error!(%error, name, "cannot start a thread"),
+        }
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<()> {
+        // The timer is created inside the block, so it belongs to the runtime that polls it, not the caller's.
+        Box::pin(async move { tokio::time::sleep(duration).await })
+    }
+}
+
+/// Builds a tokio runtime for a node. With one worker, everything runs on the calling thread, which is cheapest because
+/// no task changes threads. With more, tasks run on a pool of that size.
+///
+/// # Errors
+/// The operating system's error if it cannot create the threads or the event queue.
+pub fn tokio_runtime(workers: usize) -> std::io::Result<tokio::runtime::Runtime> {
+    let mut builder = match workers {
+        0 | 1 => Builder::new_current_thread(),
+        _ => Builder::new_multi_thread(),
+    };
+    if workers > 1 {
+        builder.worker_threads(workers);
+    }
+    builder.thread_name("cribwork").enable_all().build()
+}
+
+#[cfg(test)]
+mod tests {
+    use cribwork_types::RuntimeExt;
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[test]
+    fn workers_have_threads_and_timers_of_their_own() {
+        let tokio = tokio_runtime(1).unwrap();
+        let runtime = Arc::new(TokioRuntime::new(tokio.handle().clone()));
+        let (sender, receiver) = oneshot::channel();
+        let inner = runtime.clone();
+        runtime.spawn_worker(
+            "test-worker",
+            Box::pin(async move {
+                inner.sleep(Duration::from_millis(1)).await;
+                let name = std::thread::current().name().map(str::to_owned);
+                let _ = sender.send(name);
+            }),
+        );
+        // The node's own thread is blocked here, so the worker must not depend on it.
+        let name = receiver.blocking_recv().unwrap();
+        assert_eq!(name.as_deref(), Some("test-worker"));
+        assert!(runtime.join_workers(Duration::from_secs(10)));
+        runtime.spawn_worker("test-worker", Box::pin(std::future::pending()));
+        assert!(!runtime.join_workers(Duration::from_millis(1)));
+        let late =
+            tokio.block_on(runtime.timeout(Duration::from_millis(1), std::future::pending::<()>()));
+        assert!(late.is_err());
+    }
+}
