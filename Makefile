@@ -55,12 +55,12 @@ test-build: setup
 	cargo build $(WORKSPACE) --bins --tests
 
 test-workspace: test-build
-	cargo test $(WORKSPACE) $(ARGS)
+	cargo test $(WORKSPACE) --no-fail-fast $(ARGS)
 	examples/run.sh $(CARGO_TARGET_DIR)/debug/cribwork $(CARGO_TARGET_DIR)/debug
 
 # The simulator has no real-time deadlines, so it runs in the CPU time that the other tests spend waiting.
 test-sim: setup
-	nice -n 19 cargo test --profile sim -p cribwork-sim
+	nice -n 19 cargo test --profile sim -p cribwork-sim --no-fail-fast
 
 # Not a part of `test`, because they need Go, Java and Python. BIN=path tests that binary and builds none.
 clients: $(if $(BIN),,build) ## TiKV's clients and applications against real clusters (ARGS="juicefs java" BIN=path)
