@@ -67,7 +67,7 @@ clients: $(if $(BIN),,build) ## TiKV's clients and applications against real clu
 	tests/clients/run.sh $(or $(BIN),$(CARGO_TARGET_DIR)/release/cribwork) $(ARGS)
 
 # Not a part of `test`, because the first run builds every released commit. BIN=path tests that binary.
-upgrade: $(if $(BIN),,build) ## a rolling upgrade under load from each released commit (BIN=path; docs/upgrades.md)
+upgrade: $(if $(BIN),,build) ## compatibility checks and a rolling upgrade from each released commit (BIN=path; docs/upgrades.md)
 	tests/upgrade/run.sh gate $(or $(BIN),$(CARGO_TARGET_DIR)/release/cribwork) $(ARGS)
 
 sim: setup ## simulated clusters with faults, by seed (ARGS="--seeds 1..101 --jobs 2")
