@@ -234,7 +234,7 @@ fn the_http_port_tells_health_from_readiness() {
 
 #[test]
 fn every_metric_is_documented() {
-    let documented = include_str!("../../../../docs/metrics.md");
+    let documented = include_str!("../../../../docs/reference/metrics.md");
     let dir = tempfile::tempdir().unwrap();
     let node = TestNode::alone(dir.path(), 1);
     let (_, metrics) = node.http("/metrics");
@@ -243,7 +243,7 @@ fn every_metric_is_documented() {
     assert!(declared.len() > 50, "{metrics}");
     for (name, kind) in declared {
         let total = if kind == "counter" { "_total" } else { "" };
-        assert!(documented.contains(&format!("`{name}{total}`")), "{name} in docs/metrics.md");
+        assert!(documented.contains(&format!("`{name}{total}`")), "{name} in docs/reference/metrics.md");
     }
     node.shutdown();
 }
