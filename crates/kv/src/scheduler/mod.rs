@@ -159,10 +159,11 @@ impl Scheduler {
         self.rows_written.load(Ordering::Relaxed)
     }
 
-    /// Drops the span locks and the `max_ts` sync state of ranges that no longer have a replica on this store.
+    /// Drops the span locks, `max_ts` sync state and closed timestamps of ranges without a replica on this store.
     pub(crate) fn forget_departed_ranges(&self) {
         let is_local = |range| self.multi.replica(range).is_some();
         self.spans.retain(is_local);
         self.max_ts.retain(is_local);
+        self.read_indexes.closed.lock().retain(|range, _| is_local(*range));
     }
 }

@@ -63,9 +63,12 @@ async fn locks_are_resolved_only_in_the_epoch_in_which_they_were_read() {
 async fn only_ranges_without_a_local_replica_are_forgotten() {
     let node = Node::single().await;
     let (max_ts, departed) = (&node.service.scheduler.max_ts, RangeId(99));
+    let closed = &node.service.scheduler.read_indexes.closed;
     for range in [LOW, departed] {
         max_ts.mark_synced(range, (1, 1), START);
+        closed.lock().entry(range).or_default();
     }
     Maintenance::new(&node.service).forget_departed_ranges();
     assert!(max_ts.is_synced(LOW, (1, 1)) && !max_ts.is_synced(departed, (1, 1)));
+    assert_eq!(closed.lock().keys().collect::<Vec<_>>(), [&LOW]);
 }
