@@ -62,7 +62,7 @@ led=$(ask ranges | jq -c '
   [.[] | select(.start_hex | startswith("776b765f")).leader_store] | group_by(.) | max_by(length)')
 node=$(jq first <<<"$led")
 say "200 workers ask for all of them at once, and node $node dies"
-load_begins() { [[ $(<"$work/load.log") == *"the load begins"* ]]; }
+load_begins() { [[ $(<"$work/load.log") == *"starting the workload"* ]]; }
 begin_load 5 kv --ranges "$LOADED" --workers 200 --log-level info
 await "the load to begin" 120 load_begins
 kill_node "$node"

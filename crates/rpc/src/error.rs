@@ -118,7 +118,7 @@ pub enum ServerError {
     },
     /// A node's build cannot read what the other nodes have written or may write at any time.
     #[error(
-        "this build supports features up to level {knows}, but the cluster uses level {needed}"
+        "this build supports features up to level {knows}, and the cluster uses level {needed}"
     )]
     OldBuild {
         /// The highest level that the build supports.

@@ -210,7 +210,7 @@ fn ranges_split_and_leaders_move_on_command() {
     }
     let all = cluster.json(&["kv", "scan", "", ""]);
     assert_eq!(all.as_array().expect("a list").len(), 3);
-    cluster.run(&["merge", &right]).fails(1, &["last one", "hint"]);
+    cluster.run(&["merge", &right]).fails(1, &["last range", "hint"]);
     assert_eq!(cluster.json(&["scatter", "--all"]), json!({ "ranges": [] }));
     cluster.run(&["scatter", "123456789"]).fails(1, &["123456789", "hint"]);
     let left = split["left"]["id"].to_string();

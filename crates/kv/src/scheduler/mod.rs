@@ -71,7 +71,7 @@ pub(crate) struct Scheduler {
     ttl_values_written: AtomicU64,
     rows_written: AtomicU64,
     pub(crate) max_ts: Arc<MaxTs>,
-    read_indexes: Arc<ReadIndexBatcher>,
+    pub(crate) read_indexes: Arc<ReadIndexBatcher>,
     /// The start timestamps of the abandoned async commits that are being recovered.
     pub(crate) recovering: Mutex<BTreeSet<Timestamp>>,
 }
