@@ -22,7 +22,7 @@ COPY --from=build /out/cribwork /usr/local/bin/cribwork
 USER cribwork
 VOLUME /var/lib/cribwork
 EXPOSE 20160 20180
-# An interrupt makes a node hand its leaderships over before it stops.
+# On SIGINT a node transfers its leaderships before it stops.
 STOPSIGNAL SIGINT
 ENTRYPOINT ["/usr/local/bin/cribwork"]
 CMD ["--help"]

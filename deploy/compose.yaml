@@ -1,4 +1,4 @@
-# Three nodes and the one-time founding of their cluster:
+# Three nodes and the one-time initialization of their cluster:
 #   docker compose -f deploy/compose.yaml up --build -d
 # From the host, any command reaches all three:
 #   docker compose -f deploy/compose.yaml exec node1 cribwork status
@@ -10,7 +10,7 @@ x-node: &node
     context: ..
     dockerfile: deploy/Dockerfile
   restart: always
-  # A node hands its leaderships over on an interrupt.
+  # A node transfers its leaderships on SIGINT.
   stop_signal: SIGINT
   stop_grace_period: 60s
   ulimits:
@@ -56,7 +56,7 @@ services:
     volumes: ["node3:/var/lib/cribwork"]
     ports: ["127.0.0.1:20182:20180"]
 
-  # Founds the cluster on the first start. On later starts `status` finds it and there is nothing to do;
+  # Initializes the cluster on the first start. On later starts `status` finds it and there is nothing to do;
   # a restart loop covers nodes that are still coming up.
   init:
     image: cribwork

@@ -1,4 +1,4 @@
-//! Group commit: many Raft groups append to one RocksDB, each with one durable append under way.
+//! Group commit: many Raft groups append to one RocksDB, each with one durable append in flight.
 
 #![forbid(unsafe_code)]
 
@@ -29,7 +29,7 @@ fn main() {
     });
 }
 
-/// One entry as a group writes it: its log is a prefix of its own in the family of all logs.
+/// One log entry. Each group's log has its own key prefix in the shared log column family.
 fn entry(group: u64, index: u64) -> WriteBatch {
     let key = [&group.to_be_bytes()[..], &[1], &index.to_be_bytes()].concat();
     let mut batch = WriteBatch::new();

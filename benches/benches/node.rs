@@ -60,7 +60,7 @@ fn start(host: &Host, directory: &TempDir) -> RunningNode {
     })
 }
 
-/// Calls the node as a client does that knows the way.
+/// Calls the node like a client that has the route cached.
 #[derive(Clone)]
 struct Caller {
     kv: KvService,

@@ -1,5 +1,5 @@
-//! Replicated writes: three nodes in one process with a RocksDB and a thread each, connected over TCP
-//! on loopback; 64 proposers at the leaders, each with one command under way.
+//! Replicated writes: three nodes in one process, each with its own RocksDB and thread, connected over loopback TCP. 64
+//! proposers run at the leaders, each with one command in flight.
 
 #![forbid(unsafe_code)]
 

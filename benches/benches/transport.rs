@@ -22,7 +22,7 @@ const BURST: u64 = 64;
 /// Messages on a broken stream are lost, and then no answer comes.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Counts what arrives; sends it back if it was told how.
+/// Counts received messages, and echoes them if configured to.
 struct Inbox {
     arrived: Semaphore,
     echo: OnceLock<Transport>,

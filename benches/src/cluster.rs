@@ -19,10 +19,9 @@ use crate::{Host, Loopback, Store};
 
 const STORES: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];
 
-/// No node is taken for dead while the machine is busy with other things: an election would be part
-/// of the measurement.
+/// Long enough that no node is declared dead on a busy machine: an election would distort the measurement.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Nor is a slow disk.
+/// Long enough that a proposal does not time out on a slow disk.
 const FATE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A group's leader and where it runs.

@@ -7,7 +7,7 @@
 //! * [`Store`]: RocksDB and the log writer in a temporary directory.
 //! * [`Loopback`]: transports that reach each other over TCP; [`Cluster`]: three nodes on top of it.
 //!
-//! Benchmarks panic on whatever goes wrong: there is nobody to hand an error to, and a number that
+//! Benchmarks panic on whatever goes wrong: no caller can handle an error, and a number that
 //! was measured around an error means nothing.
 
 #![forbid(unsafe_code)]

@@ -1,4 +1,4 @@
-//! Closed-loop load: a number of workers, each with one operation under way.
+//! Closed-loop load: a number of workers, each with one operation in flight.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ where
                 }
                 operation(worker, number).await;
             }
-            // Nobody listens if another worker panicked.
+            // The receiver is gone if another worker panicked.
             let _ = done.send(());
         });
     }

@@ -1,9 +1,9 @@
-//! What a bank's report has to say, whatever was done to the nodes meanwhile.
+//! Checks on the bank workload's report that must hold under any injected fault.
 
 use serde_json::Value;
 
-/// Every transfer that was acknowledged is there, none that failed, no money came or went, and no client saw an
-/// error. Panics with the report otherwise.
+/// Asserts that every acknowledged transfer is present, no failed transfer is, the total balance is unchanged, and no
+/// client saw an error. Panics with the report otherwise.
 pub fn assert_sound(report: &Value) {
     assert_eq!(report["ok"], true, "{report}");
     let violations = ["acknowledged_lost", "aborted_but_applied", "replay_mismatch", "errors"];

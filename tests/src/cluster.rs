@@ -1,4 +1,4 @@
-//! Some nodes on one machine, and the commands that are given to them.
+//! A test cluster on one machine, and helpers to run CLI commands against it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::turn::Turn;
 const COMMAND_LIMIT: Duration = Duration::from_secs(90);
 /// How long nodes may take until every range has a leader.
 const READY_LIMIT: Duration = Duration::from_secs(30);
-/// Attempts with other ports, if somebody takes one between the look and its use.
+/// Start attempts. Another process may take a port between the check that it is free and the bind.
 const START_ATTEMPTS: usize = 5;
 /// Lines of each node's log that a failed test shows.
 const LINES_SHOWN: usize = 60;
@@ -52,7 +52,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts nodes beside these, in the same turn.
+    /// Starts a second set of nodes that runs concurrently with this cluster and shares its turn.
     pub fn beside(&self, count: usize) -> Self {
         Self::start_in(self.turn.clone(), &vec![""; count])
     }
@@ -109,17 +109,17 @@ impl Cluster {
         }
     }
 
-    /// Gives the command `init`.
+    /// Runs `cribwork init`.
     pub fn init(&self, ranges: u32) -> Finished {
         let node = &self.nodes[0].flags().listen;
         let ranges = ranges.to_string();
         crate::run(&["init", "--endpoints", node, "--ranges", &ranges], COMMAND_LIMIT)
     }
 
-    /// Waits until every node that runs says that it serves.
+    /// Waits until every running node reports ready.
     ///
     /// # Panics
-    /// If one does not in time.
+    /// If a node is not ready in time.
     #[track_caller]
     pub fn wait_ready(&self) {
         wait_until("all nodes are ready", READY_LIMIT, || {
@@ -149,13 +149,13 @@ impl Cluster {
         Process::start(&args)
     }
 
-    /// Gives a command to the cluster.
+    /// Runs a command against the cluster.
     #[track_caller]
     pub fn run(&self, args: &[&str]) -> Finished {
         self.spawn(args).wait(COMMAND_LIMIT)
     }
 
-    /// Gives a command to the cluster, with `input` on its stdin.
+    /// Runs a command against the cluster, with `input` on its stdin.
     #[track_caller]
     pub fn pipe(&self, args: &[&str], input: &[u8]) -> Finished {
         let endpoints = self.endpoints().join(",");
@@ -163,10 +163,10 @@ impl Cluster {
         Process::start_with_input(&args, input).wait(COMMAND_LIMIT)
     }
 
-    /// Gives a command that must succeed, and reads its JSON.
+    /// Runs a command that must succeed, and parses its JSON output.
     ///
     /// # Panics
-    /// If it fails.
+    /// If the command fails.
     #[track_caller]
     pub fn json(&self, args: &[&str]) -> Value {
         let args: Vec<&str> = args.iter().copied().chain(["--output", "json"]).collect();

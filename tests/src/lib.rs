@@ -2,8 +2,8 @@
 //! on ports of 127.0.0.1. Everything is seen from outside, as a user or a foreign client sees it.
 //!
 //! * [`Cluster`] starts nodes, kills them, stops them, and runs commands against them;
-//! * [`Process`] is one process with its output in files, [`Finished`] what it left behind;
-//! * [`Load`] is what clients do meanwhile;
+//! * [`Process`] is one process with its output in files, [`Finished`] its exit status and output;
+//! * [`Load`] runs clients in the background;
 //! * [`wait_until`] is the one way to wait: for a condition, with a deadline and a reason.
 //!
 //! The tests themselves are in `tests/e2e`: one binary, because linking costs more than running.

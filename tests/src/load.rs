@@ -1,4 +1,4 @@
-//! What clients do while a test does something to the nodes.
+//! Background client load that runs while a test injects faults.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use crate::poll::wait_until;
 
-/// How long the tasks of a load may take to end once they are told.
+/// How long the load's tasks may take to finish after the stop signal.
 const END_LIMIT: Duration = Duration::from_secs(60);
 
 /// Tasks on threads of their own, so that the test may block. They count what they have done.
@@ -20,7 +20,7 @@ pub struct Load {
     pulse: Pulse,
 }
 
-/// How a task and its test see each other. Cheap to clone.
+/// The success counter and stop flag that the tasks share with the test. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Pulse {
     done: Arc<AtomicU64>,
@@ -28,7 +28,7 @@ pub struct Pulse {
 }
 
 impl Pulse {
-    /// Notes one more success.
+    /// Records one success.
     pub fn beat(&self) {
         self.done.fetch_add(1, Ordering::Relaxed);
     }
@@ -81,7 +81,7 @@ impl Load {
         });
     }
 
-    /// Ends the tasks where they are: what is under way has an unknown outcome.
+    /// Aborts the tasks. Requests in flight have an unknown outcome.
     pub fn abort(&mut self) {
         self.runtime.block_on(self.tasks.shutdown());
     }

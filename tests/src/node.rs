@@ -1,4 +1,4 @@
-//! One node: what it is started with, and its process while it runs.
+//! One test node: its flags and its process.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use crate::poll::wait_until;
 use crate::ports::{free_address, http_get};
 use crate::process::{Finished, Memory, Process};
 
-/// How long a node may take to stop: as long as it may take to hand leaderships over, and its disk.
+/// How long a node may take to stop, including leadership transfers and disk writes.
 const STOP_LIMIT: Duration = Duration::from_secs(20);
 /// How long a process may take until it listens.
 const START_LIMIT: Duration = Duration::from_secs(30);
@@ -84,7 +84,7 @@ impl Node {
         &self.flags
     }
 
-    /// Has it set its store aside if that is damaged, from the next start on.
+    /// Passes `--rebuild-damaged` from the next start on.
     pub fn rebuild_damaged(&mut self) {
         self.flags.rebuild_damaged = true;
     }
@@ -182,10 +182,10 @@ impl Node {
         self.process = Some(self.flags.start());
     }
 
-    /// Whether it says that it serves.
+    /// Checks that the node reports ready.
     ///
     /// # Errors
-    /// Why not.
+    /// The reason why it is not ready.
     pub fn is_ready(&self) -> Result<(), String> {
         match http_get(&self.flags.http, "/ready")? {
             (200, _) => Ok(()),

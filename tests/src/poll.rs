@@ -3,13 +3,13 @@
 
 use std::time::{Duration, Instant};
 
-/// Pause between two looks.
+/// Polling interval.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Looks until `look` gives a value; its error says what is still missing.
+/// Polls `look` until it returns a value. Its error describes what is still missing.
 ///
 /// # Panics
-/// If there is none by the deadline, with the last error.
+/// On timeout, with the last error.
 #[track_caller]
 pub fn wait_until<T>(
     what: &str,
@@ -28,10 +28,10 @@ pub fn wait_until<T>(
     }
 }
 
-/// As [`wait_until`], for a look that awaits.
+/// Like [`wait_until`], for an async condition.
 ///
 /// # Panics
-/// If there is no value by the deadline, with the last error.
+/// On timeout, with the last error.
 pub async fn wait_until_async<T, F>(
     what: &str,
     deadline: Duration,

@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// Ports are taken from below those that the system gives to outgoing connections (32768 and up on
-/// Linux): a node's port must not be taken, while the node is down, by somebody who dials it.
+/// Ports come from below the ephemeral range (32768 and up on Linux), so that an outgoing connection cannot take a
+/// node's port while the node is down.
 const FIRST_PORT: u32 = 21_000;
 /// The client tests, which may run at the same time, take the ports above and below.
 const PORTS: u32 = 7_000;
@@ -30,10 +30,10 @@ pub fn free_address() -> String {
     panic!("no free port between {FIRST_PORT} and {}", FIRST_PORT + PORTS)
 }
 
-/// Fetches `path` from an HTTP port: status and body.
+/// Fetches `path` from an HTTP port and returns the status and body.
 ///
 /// # Errors
-/// In words, if nobody answers.
+/// A description of the failure, if there is no response.
 pub fn http_get(address: &str, path: &str) -> Result<(u16, String), String> {
     let ask = || -> std::io::Result<String> {
         let address: SocketAddr = address.parse().map_err(std::io::Error::other)?;

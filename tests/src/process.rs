@@ -33,7 +33,7 @@ pub struct Process {
     command: String,
     stdout: PathBuf,
     stderr: PathBuf,
-    /// Where the output is, if it is nobody else's.
+    /// The temporary output directory, if this process owns one.
     _directory: Option<TempDir>,
 }
 
@@ -66,7 +66,7 @@ impl Process {
         let mut command = Command::new(binary());
         command.args(args).stdin(stdin);
         command.stdout(append(&stdout)).stderr(append(&stderr));
-        // Settings of whoever runs the tests are not those of the tests.
+        // Tests must not inherit settings from the caller's environment.
         for (name, _) in std::env::vars_os() {
             if name.to_str().is_some_and(|name| name.starts_with("CRIBWORK_")) {
                 command.env_remove(name);
@@ -82,7 +82,7 @@ impl Process {
         self.child.try_wait().unwrap().is_none()
     }
 
-    /// Ends it as a crash does: it is told nothing. Waits until it is gone.
+    /// Kills the process with SIGKILL, like a crash, and waits for it to exit.
     pub fn kill9(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -100,15 +100,15 @@ impl Process {
         Memory::of(self.child.id())
     }
 
-    /// Waits until a workload is past its preparations, or has ended. What came of it is told at its end.
+    /// Waits until a workload has finished its setup or has exited. Does not check its result.
     ///
     /// # Panics
-    /// If it is still preparing after 90 s.
+    /// If setup takes more than 90 s.
     #[track_caller]
     pub fn wait_for_load(&mut self) {
         wait_until("the load to begin", LOAD_LIMIT, || {
             let said = self.stderr();
-            // The words with which it tells how far it is.
+            // Matches the workload's progress line.
             if said.contains(" ops, ") || !self.is_running() { Ok(()) } else { Err(said) }
         });
     }
@@ -186,7 +186,7 @@ pub fn run(args: &[&str], deadline: Duration) -> Finished {
     Process::start(args).wait(deadline)
 }
 
-/// What a process left behind.
+/// The exit status and output of a finished process.
 #[derive(Clone, Debug)]
 pub struct Finished {
     command: String,

@@ -72,7 +72,7 @@ impl Client {
         Ok(Client { grpc: Grpc::new(channel) })
     }
 
-    /// Acknowledged once a majority has it on disk.
+    /// Acknowledged once a quorum has persisted the write.
     pub(crate) async fn put(&mut self, key: Bytes, value: Bytes) -> Result<(), Status> {
         let _: Empty = self.call("/etcdserverpb.KV/Put", PutRequest { key, value }).await?;
         Ok(())

@@ -8,7 +8,7 @@ use tokio_postgres::{Client, Config, NoTls};
 
 /// What every account holds at first.
 const OPENING_BALANCE: i64 = 1000;
-/// Pause between two looks at the total during the load.
+/// Interval between checks of the total during the load.
 const LOOK_PERIOD: Duration = Duration::from_millis(500);
 
 /// Opens a connection; a task of its own moves the bytes.
@@ -29,11 +29,11 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
-    /// Makes the table anew.
+    /// Recreates the table.
     pub(crate) async fn open(config: &Config, accounts: i32) -> anyhow::Result<Ledger> {
         let client = connect(config).await?;
-        // Half of each page stays free, so that the new version of a row fits beside the old one. Elsewhere
-        // it would need an index entry, and SERIALIZABLE takes that for a conflict with all who read nearby.
+        // Half of each page stays free, so that a row's new version fits in the same page. Otherwise it would need an
+        // index entry, which SERIALIZABLE treats as a conflict with readers of nearby rows.
         let opening = format!(
             "DROP TABLE IF EXISTS cribwork_bank;
              CREATE TABLE cribwork_bank (id int PRIMARY KEY, balance bigint NOT NULL)
@@ -46,7 +46,7 @@ impl Ledger {
         Ok(Ledger { client, accounts })
     }
 
-    /// The sum of all balances at the beginning, and for ever.
+    /// The initial sum of all balances, which must never change.
     pub(crate) fn total_expected(&self) -> i64 {
         i64::from(self.accounts) * OPENING_BALANCE
     }
@@ -59,7 +59,7 @@ impl Ledger {
         Ok(row.try_get(0)?)
     }
 
-    /// Looks at the total until it is wrong, as often as Cribwork's bank does.
+    /// Polls the total, as often as Cribwork's bank workload does, until it is wrong.
     pub(crate) async fn watch(&self) -> anyhow::Result<Infallible> {
         loop {
             let (total, expected) = (self.total().await?, self.total_expected());

@@ -69,7 +69,7 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<Report> {
     Ok(tally.report(options.workers, elapsed, totals))
 }
 
-/// Waits for all workers. Any error ends the run: nobody stops servers here.
+/// Waits for all workers. Any error ends the run, because this benchmark injects no faults.
 async fn finish(mut workers: JoinSet<anyhow::Result<Tally>>) -> anyhow::Result<Tally> {
     let mut total = Tally::new()?;
     while let Some(tally) = workers.join_next().await {
@@ -100,7 +100,7 @@ impl Worker {
         }
     }
 
-    /// Makes a transfer again as long as it loses to others; false if the time is up.
+    /// Retries a transfer while it conflicts. Returns false on timeout.
     async fn carry_out(&mut self, wanted: Transfer, deadline: Instant) -> anyhow::Result<bool> {
         let mut retries = 0;
         while let Err(error) = self.teller.attempt(wanted).await {

@@ -1,9 +1,9 @@
-//! Transfers between accounts in PostgreSQL, for comparison with `cribwork workload bank --isolation
-//! serializable --receipts off`.
+//! Transfers between accounts in PostgreSQL, for comparison with `cribwork workload bank --isolation serializable
+//! --receipts off`.
 //!
-//! N workers with a connection each keep one SERIALIZABLE transaction under way for the given time. What
-//! loses to another transaction is made again, after the pauses that Cribwork's bank makes. The result is
-//! one JSON line on stdout, its fields named as in the report of that bank; all else goes to stderr.
+//! Each of N workers has its own connection and keeps one SERIALIZABLE transaction in flight for the given time.
+//! Conflicts are retried with the same backoff as in Cribwork's bank workload. The result is one JSON line on stdout,
+//! with the field names of that workload's report; all other output goes to stderr.
 
 #![forbid(unsafe_code)]
 #![allow(
@@ -25,10 +25,10 @@ use tokio_postgres::Config;
 #[derive(Parser)]
 #[command(name = "pg-bank")]
 struct Options {
-    /// Where the server is, in libpq's keywords or as a URL. The table `cribwork_bank` there is made anew.
+    /// The server, as libpq keywords or a URL. Its table `cribwork_bank` is dropped and recreated.
     #[arg(long, default_value = "host=127.0.0.1 user=postgres")]
     connect: Config,
-    /// Transfers under way, each on its own connection.
+    /// Concurrent transfers, each on its own connection.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=4096))]
     workers: u32,
     /// Load time, without set-up and check.

@@ -98,7 +98,7 @@ impl Teller {
     }
 }
 
-/// Whether a transaction only lost to another one, so that it may succeed if it is made again.
+/// Whether the error is a transaction conflict, so that a retry may succeed.
 pub(crate) fn is_conflict(error: &anyhow::Error) -> bool {
     const CONFLICTS: [SqlState; 2] =
         [SqlState::T_R_SERIALIZATION_FAILURE, SqlState::T_R_DEADLOCK_DETECTED];
