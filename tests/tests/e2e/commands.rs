@@ -125,7 +125,7 @@ fn check_leaders_spread(cluster: &Cluster) {
     wait_until("every node leads five or six ranges", Duration::from_secs(10), || {
         let ranges = cluster.json(&["ranges"]);
         let mut led = BTreeMap::from([(1, 0), (2, 0), (3, 0)]);
-        // The one on top of all keys is empty and counts for nobody.
+        // The range above all keys is empty and is not counted for any store.
         for range in &ranges.as_array().expect("a list")[..RANGES as usize] {
             *led.entry(range["leader_store"].as_u64().unwrap()).or_default() += 1;
         }
@@ -196,8 +196,8 @@ fn ranges_split_and_leaders_move_on_command() {
     cluster.run(&["split", "m"]).fails(1, &["hint"]);
     let right = split["right"]["id"].to_string();
     for store in ["1", "2", "3", "1"] {
-        // The balancer may move it again before anybody has looked.
-        wait_until("it leads as it was told", Duration::from_secs(30), || {
+        // The balancer may move the leader again before the test observes it.
+        wait_until("the requested store leads", Duration::from_secs(30), || {
             let told = cluster.run(&["transfer-leader", &right, store]);
             match cluster.json(&["range", &right])["leader_store"].to_string() {
                 leader if leader == store => Ok(()),

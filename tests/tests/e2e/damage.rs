@@ -1,5 +1,5 @@
-//! One bit of one node's files is flipped: the node finds out and ends, nobody is served what it damaged,
-//! and the others go on.
+//! One bit is flipped in one node's files: the node detects the corruption and exits, no client reads corrupt data, and
+//! the other nodes keep serving.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -35,7 +35,7 @@ fn value(number: u32, version: u64) -> Vec<u8> {
     (0..1024).map(|_| byte()).collect()
 }
 
-/// Nobody answers for the cluster while its placement looks for a new leader.
+/// Cluster requests get no response while the placement group elects a new leader.
 async fn client(cluster: &Cluster) -> RawClient {
     wait_until_async("a client connects", LIMIT, || async {
         RawClient::new(cluster.endpoints()).await.map_err(|error| error.to_string())
@@ -43,7 +43,7 @@ async fn client(cluster: &Cluster) -> RawClient {
     .await
 }
 
-/// Writes every row, whoever goes down meanwhile.
+/// Writes every row, even if a node goes down meanwhile.
 pub(crate) async fn write_all(cluster: &Cluster, version: u64) {
     let client = client(cluster).await;
     for first in (0..ROWS).step_by(BATCH as usize) {
@@ -130,7 +130,7 @@ pub(crate) fn read_until_it_ends(cluster: &mut Cluster, load: &Load, version: u6
     wait_until("the others serve everything", LIMIT, || others(cluster));
 }
 
-/// What a node said on stderr since `heard`, having ended by itself.
+/// The stderr output since `heard` of a node that exited by itself.
 fn end_of(cluster: &mut Cluster, heard: usize) -> Finished {
     let mut ended = cluster.node(0).reap();
     ended.stderr.drain(..heard);
@@ -144,12 +144,12 @@ fn a_flipped_bit_in_a_table_file_ends_its_node_and_is_never_served() {
     load.block_on(write_all(&cluster, 1));
     let data = directories(&mut cluster).remove(0);
     for while_it_runs in [false, true] {
-        // A node that is told to stop writes what it has in memory into table files.
+        // On a graceful shutdown a node flushes its memtables to table files.
         assert_eq!(cluster.node(0).stop("TERM").code, Some(0));
         let path = table_file(&data);
         let heard = cluster.node(0).log().len();
         let flip = if while_it_runs {
-            // With a cold cache: nobody has read the row yet.
+            // The cache is cold: the row has not been read yet.
             cluster.node(0).restart();
             cluster.wait_ready();
             Flip::in_the_middle_of(&path)
@@ -183,7 +183,7 @@ fn a_flipped_bit_in_the_log_is_refused_at_the_next_start() {
     let load = Load::new();
     load.block_on(write_all(&cluster, 1));
     let data = directories(&mut cluster).remove(0);
-    // While it runs, nobody reads what is in the log and in memory.
+    // A running node does not read back log data that it also has in memory.
     let path = newest_log(&data);
     assert!(fs::metadata(&path).unwrap().len() > 512 * 1024, "a log with a middle");
     let flip = Flip::in_the_middle_of(&path);

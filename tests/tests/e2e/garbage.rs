@@ -15,7 +15,7 @@ const KEYS: u32 = 1000;
 const VALUE_BYTES: usize = 128;
 const LIMIT: Duration = Duration::from_secs(240);
 
-/// Each key is written anew so often; more for a measurement.
+/// How often each key is overwritten. Raise it for a measurement.
 fn versions() -> usize {
     std::env::var("CRIBWORK_TEST_VERSIONS").ok().and_then(|it| it.parse().ok()).unwrap_or(60)
 }

@@ -49,7 +49,7 @@ fn a_range_that_serves_too_much_is_split_unless_that_would_not_help() {
     };
     // All requests are for one key.
     let mut one_key = load("1", "16s");
-    wait_until("the reason to be told", LIMIT, || {
+    wait_until("the reason to be reported", LIMIT, || {
         let explain = |id: &u64| cluster.json(&["explain", "range", &id.to_string()]);
         let explained: Vec<Value> = before.iter().map(explain).collect();
         match explained.iter().any(|it| says(it, "load-split", "for one key")) {
@@ -78,7 +78,7 @@ fn a_range_that_cannot_be_divided_says_so() {
         cluster.run(&["kv", "put", &format!("sameeight{number:02}"), &value]).ok();
     }
     let before = ids(&cluster);
-    wait_until("the reason to be told", LIMIT, || {
+    wait_until("the reason to be reported", LIMIT, || {
         let explained: Vec<Value> = ids(&cluster)
             .iter()
             .map(|id| cluster.json(&["explain", "range", &id.to_string()]))

@@ -1,5 +1,5 @@
-//! One transaction of very many keys: it commits as a whole while others look on, and neither side needs memory for more
-//! than a few of its requests at a time, beside what the client has to keep.
+//! One transaction with very many keys. It commits atomically under concurrent reads, and neither side holds more than
+//! a few of its requests in memory at a time, apart from what the client must buffer.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 const VALUE_BYTES: usize = 1024;
 /// For the commit, and for the locks to go.
 const LIMIT: Duration = Duration::from_secs(120);
-/// By how much a node may grow: its memtables, the tails of its logs, and the requests under way.
+/// How much a node's memory may grow: memtables, log tails and requests in flight.
 const NODE_MIB_MAX: u64 = 256;
 /// Rows that one scan asks for.
 const PAGE: u32 = 4096;

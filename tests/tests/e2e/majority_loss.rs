@@ -1,4 +1,5 @@
-//! Two of three nodes are lost for good: the third goes on with what it has, and grows again.
+//! Quorum loss: two of three nodes are permanently lost. The third recovers with the data it has, and the cluster grows
+//! again.
 
 use std::fs;
 use std::time::Duration;

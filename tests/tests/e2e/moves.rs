@@ -65,9 +65,9 @@ fn replicas_move_and_nodes_leave_while_money_moves() {
     let last = left.stop("TERM");
     assert_eq!(last.code, Some(0), "{last:?}");
 
-    // For good. Three nodes are left for three replicas.
+    // The node never returns. Three nodes remain for three replicas.
     cluster.node(3).kill9();
-    wait_until("all replicas are made anew elsewhere", MOVE_LIMIT, || match held_by(&cluster, 4) {
+    wait_until("all replicas are re-replicated", MOVE_LIMIT, || match held_by(&cluster, 4) {
         0 => Ok(()),
         left => Err(format!("{left} ranges have a replica on the lost node")),
     });

@@ -43,7 +43,7 @@ fn placement_grows_with_the_cluster_and_outlives_its_first_node() {
     cluster.grow(2);
     wait_for_members(&cluster, 3, &[]);
 
-    // The node that everything began on is lost for good.
+    // The bootstrap node is permanently lost.
     cluster.node(0).kill9();
     cluster.run(&["kv", "put", "after", "2"]).ok();
     assert_eq!(cluster.run(&["kv", "get", "before"]).ok().trim(), "1");
@@ -55,7 +55,7 @@ fn placement_grows_with_the_cluster_and_outlives_its_first_node() {
     // One that comes takes its place in the group.
     cluster.grow(1);
     wait_for_members(&cluster, 3, &[1]);
-    // And whoever leads it can leave.
+    // The placement leader can leave too.
     let leader = status(&cluster)["placement_leader"].as_u64().expect("a leader");
     cluster.grow(1);
     wait_until("the last node to be a member", LIMIT, || {

@@ -36,7 +36,7 @@ fn state(cluster: &Cluster, store: u64) -> String {
 /// Waits until the store `new` has taken the place of `old`, and holds what that held.
 fn wait_rebuilt(cluster: &Cluster, old: u64, new: u64) {
     let before = replicas(cluster);
-    wait_until("the others have made the store anew", REBUILD_LIMIT, || {
+    wait_until("the store has been re-replicated", REBUILD_LIMIT, || {
         let states = (state(cluster, old), state(cluster, new));
         let held: Vec<u64> = replicas(cluster).iter().map(|(_, store)| *store).collect();
         let is_done = states.0 == "decommissioned" && !held.contains(&old);
@@ -66,7 +66,7 @@ fn a_damaged_store_is_set_aside_and_made_anew_from_the_others() {
     let data = directories(&mut cluster).remove(0);
     cluster.node(0).rebuild_damaged();
 
-    // A bit of a table file, which is met when somebody reads it.
+    // Flip a bit in a table file. The corruption is detected on read.
     assert_eq!(cluster.node(0).stop("TERM").code, Some(0));
     Flip::in_the_middle_of(&table_file(&data));
     cluster.node(0).restart_damaged();

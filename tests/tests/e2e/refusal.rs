@@ -157,7 +157,7 @@ fn a_node_of_another_cluster_does_not_serve() {
     run(&get, Duration::from_secs(30)).fails(1, &["code"]);
 
     let nodes = ours.json(&["nodes"]);
-    assert_eq!(nodes.as_array().expect("a list").len(), 1, "ours took nobody in: {nodes}");
+    assert_eq!(nodes.as_array().expect("a list").len(), 1, "our cluster admitted no node: {nodes}");
     assert_eq!(ours.run(&["kv", "get", "k"]).ok(), "ours\n");
 }
 
@@ -166,7 +166,7 @@ fn an_initialisation_without_one_of_its_nodes_writes_nothing() {
     let _turn = cribwork_tests::Turn::take();
     let directory = TempDir::new().unwrap();
     let mut flags = NodeFlags::alone(&directory.path().join("data"));
-    // Free a moment ago, and nobody listens there.
+    // The port was free a moment ago, so nothing listens on it.
     let absent = free_address();
     flags.join = format!("{},{absent}", flags.listen);
     let mut node = Node::start(flags.clone()).unwrap();

@@ -1,4 +1,4 @@
-//! Nodes that are told to stop.
+//! Graceful shutdown of nodes.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ fn a_stopped_node_hands_its_ranges_over() {
 #[test]
 fn nobody_notices_that_all_nodes_are_restarted_in_turn() {
     let mut cluster = Cluster::with_ranges(3, 1);
-    // Longer than three restarts take, also beside this load on two cores.
+    // Longer than three restarts take, even under this load on two cores.
     let args = ["workload", "bank", "--duration", "40s", "--workers", "8", "--output", "json"];
     let mut bank = cluster.spawn(&args);
     bank.wait_for_load();
@@ -70,7 +70,7 @@ fn a_cluster_stops_and_starts_with_its_data() {
     cluster.run(&["kv", "put", "k", "raw"]).ok();
     cluster.run(&["txn", "put", "k", "txn"]).ok();
     let before = cluster.json(&["ranges"]);
-    // One by one: the last has nobody left to hand over to.
+    // One by one: the last node has no peer to transfer leadership to.
     for number in 0..3 {
         cluster.node(number).stop("TERM").ok();
     }

@@ -66,7 +66,7 @@ fn stopped_stores_are_equal_until_a_value_is_changed() {
     let refused = compare(&directories);
     refused.fails(1, &["in use by another process", "hint", "CW-ENGINE-LOCKED"]);
 
-    // Two crash, each at another moment; the third is told to stop, and goes on until then.
+    // Two nodes crash at different times; the third serves until it is stopped gracefully.
     cluster.node(0).kill9();
     cluster.run(&["kv", "put", "after", "the first crash"]).ok();
     cluster.node(1).kill9();

@@ -14,7 +14,7 @@ fn verify(cluster: &Cluster) -> Finished {
     cluster.spawn(&["verify", "--output", "json"]).wait(LIMIT)
 }
 
-/// How many replicas the nodes have found to differ, as their metrics say.
+/// How many inconsistent replicas the nodes report in their metrics.
 fn counted(cluster: &mut Cluster) -> u64 {
     let count = |http: &str| {
         let (_, text) = http_get(http, "/metrics").expect("metrics");
@@ -58,7 +58,7 @@ fn replicas_are_equal_under_load_until_one_is_tampered_with() {
     let differing = report["differing"].as_array().expect("a list");
     assert_eq!(differing.len(), 1, "{report}");
     assert_eq!(differing[0]["stores"], serde_json::json!([2]), "{report}");
-    assert!(counted(&mut cluster) > 0, "nobody has counted it");
+    assert!(counted(&mut cluster) > 0, "no node counted the inconsistency");
 
     // A node that is away is no difference, and no proof of equality either.
     cluster.node(2).kill9();

@@ -32,7 +32,7 @@ fn cluster_and_old_copy() -> (Cluster, PathBuf) {
     let copy = copy_of(cluster.node(2));
     cluster.node(2).restart();
     cluster.wait_ready();
-    // Every replica takes part in this, so both other nodes have heard the new run.
+    // Every replica takes part in this, so both other nodes have seen the new incarnation.
     cluster.run(&["verify"]).ok();
     (cluster, copy)
 }

@@ -1,8 +1,8 @@
-//! Clients that die at the fail points of the published client. Whoever comes later finds all of a transaction or
-//! nothing of it, as soon as its locks allow that.
+//! Clients that crash at the published client's fail points. A later reader sees all of a transaction or none of it, as
+//! soon as its locks can be resolved.
 //!
-//! Fail points are global to a process. So who dies has a process of its own: this test again, told by `FAILPOINTS`
-//! what to die of.
+//! Fail points are global to a process, so each crashing client runs in its own process: this test again, with
+//! `FAILPOINTS` selecting where it crashes.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ const LOCKS_MAX: u32 = 10_000;
 enum Death {
     /// All keys are locked.
     Prewritten,
-    /// The user has been told that the transaction is committed.
+    /// The commit has been acknowledged to the user.
     Committed,
     /// So are half of the keys.
     Halfway,

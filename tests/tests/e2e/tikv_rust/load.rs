@@ -48,7 +48,7 @@ fn assert_same(found: &BTreeMap<Vec<u8>, Vec<u8>>, model: &BTreeMap<Vec<u8>, Vec
     assert!(wrong.is_empty(), "round {round}, key, found, expected: {wrong:?}");
 }
 
-/// Writes and reads keys that nobody else writes, and compares with what it wrote.
+/// Writes and reads keys that no other client writes, and checks the values read.
 async fn raw_task(endpoints: Vec<String>, task: u8, pulse: Pulse) {
     let client = raw_client(endpoints).await;
     let mut choices = Choices(u64::from(task));
@@ -99,7 +99,7 @@ async fn raw_task(endpoints: Vec<String>, task: u8, pulse: Pulse) {
 /// The values from which a swap has succeeded: each may serve once.
 type Swapped = Arc<Mutex<HashSet<Option<Vec<u8>>>>>;
 
-/// Swaps one key, that others swap too, to values that nobody else writes.
+/// Runs compare-and-swap on one contended key, with values unique to this client.
 async fn cas_task(endpoints: Vec<String>, task: u64, swapped: Swapped, pulse: Pulse) {
     let client = raw_client(endpoints).await.with_atomic_for_cas();
     let mut known = None;
@@ -127,10 +127,8 @@ fn balance(value: Option<Vec<u8>>) -> u64 {
     u64::from_be_bytes(value.expect("an account").try_into().unwrap())
 }
 
-/// Whether a transaction may fail so: it lost to another one, waited for it in a circle, or met a lock whose
-/// owner was slow.
-/// That a reader is told `txn_not_found` is how this client handles a secondary lock that it meets
-/// before the primary one.
+/// Whether a transaction error is expected: a conflict, a deadlock, or a lock whose owner was slow. This client returns
+/// `txn_not_found` to a reader that meets a secondary lock before the primary lock exists.
 fn is_contention(error: &tikv_client::Error) -> bool {
     let words = format!("{error:?}");
     let known = ["conflict: Some", "txn_not_found: Some", "TxnNotFound", "ResolveLockError"];
@@ -190,7 +188,7 @@ async fn transfer_locked(txn: &mut Transaction, choices: &mut Choices) -> tikv_c
     txn.commit().await.map(|_| ())
 }
 
-/// Moves money with pessimistic transactions, beside optimistic ones.
+/// Moves money with pessimistic transactions, concurrently with optimistic ones.
 async fn pessimistic_task(endpoints: Vec<String>, task: u64, pulse: Pulse) {
     let client = txn_client(endpoints).await;
     let mut choices = Choices(100 + task);
@@ -237,8 +235,8 @@ async fn open_accounts(endpoints: Vec<String>) {
     txn.commit().await.unwrap();
 }
 
-/// Moves a leader and splits a range; gives whether the leader has moved. The schedulers move leaders
-/// too, so that a move may find another one under way.
+/// Transfers a leader and splits a range; returns whether the leader moved. The schedulers also transfer leaders, so
+/// another transfer may be in progress.
 fn disturb(cluster: &Cluster, round: usize, choices: &mut Choices) -> bool {
     let key = match round % 4 {
         0 => account(choices.below(ACCOUNTS)),

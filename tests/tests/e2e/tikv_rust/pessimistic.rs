@@ -7,8 +7,8 @@ use tikv_client::{KvPair, Transaction, TransactionClient};
 
 use super::{key, numbers, txn_client};
 
-/// `get_for_update` as it is meant: the newest value, locked. If somebody has committed since the client
-/// took its timestamp, it is told so, and asks again.
+/// `get_for_update` with its intended semantics: locks the key and returns the newest value. Retries on the write
+/// conflict that a commit after the client's timestamp causes.
 pub(super) async fn locked(
     txn: &mut Transaction,
     key: Vec<u8>,
@@ -107,8 +107,8 @@ async fn waiting(client: &TransactionClient, waits: &(dyn Fn() -> u64 + Sync)) {
     second.rollback().await.unwrap();
 }
 
-/// Two that want each other's keys, in ranges of different leaders: the younger one is told at once, although it is
-/// the older one that closes the circle.
+/// Two transactions deadlock on keys in ranges with different leaders. The younger one fails at once, although the
+/// older one closes the cycle.
 async fn deadlock(client: &TransactionClient, waits: &(dyn Fn() -> u64 + Sync)) {
     let before = waits();
     let mut older = client.begin_pessimistic().await.unwrap();

@@ -15,7 +15,7 @@ impl Wire {
         ((ts.physical as u64) << 18) | ts.logical as u64
     }
 
-    /// Locks one key of an async commit whose primary is `keys[0]`, and is never heard of again.
+    /// Prewrites one key of an async commit whose primary is `keys[0]`, then abandons the transaction.
     fn lock_one(&self, start_version: u64, keys: &[&'static str], one: &'static str) -> u64 {
         let bytes = |key: &str| Bytes::copy_from_slice(key.as_bytes());
         let put = Mutation { key: bytes(one), value: bytes("x"), ..Default::default() };

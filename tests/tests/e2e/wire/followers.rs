@@ -168,7 +168,7 @@ async fn read_txn(nodes: Nodes, known: Known, pulse: Pulse) {
         let other = Some(turn / KEYS);
         let found = insist("a follower's snapshot", || nodes.get_txn(at, version, other)).await;
         assert!(found >= least, "key {at}: {found} after {least}");
-        // The leader, too, must not let anybody commit below.
+        // The leader must also prevent commits below this timestamp.
         let again = insist("the leader's snapshot", || nodes.get_txn(at, version, None)).await;
         assert_eq!(again, found, "key {at}: a snapshot does not change");
         pulse.beat();

@@ -40,7 +40,7 @@ fn inputs() -> Vec<Vec<u8>> {
         // The beginning of TLS.
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".to_vec(),
         PREFACE[..10].to_vec(),
-        // A frame of 16 MiB, settings of an odd length, a window that overflows, data nobody opened.
+        // A 16 MiB frame, settings of an invalid length, a window overflow, and data on an unopened stream.
         after_preface(b"\xff\xff\xff\x00\x00\x00\x00\x00\x01"),
         after_preface(b"\x00\x00\x05\x04\x00\x00\x00\x00\x00hello"),
         after_preface(b"\x00\x00\x04\x08\x00\x00\x00\x00\x00\x7f\xff\xff\xff"),

@@ -288,14 +288,14 @@ fn strangers_among_the_peers_are_refused() {
     let answer = scene.wire.ask(raw::call(channel.clone(), path, Bytes::new(), &[]));
     assert_eq!(answer.unwrap_err().code(), Code::FailedPrecondition, "no handshake at all");
 
-    // From here on it passes for a store of the cluster that nobody knows.
+    // From here on it poses as an unknown store of this cluster.
     let stranger = hello(ours, 77, 1);
     let oversized = Bytes::from(vec![0; cribwork_transport::FRAME_BYTES_MAX + 1]);
     for message in
         [oversized, elements(0x12), Bytes::from_static(&[8, 2]), Bytes::from_static(b"x")]
     {
         let answer = scene.wire.ask(raw::call(channel.clone(), path, message, &stranger));
-        // The stream ends, with a reason or without: nobody is there who could mend anything.
+        // The stream ends, with or without an error status: no real peer is there to act on one.
         assert!(!matches!(answer, Ok(Some(_))), "no such frame is acknowledged: {answer:?}");
         scene.holds("frames that no peer sends");
     }

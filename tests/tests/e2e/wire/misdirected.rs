@@ -40,7 +40,7 @@ fn misdirected_requests_learn_where_they_belong() {
     assert!(wire.misdirect(store, None, "a").region_not_found.is_some());
     assert!(wire.misdirect(store, Some(Context::default()), "a").store_not_match.is_some());
     let error = wire.misdirect(store, with(&|it| it.region_id = 0), "a");
-    assert!(error.region_not_found.is_some(), "the placement group is nobody's: {error:?}");
+    assert!(error.region_not_found.is_some(), "the placement group is internal: {error:?}");
     let error = wire.misdirect(store, with(&|it| it.region_id = 999_999), "a");
     assert_eq!(error.region_not_found.map(|found| found.region_id), Some(999_999));
     let elsewhere = Peer { store_id: 77, ..leader };

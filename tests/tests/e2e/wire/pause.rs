@@ -1,5 +1,5 @@
-//! A node that is stopped for longer than a lease and wakes with requests waiting in its sockets: all of
-//! what it believes is of the past.
+//! A node is paused for longer than a leader lease and resumes with requests queued in its sockets, so all of its state
+//! is stale.
 
 use bytes::Bytes;
 use cribwork_proto::kvrpcpb::RawGetRequest;
@@ -7,7 +7,7 @@ use cribwork_proto::pdpb;
 
 use super::Wire;
 
-/// Requests of each kind that wait for the node to wake.
+/// Requests of each kind that are queued while the node is paused.
 const QUEUED: usize = 32;
 
 fn tso(wire: &Wire) -> pdpb::TsoRequest {

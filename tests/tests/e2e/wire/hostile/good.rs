@@ -1,4 +1,4 @@
-//! A client that behaves, beside those that do not.
+//! A well-behaved client that runs concurrently with the hostile ones.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,10 +11,10 @@ use cribwork_proto::tikvpb::tikv_client::TikvClient;
 use cribwork_tests::wait_until;
 use tonic::transport::Endpoint;
 
-/// How long one operation may take. Long beside what it takes alone, because all of this runs on the
-/// cores of one machine, and short beside "later".
+/// Timeout of one operation. Far above its normal latency, because everything shares one machine's cores, but short
+/// enough to detect a stall.
 const OPERATION_LIMIT: Duration = Duration::from_secs(4);
-/// After so many operations the client connects anew, as a new client would.
+/// The client reconnects after this many operations, as a new client would.
 const OPERATIONS_PER_CONNECTION: u64 = 50;
 
 #[derive(Default)]
@@ -24,7 +24,7 @@ struct Shared {
     slowest_ms: AtomicU64,
 }
 
-/// Puts and gets until it is told to stop.
+/// Runs puts and gets until stopped.
 pub(super) struct GoodClient {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<Result<(), String>>>,
@@ -41,14 +41,14 @@ impl GoodClient {
         Self { shared, thread: Some(thread) }
     }
 
-    /// Waits until it has done some more operations, so that whatever goes on beside it has met it.
+    /// Waits for some more operations, so that the client overlaps with any concurrent activity.
     #[track_caller]
     pub(super) fn goes_on(&self, what: &str) {
         let enough = self.shared.operations.load(Ordering::Relaxed) + OPERATIONS_PER_CONNECTION;
         wait_until(what, Duration::from_secs(60), || {
             let done = self.shared.operations.load(Ordering::Relaxed);
             let ended = self.thread.as_ref().is_none_or(JoinHandle::is_finished);
-            // Whatever ended it is told by `finish`.
+            // `finish` reports why it ended.
             if done >= enough || ended { Ok(()) } else { Err(format!("{done} of {enough}")) }
         });
     }
