@@ -1,4 +1,4 @@
-//! Money moves while nodes crash, and the other loads run.
+//! The bank workload under node crashes, and runs of the other workloads.
 
 use std::time::Duration;
 

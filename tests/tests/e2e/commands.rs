@@ -1,4 +1,4 @@
-//! The commands of people and scripts against a new cluster: what they print and how they exit.
+//! CLI commands against a new cluster: their output and exit status.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -214,7 +214,7 @@ fn ranges_split_and_leaders_move_on_command() {
     assert_eq!(cluster.json(&["scatter", "--all"]), json!({ "ranges": [] }));
     cluster.run(&["scatter", "123456789"]).fails(1, &["123456789", "hint"]);
     let left = split["left"]["id"].to_string();
-    // Something else may be done to one of them first.
+    // Another operator may be running on one of the ranges.
     wait_until("the two are one again", Duration::from_secs(30), || {
         let merged = cluster.run(&["merge", &left, "--output", "json"]);
         if merged.code == Some(0) { Ok(()) } else { Err(format!("{merged:?}")) }

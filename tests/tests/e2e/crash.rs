@@ -41,8 +41,8 @@ async fn put_raw(endpoints: Vec<String>, task: u8, ledger: Ledger, pulse: Pulse)
     }
 }
 
-/// Two keys a transaction, most often in different ranges. Not by the foreign client: it takes a commit
-/// that it could not send, because no node could tell it where the range is, for done (docs/wire.md).
+/// Writes two keys per transaction, usually in different ranges. Does not use `tikv-client`, which reports success for
+/// a commit that it could not send because the range lookup failed (docs/reference/wire.md).
 async fn put_pairs(endpoints: Vec<String>, task: u8, ledger: Ledger, pulse: Pulse) {
     let runtime = Arc::new(TokioRuntime::new(Handle::current()));
     let client = Client::connect(ClientOptions::new(endpoints), runtime).await.unwrap();
@@ -103,7 +103,7 @@ async fn check_raw(endpoints: Vec<String>, ledger: &HashMap<u32, bool>) {
     }
 }
 
-/// Once no locks are left, the foreign client finds the same.
+/// Once no locks are left, `tikv-client` reads the same data.
 async fn check_snapshot(endpoints: Vec<String>, ledger: &HashMap<u32, bool>) {
     let client = TransactionClient::new(endpoints).await.unwrap();
     let numbers: Vec<_> = ledger.iter().filter(|(_, acknowledged)| **acknowledged).collect();
@@ -118,8 +118,8 @@ async fn check_snapshot(endpoints: Vec<String>, ledger: &HashMap<u32, bool>) {
     }
 }
 
-/// The foreign client never gets past a lock of a dead transaction whose primary key was not locked
-/// yet (it does not recognise `txn_not_found`), so that the ledger is read with ours first.
+/// Reads with our client first. `tikv-client` does not recognise `txn_not_found`, so it cannot resolve a lock of a dead
+/// transaction whose primary key was never locked.
 fn check_pairs(cluster: &Cluster, ledger: &HashMap<u32, bool>) {
     let rows = cluster.json(&["txn", "scan", "", "", "--limit", "10240"]);
     let rows = rows.as_array().expect("a list").iter();

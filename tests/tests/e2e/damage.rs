@@ -57,7 +57,7 @@ pub(crate) async fn write_all(cluster: &Cluster, version: u64) {
     }
 }
 
-/// Reads every row once. An error is the client's to bear; a value that was not written is not.
+/// Reads every row once. An error is acceptable; a value that was never written is not.
 pub(crate) async fn read_all(cluster: &Cluster, version: u64) -> Result<(), String> {
     let client = client(cluster).await;
     for first in (0..ROWS).step_by(BATCH as usize) {
@@ -167,7 +167,7 @@ fn a_flipped_bit_in_a_table_file_ends_its_node_and_is_never_served() {
         for words in [CORRUPTION, "checksum mismatch", name, "--rebuild-damaged"] {
             assert!(ended.stderr.contains(words), "{words}: {}", ended.stderr);
         }
-        // Undone, it is as if nothing had been.
+        // Flipping the bit back restores the store.
         flip.flip();
         cluster.node(0).restart();
         cluster.wait_ready();

@@ -1,4 +1,4 @@
-//! How many replicas ranges have, and in which zones, follows what is asked for. So does the placement group.
+//! Ranges and the placement group follow the configured replication factor and zones.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::placement_group::{members, status};
 
-/// Data moves on a busy machine.
+/// Allows for moving replicas on a busy machine.
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// The stores of each range, if all replicas vote.

@@ -51,7 +51,7 @@ fn appends_are_serializable_over_a_crash() {
     assert_eq!(report["isolation"], "serializable", "{report}");
 }
 
-/// The same load with snapshot isolation shows what would have been found.
+/// Under snapshot isolation the same load shows that the checker detects anomalies.
 #[test]
 fn only_snapshots_allow_skew() {
     let anomalies = ["write_skews", "read_only_anomalies", "phantoms"];
@@ -66,7 +66,7 @@ fn only_snapshots_allow_skew() {
     assert!(anomalies.iter().all(|name| report[name].as_u64() > Some(0)), "{report}");
 }
 
-/// A client that does not look again at what it has read breaks the promise, and the workload says how.
+/// A client that skips read validation violates serializability, and the workload reports the anomaly.
 #[test]
 fn what_is_not_serializable_is_noticed() {
     let cluster = Cluster::with_ranges(3, 1);

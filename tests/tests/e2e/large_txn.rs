@@ -38,7 +38,7 @@ async fn connect(endpoints: Vec<String>) -> Client {
     Client::connect(options, Arc::new(TokioRuntime::new(Handle::current()))).await.unwrap()
 }
 
-/// Reads the first key and the last one, again and again: who meets locks would remove those of a dead client.
+/// Repeatedly reads the first and last keys. These reads would resolve the locks if the writer appeared dead.
 async fn look_on(endpoints: Vec<String>, pulse: Pulse) {
     let client = connect(endpoints).await;
     while pulse.goes_on() {

@@ -12,7 +12,7 @@ use crate::factor::voters;
 use crate::placement_group::{members, status};
 use crate::stores::directories;
 
-/// Data moves on a busy machine.
+/// Allows for re-replication on a busy machine.
 const LIMIT: Duration = Duration::from_secs(90);
 
 /// Waits until every range, and placement, has three replicas that vote.

@@ -1,11 +1,11 @@
-//! Replicas move while money does: by order, off a node that leaves, and away from one that is lost.
+//! Replicas move under the bank workload: on request, off a draining node, and away from a lost node.
 
 use std::time::Duration;
 
 use cribwork_tests::{Cluster, assert_sound, wait_until};
 use serde_json::Value;
 
-/// Data moves on a busy machine.
+/// Allows for moving replicas on a busy machine.
 const MOVE_LIMIT: Duration = Duration::from_secs(60);
 
 fn ranges(cluster: &Cluster) -> Vec<Value> {
@@ -22,7 +22,7 @@ fn held_by(cluster: &Cluster, store: u64) -> usize {
     ranges(cluster).iter().filter(|range| stores(range).contains(&store)).count()
 }
 
-/// Gives an order that takes as long as data takes to move.
+/// Runs a command that waits for replicas to move.
 fn order(cluster: &Cluster, args: &[&str]) {
     let args = [args, &["--timeout", "60s"]].concat();
     cluster.spawn(&args).wait(MOVE_LIMIT + Duration::from_secs(10)).ok();

@@ -52,7 +52,7 @@ fn placement_grows_with_the_cluster_and_outlives_its_first_node() {
         "5s"
     );
 
-    // One that comes takes its place in the group.
+    // A new node replaces it in the group.
     cluster.grow(1);
     wait_for_members(&cluster, 3, &[1]);
     // The placement leader can leave too.

@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::damage::{Flip, newest_log, read_all, read_until_it_ends, table_file, write_all};
 use crate::stores::directories;
 
-/// Data moves on a busy machine.
+/// Allows for re-replication on a busy machine.
 const REBUILD_LIMIT: Duration = Duration::from_secs(90);
 
 /// The replicas of all ranges: id and store.
@@ -80,7 +80,7 @@ fn a_damaged_store_is_set_aside_and_made_anew_from_the_others() {
     let note = fs::read_to_string(aside.join("DAMAGED")).unwrap();
     assert!(note.contains("checksum mismatch"), "{note}");
 
-    // A bit of the log, which is met at the start. What was set aside first is in the way.
+    // Flip a bit in the log, which is detected at startup. The store that was moved aside earlier is in the way.
     load.block_on(write_all(&cluster, 2));
     let path = newest_log(&data);
     assert!(fs::metadata(&path).unwrap().len() > 256 * 1024, "a log with a middle");

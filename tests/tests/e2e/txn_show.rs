@@ -1,4 +1,4 @@
-//! `cribwork txn show`: what became of a transaction, while it runs and afterwards.
+//! `cribwork txn show`: a transaction's status, while it runs and afterwards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 const KEYS: [&str; 2] = ["a", "\u{10FFFF}z"];
 const LIMIT: Duration = Duration::from_secs(20);
 
-/// One that has locked its keys.
+/// Begins a transaction and locks its keys.
 async fn begin(client: &Client) -> Transaction {
     let options = TransactionOptions { mode: Mode::Pessimistic, ..Default::default() };
     let transaction = client.begin_with(options).await.unwrap();

@@ -1,4 +1,4 @@
-//! `cribwork verify`: replicas are compared while the cluster runs, and one that differs is named.
+//! `cribwork verify`: the consistency check runs on a live cluster and names the inconsistent replica.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ fn counted(cluster: &mut Cluster) -> u64 {
     cluster.nodes().iter().map(|node| count(&node.flags().http)).sum()
 }
 
-/// What a verification that failed, with this exit status, printed all the same.
+/// The output of a failed consistency check that exited with this status.
 fn said(ended: &Finished, exit: i32) -> Value {
     assert_eq!(ended.code, Some(exit), "{ended:?}");
     serde_json::from_str(&ended.stdout).expect("one JSON document")
@@ -47,7 +47,7 @@ fn replicas_are_equal_under_load_until_one_is_tampered_with() {
 
     assert_eq!(counted(&mut cluster), 0);
 
-    // As a disk that lies, or a program with a fault, would.
+    // Simulate silent disk corruption or a software bug.
     let stopped = cluster.node(1).stop("TERM");
     assert_eq!(stopped.code, Some(0), "{stopped:?}");
     change_a_value(&directories(&mut cluster)[1], Cf::Write);
@@ -60,7 +60,7 @@ fn replicas_are_equal_under_load_until_one_is_tampered_with() {
     assert_eq!(differing[0]["stores"], serde_json::json!([2]), "{report}");
     assert!(counted(&mut cluster) > 0, "no node counted the inconsistency");
 
-    // A node that is away is no difference, and no proof of equality either.
+    // An unreachable node counts neither as inconsistent nor as consistent.
     cluster.node(2).kill9();
     let others = cluster.json(&["ranges"]);
     let mut others = others.as_array().expect("a list").iter();

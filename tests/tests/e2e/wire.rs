@@ -1,4 +1,4 @@
-//! Bad input over the wire: every request gets a typed answer, and the nodes live on.
+//! Bad input over the wire: every request gets a typed response, and the nodes keep running.
 
 mod abandoned;
 mod followers;
@@ -101,7 +101,7 @@ impl Wire {
         self.runtime.block_on(found)
     }
 
-    /// What a right request for `key` carries.
+    /// A valid request context for `key`.
     fn context(&self, key: &[u8]) -> Context {
         let (range, leader) = self.range_of(key);
         Context {
@@ -117,7 +117,7 @@ impl Wire {
         self.tikv(self.range_of(key).1.store_id)
     }
 
-    /// Puts a key and reads it again, as a right request.
+    /// Puts a key and reads it back, with valid requests.
     fn put_and_get(&self, key: &[u8], value: &[u8]) {
         let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
         let mut tikv = self.leader(&key);

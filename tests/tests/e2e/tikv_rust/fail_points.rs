@@ -24,12 +24,12 @@ const ENDPOINTS: &str = "FAIL_POINTS_ENDPOINTS";
 const DEATH_LIMIT: Duration = Duration::from_secs(60);
 /// Keys of a transaction, one in every range unless it is to commit in one phase.
 const KEYS: u8 = 4;
-/// How much later than they could others may know. A busy machine, and the pauses of clients.
+/// Slack for resolving a transaction, to allow for a busy machine and client backoff.
 const LATE: Duration = Duration::from_secs(10);
 /// More locks than there are.
 const LOCKS_MAX: u32 = 10_000;
 
-/// What a client dies of.
+/// The point at which a client crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Death {
     /// All keys are locked.
@@ -80,7 +80,7 @@ enum Way {
     OnePhase,
 }
 
-/// Who meets the locks first.
+/// The client that encounters the locks first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Finder {
     Published,
@@ -122,7 +122,7 @@ impl Victim {
         format!("{self:?}").into_bytes()
     }
 
-    /// Whether its end was decided before its client died, or by the locks that are there.
+    /// Whether the transaction is committed, either before the crash or by the locks that it left.
     fn is_committed(self) -> bool {
         !self.death.before_commit() || self.way != Way::TwoPhases
     }
@@ -161,7 +161,7 @@ fn whoever_dies_at_a_fail_point_leaves_all_or_nothing() {
     }
 }
 
-/// Runs a process that dies.
+/// Runs the crashing client in a child process.
 fn watch_die(cluster: &Cluster, death: Death) {
     // Without the name of the binary, which is the crate's.
     let module = module_path!().split_once("::").expect("a module").1;
@@ -175,7 +175,7 @@ fn watch_die(cluster: &Cluster, death: Death) {
     assert!(died, "{death:?}: {words}\n{}", String::from_utf8_lossy(&ended.stderr));
 }
 
-/// What a process does that dies.
+/// The body of the child process.
 fn die(endpoints: Vec<String>) {
     assert!(fail::has_failpoints());
     let points = std::env::var("FAILPOINTS").unwrap();
@@ -230,7 +230,7 @@ async fn locks(client: &TransactionClient) -> Vec<ProtoLockInfo> {
     client.scan_locks(&now, .., LOCKS_MAX).await.unwrap()
 }
 
-/// Clients that live.
+/// The surviving clients.
 struct Others {
     published: TransactionClient,
     ours: Client,
@@ -247,7 +247,7 @@ impl Others {
         self.published.current_timestamp().await.unwrap().physical as u64
     }
 
-    /// Checks that each transaction has one end, the right one, in time.
+    /// Checks that each transaction resolves in time to a single, correct outcome.
     async fn find(&self, victims: Vec<Victim>) {
         let locks = locks(&self.published).await;
         let mut due: Vec<(u64, Victim)> = Vec::new();

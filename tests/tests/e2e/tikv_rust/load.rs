@@ -1,4 +1,4 @@
-//! Load through the foreign client while leaders move and ranges split: it must not notice.
+//! Load through `tikv-client` during leadership transfers and splits, which must be transparent to it.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::{Arc, Mutex};
@@ -17,7 +17,7 @@ const CAS_TASKS: u64 = 2;
 const ROUNDS: usize = 16;
 const ACCOUNTS: u64 = 12;
 const OPENING: u64 = 100;
-/// What this client gives the locks of a small optimistic transaction to live.
+/// This client's lock TTL for a small optimistic transaction.
 const LOCK_TTL: Duration = Duration::from_secs(3);
 
 /// Choices that look random and are the same in every run.

@@ -75,14 +75,14 @@ async fn every_call(client: &TransactionClient) {
     txn.rollback().await.unwrap();
 }
 
-/// Waits for locks that a node has begun.
+/// The number of lock waits that a node has started.
 fn waits(http: &str) -> u64 {
     let (_, text) = cribwork_tests::http_get(http, "/metrics").unwrap();
     let line = text.lines().find_map(|line| line.strip_prefix("cribwork_kv_lock_waits_total "));
     line.unwrap().parse().unwrap()
 }
 
-/// Who finds a key locked waits for it, longer than one call may take.
+/// A transaction waits for a locked key for longer than one call's timeout.
 async fn waiting(client: &TransactionClient, waits: &(dyn Fn() -> u64 + Sync)) {
     let before = waits();
     let mut first = client.begin_pessimistic().await.unwrap();

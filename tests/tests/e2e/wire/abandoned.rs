@@ -1,4 +1,4 @@
-//! Clients that die in the middle of an async commit: others find out how it ended.
+//! Clients that crash during an async commit: other clients resolve the outcome.
 
 use bytes::Bytes;
 use cribwork_proto::kvrpcpb::*;

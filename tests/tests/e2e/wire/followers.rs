@@ -1,4 +1,4 @@
-//! Followers serve all that was answered for, and snapshots do not change, while leaders move and ranges split.
+//! Follower reads see every acknowledged write, and snapshots stay stable, during leadership transfers and splits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -124,7 +124,7 @@ impl Nodes {
     }
 }
 
-/// Asks again until there is an answer: leaders move, and routes grow old.
+/// Retries until there is a response, because leaders move and routes become stale.
 async fn insist<T, F: Future<Output = Option<T>>>(what: &str, ask: impl Fn() -> F) -> T {
     let asked = || async { ask().await.ok_or_else(|| "no answer yet".to_owned()) };
     wait_until_async(what, ANSWER_LIMIT, asked).await
@@ -175,7 +175,7 @@ async fn read_txn(nodes: Nodes, known: Known, pulse: Pulse) {
     }
 }
 
-/// Views taken by followers, on all nodes.
+/// The number of follower reads, summed over all nodes.
 fn follower_reads(wire: &mut Wire) -> u64 {
     let count = |http: &str| {
         let (_, text) = http_get(http, "/metrics").unwrap();

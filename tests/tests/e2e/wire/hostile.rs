@@ -1,6 +1,5 @@
-//! Clients that mean harm, each in its own way, while one that behaves works on. Whatever they do, memory
-//! stays within a bound, every operation of the good client succeeds in time, and the node serves
-//! afterwards.
+//! Hostile clients run concurrently with a well-behaved one. Memory must stay bounded, every operation of the
+//! well-behaved client must succeed in time, and the node must still serve afterwards.
 
 mod good;
 mod http2;
@@ -37,7 +36,7 @@ struct Scene {
 impl Scene {
     fn new() -> Self {
         let mut wire = Wire::configured("[limits]\nconnections-max = 1024");
-        // What a node needs once to serve at all is no growth.
+        // Warm up, so that one-time allocations do not count as growth.
         for number in 0..50 {
             wire.put_and_get(format!("warm/{number}").as_bytes(), &[7; 10_000]);
         }
@@ -47,7 +46,7 @@ impl Scene {
         Self { grpc: flags.listen, http: flags.http, before, good, wire }
     }
 
-    /// To be called while the attack lasts: the good client meets it, and memory is looked at.
+    /// Call during the attack: checks the well-behaved client's progress and the node's memory.
     #[track_caller]
     fn holds(&mut self, attack: &str) {
         self.good.goes_on(attack);

@@ -1,4 +1,4 @@
-//! Features of TiKV that are not built: each is refused by its name, never half done.
+//! Unsupported TiKV features: each is rejected by name and never partly executed.
 
 use cribwork_proto::kvrpcpb::*;
 use tonic::{Code, Status};
