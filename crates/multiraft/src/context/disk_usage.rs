@@ -22,9 +22,9 @@ pub enum DiskUsage {
     /// Normal: all writes are allowed.
     #[default]
     Enough,
-    /// Almost full: only the reserve is free.
+    /// Full: only the reserve is free.
     Reserve,
-    /// Full: most of the reserve is used too.
+    /// Full, and most of the reserve is used too.
     Spent,
 }
 

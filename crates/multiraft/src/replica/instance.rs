@@ -120,7 +120,8 @@ pub(crate) trait InstanceFactory: Send + Sync + 'static {
 pub(crate) trait Host: Send + Sync + 'static {
     fn factory(&self) -> &dyn InstanceFactory;
 
-    /// Completes once all jobs queued for the apply task so far are written.
+    /// Completes once all jobs queued for the apply task so far have run. Fails if the write of its own apply batch
+    /// fails, for any range. Other errors reach only their submitters.
     fn apply_barrier(&self) -> BoxFuture<Result<(), RaftError>>;
 
     /// The descriptor of the local replica of `range`.

@@ -112,16 +112,18 @@ impl Replica {
             return Ok(());
         };
         self.leadership.stop_serving();
-        if mutant!(GenerationsOverlap) {
+        let finished = if mutant!(GenerationsOverlap) {
             std::mem::forget(active);
             self.context.metrics.live_replicas.dec();
+            Ok(())
         } else {
-            self.finish_instance(&active).await?;
-        }
+            self.finish_instance(&active).await
+        };
+        // Also after a storage error: the instance refers to this replica, and would keep the engine open.
         self.lifecycle.deactivate(&lock);
         self.leadership.step_down(self.context());
         self.leadership.notify();
-        Ok(())
+        finished
     }
 
     /// Stops an instance, and waits until the log writer and the apply task have finished its work.
@@ -133,14 +135,20 @@ impl Replica {
             let _ = self.host.apply_barrier().await;
         }
         active.log.close();
+        let drained = self.drain().await;
+        self.context.note_inactive(self.range);
+        drained
+    }
+
+    /// Waits for the queued log writes, applies and snapshot installation of a stopped instance.
+    async fn drain(&self) -> Result<(), RaftError> {
         self.context.writer.barrier().await?;
-        self.host.apply_barrier().await?;
+        let applied = self.host.apply_barrier().await;
         if self.installed().await {
             // The next instance acknowledges the snapshot to its leader, so the snapshot must be durable.
             self.context.writer.barrier().await?;
         }
-        self.context.note_inactive(self.range);
-        Ok(())
+        applied
     }
 
     /// Rebuilds the instance, unless another task has already replaced `dead`.

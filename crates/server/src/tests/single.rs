@@ -243,7 +243,10 @@ fn every_metric_is_documented() {
     assert!(declared.len() > 50, "{metrics}");
     for (name, kind) in declared {
         let total = if kind == "counter" { "_total" } else { "" };
-        assert!(documented.contains(&format!("`{name}{total}`")), "{name} in docs/reference/metrics.md");
+        assert!(
+            documented.contains(&format!("`{name}{total}`")),
+            "{name} in docs/reference/metrics.md"
+        );
     }
     node.shutdown();
 }

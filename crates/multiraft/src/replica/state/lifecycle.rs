@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! 1. The instance is set or taken only under the [`BuildLock`], so a replica has at most one open log.
-//! 2. While an instance is built or closed, messages wait in a bounded queue, in arrival order. The queue is removed
+//! 2. While a replica wakes or quiesces, messages wait in a bounded queue, in arrival order. The queue is removed
 //!    only when it is empty, so no later message overtakes them.
 
 use std::collections::VecDeque;
@@ -41,7 +41,7 @@ pub(crate) enum Routed {
 pub(crate) struct Lifecycle {
     instance: ArcSwapOption<ActiveInstance>,
     building: tokio::sync::Mutex<()>,
-    /// Messages that wait while the instance is built or closed; `None` at all other times.
+    /// Messages that wait while the replica wakes or quiesces; `None` at all other times.
     waiting: Mutex<Option<VecDeque<(StoreId, Message)>>>,
     /// True for a quiesced leader, whose next instance resumes its term.
     resumes_term: AtomicBool,
