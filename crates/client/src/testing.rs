@@ -2,10 +2,9 @@
 
 mod cluster;
 mod data;
-mod runtime;
 
 pub(crate) use cluster::{Cluster, Fault};
-pub(crate) use runtime::TestRuntime;
+pub(crate) use cribwork_testkit::TestRuntime;
 
 use bytes::Bytes;
 

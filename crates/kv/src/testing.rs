@@ -17,6 +17,7 @@ use cribwork_proto::tikvpb::tikv_server::Tikv;
 use cribwork_rpc::dialect::Dialect;
 use cribwork_rpc::{HybridClock, ServerError};
 use cribwork_runtime::TokioRuntime;
+use cribwork_testkit::wait_for;
 use cribwork_transport::{Class, Message, MessageHandler, SendError};
 use cribwork_types::{
     Cf, ClusterId, FeatureLevel, KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor,
@@ -309,10 +310,8 @@ impl Node {
     /// Transfers the leadership of a range to store `to`, retrying until the stores have exchanged heartbeats.
     pub(crate) async fn transfer_leader(&self, range: RangeId, to: u64) {
         let replica = self.multi.replica(range).unwrap();
-        eventually("a store that can lead", async || {
-            replica.transfer_leader(StoreId(to)).await.ok()
-        })
-        .await;
+        wait_for("a store that can lead", async || replica.transfer_leader(StoreId(to)).await.ok())
+            .await;
     }
 
     /// Holds the latch of a raw key, as a slow command would.
@@ -331,18 +330,4 @@ impl Node {
         let outcome = self.service.scheduler.serve_detached(command, Dialect::Tikv).await;
         outcome.or_else(|failure| failed(C::KIND, Dialect::Tikv, failure)).unwrap()
     }
-}
-
-/// Polls `check` until it returns a value. Fails the test after ten seconds.
-pub(crate) async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
-    let checks = async {
-        loop {
-            match check().await {
-                Some(value) => return value,
-                None => tokio::time::sleep(Duration::from_millis(5)).await,
-            }
-        }
-    };
-    let found = tokio::time::timeout(Duration::from_secs(10), checks).await;
-    found.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }

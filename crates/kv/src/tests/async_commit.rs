@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use cribwork_proto::kvrpcpb::*;
+use cribwork_testkit::wait_for;
 use cribwork_types::Timestamp;
 
-use crate::testing::{HIGH, LOW, Node, TIMESTAMPS, eventually};
+use crate::testing::{HIGH, LOW, Node, TIMESTAMPS};
 
 fn ts(physical_ms: u64) -> u64 {
     physical_ms << 18
@@ -63,7 +64,7 @@ async fn the_first_commit_of_a_leader_is_above_what_others_have_read() {
     let first = nodes[0].call(one(&nodes[0], 10, "a")).await.one_pc_commit_ts;
     assert_eq!(first, TIMESTAMPS.get() + 2);
     nodes[0].transfer_leader(LOW, 2).await;
-    let second = eventually("a leader that serves", async || {
+    let second = wait_for("a leader that serves", async || {
         let response = nodes[1].call(one(&nodes[1], 11, "b")).await;
         response.region_error.is_none().then_some(response.one_pc_commit_ts)
     })

@@ -2,6 +2,7 @@
 
 use cribwork_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use cribwork_proto::kvrpcpb::*;
+use cribwork_testkit::wait_for;
 
 use crate::testing::{HIGH, LOW, Node};
 
@@ -304,7 +305,7 @@ async fn a_partial_split_makes_client_go_retry() {
         let error = nodes[0].call_as_tikv(split(&["b", "c"])).await.region_error;
         error.expect("one split is missing").epoch_not_match
     };
-    crate::testing::eventually("a split", is_partial).await;
+    wait_for("a split", is_partial).await;
     let repeat = nodes[0].call_as_tikv(split(&["c"])).await;
     assert_eq!((repeat.region_error, repeat.regions.len()), (None, 1));
 }

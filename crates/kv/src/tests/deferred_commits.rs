@@ -10,11 +10,12 @@ use cribwork_proto::kvrpcpb::*;
 use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
 use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use cribwork_rpc::dialect::Dialect;
+use cribwork_testkit::wait_for;
 use cribwork_types::{BoxFuture, Cf};
 
 use crate::concurrency::latches::slot;
 use crate::scheduler::commit_wait::WAIT_MAX;
-use crate::testing::{LOW, Node, eventually};
+use crate::testing::{LOW, Node};
 
 fn ts(physical_ms: u64) -> u64 {
     physical_ms << 18
@@ -186,7 +187,7 @@ async fn a_commit_with_a_lock_waiter_is_not_deferred() {
     let mut locked = pin!(node.call(lock));
     assert!(futures::poll!(locked.as_mut()).is_pending());
     let begun = async || (node.service.scheduler.metrics.lock_waits.get() > 0).then_some(());
-    eventually("a request that waits", begun).await;
+    wait_for("a request that waits", begun).await;
     assert_eq!(soon(node.call(commit(&node, 10, "a"))).await.error, None);
     assert_eq!(locked.await.errors, []);
 }

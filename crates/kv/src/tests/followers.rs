@@ -9,10 +9,11 @@ use bytes::Bytes;
 use cribwork_proto::errorpb;
 use cribwork_proto::kvrpcpb::*;
 use cribwork_proto::tikvpb::tikv_server::Tikv;
+use cribwork_testkit::wait_for;
 use cribwork_types::{RuntimeExt, Timestamp};
 use tonic::Request;
 
-use crate::testing::{HIGH, LOW, Node, TIMESTAMPS, eventually};
+use crate::testing::{HIGH, LOW, Node, TIMESTAMPS};
 
 fn ts(physical_ms: u64) -> u64 {
     physical_ms << 18
@@ -91,7 +92,7 @@ async fn a_lagging_follower_returns_no_stale_value() {
     let error = read(&nodes[1]).await.unwrap_err();
     assert!(error.read_index_not_ready.is_some(), "{error:?}");
     network.lagging.store(0, Ordering::SeqCst);
-    let found = eventually("what was missed", async || read(&nodes[1]).await.ok()).await;
+    let found = wait_for("what was missed", async || read(&nodes[1]).await.ok()).await;
     assert_eq!(found, "new");
 }
 
@@ -100,7 +101,7 @@ async fn a_deposed_leader_refuses_read_index() {
     let (nodes, network) = three().await;
     put(&nodes[0], "old").await;
     network.partitioned.store(1, Ordering::SeqCst);
-    eventually("another leader", async || {
+    wait_for("another leader", async || {
         let response = put(&nodes[1], "new").await;
         let other = put(&nodes[2], "new").await;
         (response.region_error.is_none() || other.region_error.is_none()).then_some(())
@@ -201,7 +202,7 @@ async fn a_read_below_the_closed_timestamp_needs_no_leader() {
     let new = safe_ts(follower, all()).await;
     assert!(new > TIMESTAMPS.get() && safe_ts(follower, all()).await > new, "no stale reads yet");
     let committed = commit(&nodes[0], 10, "x").await;
-    let closed = eventually("a stable closed timestamp above the commit", async || {
+    let closed = wait_for("a stable closed timestamp above the commit", async || {
         assert_eq!(follower.call(stale(follower, committed)).await.value, "x");
         let closed = safe_ts(follower, all()).await;
         let stays = safe_ts(follower, all()).await == closed;
@@ -221,7 +222,7 @@ async fn an_inconsistent_replica_redirects_reads_to_the_leader() {
     let (nodes, _network) = three().await;
     let committed = commit(&nodes[0], 10, "x").await;
     let follower = &nodes[1];
-    eventually("a stale read that needs no ReadIndex", async || {
+    wait_for("a stale read that needs no ReadIndex", async || {
         assert_eq!(follower.call(stale(follower, committed)).await.value, "x");
         (safe_ts(follower, Bytes::new()).await >= committed).then_some(())
     })

@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use cribwork_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
 use cribwork_proto::kvrpcpb::*;
+use cribwork_testkit::wait_for;
 use cribwork_types::limits::{ANSWER_TOO_LARGE, VALUE_BYTES_MAX};
 use cribwork_types::{Cf, RangeId, Timestamp, WriteBatch, key};
 
 use crate::concurrency::key_hash::key_hash;
-use crate::testing::{ALL_STORES, HIGH, LOW, Node, eventually};
+use crate::testing::{ALL_STORES, HIGH, LOW, Node};
 
 fn ts(physical_ms: u64) -> u64 {
     physical_ms << 18
@@ -78,7 +79,7 @@ async fn write(node: &Node, start: u64, as_of: u64, key: &'static str, value: &'
 /// Returns once `count` waits have begun on this node.
 async fn waits(node: &Node, count: u64) {
     let begun = async || (node.service.scheduler.metrics.lock_waits.get() >= count).then_some(());
-    eventually("a request that waits", begun).await;
+    wait_for("a request that waits", begun).await;
 }
 
 #[tokio::test]
@@ -282,7 +283,7 @@ async fn a_no_wait_request_gets_the_lock_of_the_next_waiter_as_its_error() {
 async fn a_lock_that_is_not_forced_is_never_granted_by_the_leader_alone() {
     let (nodes, network) = Node::three(Duration::from_millis(250)).await;
     let node = &nodes[0];
-    eventually("a first lock", async || {
+    wait_for("a first lock", async || {
         let response = node.call(lock(node, 9, 9, &["b"])).await;
         (response.region_error.is_none() && response.errors.is_empty()).then_some(())
     })
@@ -304,7 +305,7 @@ async fn a_pipelined_lock_precedes_replication_and_prewrite_detects_its_loss() {
     // Only the leader's log has the lock, so it is lost with the leader.
     network.partitioned.store(1, Ordering::SeqCst);
     network.lagging.store(0, Ordering::SeqCst);
-    let leader = eventually("another leader", async || {
+    let leader = wait_for("another leader", async || {
         for node in &nodes[1..] {
             let response = node.call(lock(node, 11, 11, &["a"])).await;
             if response.region_error.is_none() {
@@ -445,7 +446,7 @@ async fn a_split_or_leader_change_fails_waiters_with_a_region_error() {
     // The lock is replicated.
     let new = &nodes[1];
     let ask = PessimisticLockRequest { wait_timeout: -1, ..lock(new, 11, 12, &["z"]) };
-    let response = eventually("a new leader", async || {
+    let response = wait_for("a new leader", async || {
         Some(new.call(ask.clone()).await).filter(|response| response.region_error.is_none())
     })
     .await;

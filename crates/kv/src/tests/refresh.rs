@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use cribwork_proto::cribwork::txn::{ReadSpan, RefreshRequest, RefreshResponse};
 use cribwork_proto::kvrpcpb::*;
+use cribwork_testkit::wait_for;
 use cribwork_types::{RangeId, Timestamp};
 
-use crate::testing::{HIGH, LOW, Node, TIMESTAMPS, eventually};
+use crate::testing::{HIGH, LOW, Node, TIMESTAMPS};
 
 fn ts(physical_ms: u64) -> u64 {
     physical_ms << 18
@@ -178,7 +179,7 @@ async fn a_refresh_holds_across_a_leader_change() {
     let follower = refresh(&nodes[1], to.get(), vec![key("a", ts(5))]).await;
     assert!(follower.region_error.unwrap().not_leader.is_some(), "only the leader refreshes");
     nodes[0].transfer_leader(LOW, 2).await;
-    let committed = eventually("a leader that serves", async || {
+    let committed = wait_for("a leader that serves", async || {
         let one = PrewriteRequest { try_one_pc: true, ..prewrite(&nodes[1], ts(10), &["a"]) };
         let response = nodes[1].call(one).await;
         response.region_error.is_none().then_some(response.one_pc_commit_ts)

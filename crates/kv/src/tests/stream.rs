@@ -9,7 +9,7 @@ use cribwork_proto::tikvpb::{
     BatchCommandsEmptyRequest, BatchCommandsRequest, BatchCommandsResponse, batch_commands_request,
 };
 use cribwork_rpc::dialect::Dialect;
-use cribwork_types::RuntimeExt;
+use cribwork_testkit::wait_for;
 use cribwork_types::limits::VALUE_BYTES_MAX;
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::KvLimits;
-use crate::testing::{ALL_STORES, LOW, Node, eventually};
+use crate::testing::{ALL_STORES, LOW, Node};
 
 type Responses = BoxStream<'static, Result<BatchCommandsResponse, Status>>;
 
@@ -132,13 +132,8 @@ async fn a_waiting_command_blocks_no_other_and_outlives_its_client() {
     drop(held);
     let read =
         RawGetRequest { context: node.context(LOW), key: "slow".into(), ..Default::default() };
-    let written = async {
-        while node.call(read.clone()).await.not_found {
-            tokio::task::yield_now().await;
-        }
-    };
-    let runtime = &node.service.scheduler.runtime;
-    runtime.timeout(Duration::from_secs(10), written).await.unwrap();
+    let is_written = async || (!node.call(read.clone()).await.not_found).then_some(());
+    wait_for("the write", is_written).await;
 }
 
 #[tokio::test]
@@ -208,9 +203,9 @@ async fn a_cancelled_command_releases_its_permit() {
     let mut left = Box::pin(scheduler.serve_detached(large_put(&node, 1000), Dialect::Cribwork));
     assert!(futures::poll!(left.as_mut()).is_pending());
     drop(left);
-    eventually("it waits", async || (scheduler.in_flight.bytes() > 0).then_some(())).await;
+    wait_for("it waits", async || (scheduler.in_flight.bytes() > 0).then_some(())).await;
     drop(held);
-    eventually("its end", async || (scheduler.in_flight.bytes() == 0).then_some(())).await;
+    wait_for("its end", async || (scheduler.in_flight.bytes() == 0).then_some(())).await;
 }
 
 #[tokio::test]
@@ -236,7 +231,7 @@ async fn client_go_gets_no_key_error_for_a_commit_whose_outcome_is_unknown() {
         ..Default::default()
     };
     let is_locked = async || node.call(prewrite.clone()).await == PrewriteResponse::default();
-    eventually("a lock", async || is_locked().await.then_some(())).await;
+    wait_for("a lock", async || is_locked().await.then_some(())).await;
     // The followers keep the leader's lease alive, but receive no entries.
     network.lagging.store(ALL_STORES, std::sync::atomic::Ordering::SeqCst);
     let mut client = Client::speaking(node, Dialect::Tikv);
@@ -280,10 +275,8 @@ async fn large_scans_take_turns_within_the_response_budget() {
         )
         .await;
     let scheduler = &node.service.scheduler;
-    eventually("reads that wait", async || {
-        (scheduler.metrics.answer_waits.get() > 0).then_some(())
-    })
-    .await;
+    wait_for("reads that wait", async || (scheduler.metrics.answer_waits.get() > 0).then_some(()))
+        .await;
     let Some(Cmd::RawGet(point)) = get(&node, "absent") else { unreachable!() };
     assert!(node.call(point).await.not_found, "a point read does not wait");
     for _ in 0..6 {

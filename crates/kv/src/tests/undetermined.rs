@@ -4,10 +4,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use cribwork_proto::kvrpcpb::*;
+use cribwork_testkit::wait_for;
 use cribwork_types::RuntimeExt;
 
 use crate::UNDETERMINED;
-use crate::testing::{LOW, Node, eventually};
+use crate::testing::{LOW, Node};
 
 /// A write that timed out may still be in the log. Until its outcome is known, no command may be evaluated on its keys.
 /// Here a compare-and-swap would find the old value, succeed, and then overwrite the earlier write.
@@ -29,7 +30,7 @@ async fn latches_of_an_undetermined_write_are_held_until_its_outcome_is_known() 
     // Waits until the leader has committed its no-op and holds the lease.
     let warm = RawPutRequest { context: node.context(LOW), key: "a".into(), ..Default::default() };
     let is_written = async || node.call(warm.clone()).await == RawPutResponse::default();
-    eventually("a first write", async || is_written().await.then_some(())).await;
+    wait_for("a first write", async || is_written().await.then_some(())).await;
 
     network.cut(true);
     let lost = node.call(first).await;

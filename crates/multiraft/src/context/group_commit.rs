@@ -79,40 +79,14 @@ impl GroupCommit {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::disallowed_methods, reason = "tests run on tokio's paused clock")]
-
-    use cribwork_types::BoxFuture;
+    use cribwork_testkit::TestRuntime;
     use futures::future::join_all;
-    use tokio::time::Instant;
 
     use super::*;
 
-    struct Paused(Instant);
-
-    impl Runtime for Paused {
-        fn now(&self) -> Duration {
-            self.0.elapsed()
-        }
-        fn wall_ms(&self) -> u64 {
-            0
-        }
-        fn random_u64(&self) -> u64 {
-            0
-        }
-        fn spawn(&self, task: BoxFuture<()>) {
-            tokio::spawn(task);
-        }
-        fn spawn_worker(&self, _: &str, worker: BoxFuture<()>) {
-            self.spawn(worker);
-        }
-        fn sleep(&self, duration: Duration) -> BoxFuture<()> {
-            Box::pin(tokio::time::sleep(duration))
-        }
-    }
-
     /// The start times of batches with the given due times and durations, all in milliseconds.
     async fn beginnings(batches: &[(u64, u64)]) -> Vec<u128> {
-        let runtime = Arc::new(Paused(Instant::now()));
+        let runtime = TestRuntime::new();
         let group_commit = GroupCommit::new(runtime.clone());
         let batch = async |(due, takes): &(u64, u64)| {
             runtime.sleep(Duration::from_millis(*due)).await;

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_fuzz::{Shape, target};
+use cribwork_testkit::ManualRuntime;
 use cribwork_types::{
-    BoxFuture, Cf, KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId,
-    ReplicaRole, Runtime, StoreId, Timestamp, WriteBatch, key,
+    Cf, KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole,
+    StoreId, Timestamp, WriteBatch, key,
 };
 
 use crate::format::command::{
@@ -317,42 +318,19 @@ fn votes_and_positions() {
         if let Ok(position) = position {
             assert_eq!(records::encode_position(position), bytes, "one encoding");
         }
-        let words =
+        let message =
             |error: Option<_>| error.map(|error: cribwork_types::CodecError| error.to_string());
-        Shape::of(&(words(vote.err()), words(position.err())))
+        Shape::of(&(message(vote.err()), message(position.err())))
     });
-}
-
-/// A clock that stands still.
-struct Still;
-
-impl Runtime for Still {
-    fn now(&self) -> Duration {
-        Duration::from_secs(9)
-    }
-
-    fn wall_ms(&self) -> u64 {
-        0
-    }
-
-    fn random_u64(&self) -> u64 {
-        0
-    }
-
-    fn spawn(&self, _: BoxFuture<()>) {}
-
-    fn spawn_worker(&self, _: &str, _: BoxFuture<()>) {}
-
-    fn sleep(&self, _: Duration) -> BoxFuture<()> {
-        Box::pin(std::future::pending())
-    }
 }
 
 #[test]
 fn liveness_messages() {
-    let liveness = Liveness::new(StoreId(1), 77, Duration::from_secs(1), Arc::new(Still));
+    let clock = ManualRuntime::inert();
+    clock.set_ms(9_000);
+    let liveness = Liveness::new(StoreId(1), 77, Duration::from_secs(1), clock.clone());
     let lease = Duration::from_millis(300);
-    let support = Support::new(77, lease, lease, Arc::new(Still));
+    let support = Support::new(77, lease, lease, clock);
     let first = liveness.heartbeat(support.heartbeat(StoreId(2)));
     liveness.receive(&support, StoreId(2), first.clone()).unwrap();
     let seeds = [first, liveness.heartbeat(support.heartbeat(StoreId(2)))];

@@ -216,36 +216,36 @@ mod tests {
     #[test]
     fn an_acknowledgement_is_tied_to_the_support_epoch_of_its_request() {
         let (acks, me, member) = (QuorumTracker::default(), ReplicaId(1), ReplicaId(2));
-        let (leader, its) = support::store(11);
-        let (other, theirs) = support::store(22);
+        let (leader, leader_clock) = support::store(11);
+        let (other, member_clock) = support::store(22);
         let three = [set(&[1, 2, 3])];
         let supported = |term| {
             acks.are_supported(term, me, &three, |store, epoch_id| {
-                leader.holds(store, epoch_id, its.now())
+                leader.holds(store, epoch_id, leader_clock.now())
             })
         };
-        let ask = |term| Asked::now(&*its, &leader, term, StoreId(2));
-        let hear = || {
-            support::hear(&other, &leader, 11);
+        let ask = |term| Asked::now(&*leader_clock, &leader, term, StoreId(2));
+        let send_heartbeat = || {
+            support::send_heartbeat(&other, &leader, 11);
             leader.receive(StoreId(2), 22, other.heartbeat(StoreId(1)));
         };
         acks.record(member, ask(5), at(1));
-        hear();
+        send_heartbeat();
         assert!(!supported(5), "no support was known when the request was sent");
         let early = ask(5);
-        its.set(400);
-        theirs.set(400);
-        hear();
+        leader_clock.set_ms(400);
+        member_clock.set_ms(400);
+        send_heartbeat();
         acks.record(member, early, at(1));
         assert!(!supported(5), "the member may have voted for another in between");
         acks.record(member, ask(5), at(1));
         assert!(supported(5));
         assert!(!supported(6) && !supported(4), "of another term");
-        its.set(659);
+        leader_clock.set_ms(659);
         assert!(supported(5), "for as long as the store is supported");
-        its.set(660);
+        leader_clock.set_ms(660);
         assert!(!supported(5));
-        hear();
+        send_heartbeat();
         assert!(supported(5), "without another acknowledgement");
         let holds = |_, _| true;
         assert!(!acks.are_supported(5, me, &[set(&[1, 3, 4])], holds), "each set has to agree");

@@ -3,49 +3,12 @@
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests unwrap and spawn")]
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use cribwork_engine::{LogWriterMetrics, LogWriterOptions, MemoryEngine};
-use cribwork_types::{BoxFuture, Runtime};
+use cribwork_testkit::ManualRuntime;
 
 use super::*;
 use crate::format::records::Payload;
-
-/// A runtime on the test's own thread: tasks run only while the test waits.
-#[derive(Default)]
-pub(crate) struct OneThread {
-    /// What the clock shows, until the test sets it.
-    pub(crate) now_ms: AtomicU64,
-}
-
-impl Runtime for OneThread {
-    fn now(&self) -> Duration {
-        Duration::from_millis(self.now_ms.load(Ordering::Relaxed))
-    }
-
-    fn wall_ms(&self) -> u64 {
-        0
-    }
-
-    fn random_u64(&self) -> u64 {
-        static DRAWN: AtomicU64 = AtomicU64::new(1);
-        DRAWN.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9E37_79B9_7F4A_7C15)
-    }
-
-    fn spawn(&self, task: BoxFuture<()>) {
-        tokio::spawn(task);
-    }
-
-    fn spawn_worker(&self, _: &str, worker: BoxFuture<()>) {
-        self.spawn(worker);
-    }
-
-    fn sleep(&self, _: Duration) -> BoxFuture<()> {
-        // Sleeping only yields to the other tasks.
-        Box::pin(tokio::task::yield_now())
-    }
-}
 
 const RANGE: RangeId = RangeId(1);
 
@@ -67,7 +30,7 @@ pub(crate) async fn grown_among(
 ) -> Arc<RangeLog> {
     let writer = LogWriter::start(
         engine.clone(),
-        Arc::new(OneThread::default()),
+        ManualRuntime::cooperative(),
         LogWriterOptions::default(),
         LogWriterMetrics::register(&mut Default::default()),
         Arc::new(|error| panic!("{error}")),
@@ -104,7 +67,7 @@ fn held(log: &RangeLog, first: u64) -> (Vec<u64>, Vec<u64>) {
 
 /// Entries that were truncated while in flight are written before those that replace them.
 #[tokio::test]
-async fn what_is_not_on_disk_stays_in_memory_whatever_was_dropped() {
+async fn unpersisted_entries_are_never_evicted() {
     let engine = MemoryEngine::new();
     let log = grown(&engine, 3).await;
     let append = async |term| {
@@ -123,7 +86,7 @@ async fn what_is_not_on_disk_stays_in_memory_whatever_was_dropped() {
 
 /// A short log is cached completely when it is opened. A longer one reads the rest from the engine.
 #[tokio::test]
-async fn an_opened_log_holds_its_end_and_reads_the_rest() {
+async fn an_opened_log_caches_its_tail_and_reads_older_entries_from_disk() {
     let all = |indexes: Range<u64>| indexes.collect::<Vec<u64>>();
     let engine = MemoryEngine::new();
     let log = grown(&engine, 10).await;

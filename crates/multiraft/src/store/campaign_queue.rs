@@ -107,15 +107,13 @@ fn take_first<T>(candidates: &mut Vec<(Order, T)>, slots: usize, urgent_slots: u
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::Ordering;
-
     use cribwork_engine::{Engine, MemoryEngine};
+    use cribwork_testkit::ManualRuntime;
     use cribwork_types::{RangeDescriptor, ReplicaId, StoreId, WriteBatch};
 
     use super::*;
     use crate::format::initial_state::put_record;
     use crate::format::records::ReplicaRecord;
-    use crate::log::tests::OneThread;
     use crate::replica::campaign::{
         JITTER_MS, RANK_STEP_MS, UNUSED, VOTE_LEASE_SLACK_MS, earliest_campaign_ms, vote_lease_left,
     };
@@ -133,18 +131,16 @@ mod tests {
             put_record(&mut batch, &record);
         }
         engine.write(&batch).unwrap();
-        let clock = Arc::<OneThread>::default();
+        let clock = ManualRuntime::cooperative();
         let multi = open_on(clock.clone(), engine, StoreId(2));
-        clock.now_ms.store(10_000, Ordering::Relaxed);
+        clock.set_ms(10_000);
         if store_1_lives {
             heartbeat_from_store_1(&multi);
         }
         for replica in multi.replicas().iter() {
             campaign_time(replica);
         }
-        clock
-            .now_ms
-            .store(10_000 + RANK_STEP_MS + JITTER_MS + VOTE_LEASE_SLACK_MS, Ordering::Relaxed);
+        clock.set_ms(10_000 + RANK_STEP_MS + JITTER_MS + VOTE_LEASE_SLACK_MS);
         multi
     }
 
@@ -194,7 +190,7 @@ mod tests {
 
     #[tokio::test]
     async fn scans_are_frequent_until_all_ranges_have_leaders() {
-        let starting = open_on(Arc::default(), MemoryEngine::new(), StoreId(2));
+        let starting = open_on(ManualRuntime::cooperative(), MemoryEngine::new(), StoreId(2));
         assert!(!campaigns(&starting.node, &[]).all_led, "no replica may campaign yet");
         let multi = leaderless(true);
         let begun = campaigns(&multi.node, &multi.replicas()[..1]);
@@ -210,7 +206,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_busy_ranges_of_a_process_that_has_ended_elect_together() {
+    async fn the_busy_ranges_of_a_crashed_node_hold_elections_together() {
         let multi = leaderless(true);
         let now = multi.node.context.runtime.now();
         let waits_ms = |ago_ms| {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_engine::{Engine, LogWriter, LogWriterMetrics, LogWriterOptions, MemoryEngine};
+use cribwork_testkit::ManualRuntime;
 use cribwork_transport::Message;
 use cribwork_types::{
     Cf, KeyRange, ReplicaDescriptor, ReplicaId, ReplicaRole, Timestamp, WriteBatch, key,
@@ -20,7 +21,6 @@ use crate::format::initial_state::{InitialState, put_record};
 use crate::format::log_id::{HardState, LogId};
 use crate::format::records::{Payload, ReplicaRecord, encode_vote};
 use crate::format::{keys, kind};
-use crate::log::tests::OneThread;
 use crate::machine::outcome::ProposalOutcome;
 use crate::metrics::MultiRaftMetrics;
 use crate::observer::NoObserver;
@@ -29,11 +29,11 @@ use crate::replica::instance::WriteError;
 use crate::snapshot::staging;
 
 pub(crate) fn open(engine: Arc<dyn Engine>, store: StoreId) -> MultiRaft {
-    open_on(Arc::default(), engine, store)
+    open_on(ManualRuntime::cooperative(), engine, store)
 }
 
 pub(crate) fn open_on(
-    runtime: Arc<OneThread>,
+    runtime: Arc<ManualRuntime>,
     engine: Arc<dyn Engine>,
     store: StoreId,
 ) -> MultiRaft {
@@ -135,7 +135,7 @@ async fn a_range_that_is_half_installed_is_out_of_service_and_nothing_else_is() 
 
 /// Otherwise the proposer would time out when a node stops, and not learn that its write is durable.
 #[tokio::test]
-async fn what_is_committed_is_applied_before_its_instance_is_closed() {
+async fn committed_entries_are_applied_before_the_instance_closes() {
     let multi = follower(true);
     let replica = multi.replica(RANGE).unwrap();
     let active = replica.instance().await.unwrap();

@@ -100,7 +100,7 @@ async fn any_row_that_differs_is_found_and_named() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_log_that_goes_on_nothing_is_claimed() {
+async fn replicas_are_not_compared_without_a_complete_log() {
     let (stopped, late) = stopped_with_one_behind().await;
     let mut cut = WriteBatch::new();
     cut.delete_range(Cf::Raft, KeyRange::all());

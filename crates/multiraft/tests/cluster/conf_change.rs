@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use cribwork_engine::{Engine, MemoryEngine};
 use cribwork_multiraft::{RaftError, Replica, ReplicaChange};
+use cribwork_testkit::wait_until;
 use cribwork_types::{Cf, KeyRange, RangeDescriptor, RangeId, ReplicaId, ReplicaRole, StoreId};
 
-use crate::harness::{Cluster, RANGE, bound, descriptor, put, stores, wait_for};
+use crate::harness::{Cluster, RANGE, bound, descriptor, put, stores};
 use crate::splits::{RIGHT, new_range};
 
 const FOURTH: StoreId = StoreId(4);
@@ -83,7 +84,7 @@ async fn a_replica_moves_to_another_store() {
     assert_eq!(moved.epoch.conf_ver, 4, "a joint membership and the one behind it");
     assert_eq!(moved.replica_on(FOURTH).unwrap().role, ReplicaRole::Voter);
     assert!(moved.replica_on(leaving).is_none());
-    wait_for("the removed replica to go", || {
+    wait_until("the removed replica to go", || {
         cluster.replica(leaving, RANGE).is_none()
             && is_forgotten(cluster.nodes[&leaving].engine.as_ref())
     })
@@ -106,12 +107,12 @@ async fn a_member_that_was_removed_while_it_was_away_forgets_the_range_when_it_r
     change(&cluster, ReplicaChange::Members { promote: vec![NEWCOMER], remove: vec![old] }).await;
     cluster.put(RANGE, "b", "2").await;
     cluster.boot(away, engine);
-    wait_for("the stale replica to go", || cluster.replica(away, RANGE).is_none()).await;
+    wait_until("the stale replica to go", || cluster.replica(away, RANGE).is_none()).await;
     assert!(is_forgotten(cluster.nodes[&away].engine.as_ref()));
     // Removal is not synced: a crash may bring the replica back, but never for long.
     let engine = cluster.kill(away);
     cluster.boot(away, engine);
-    wait_for("the replica to go again", || cluster.replica(away, RANGE).is_none()).await;
+    wait_until("the replica to go again", || cluster.replica(away, RANGE).is_none()).await;
     cluster.put(RANGE, "c", "3").await;
 }
 
@@ -120,18 +121,19 @@ async fn a_store_with_a_tombstone_accepts_only_a_new_replica_id() {
     let cluster = four_nodes().await;
     cluster.put(RANGE, "a", "1").await;
     add_learner(&cluster, FOURTH, NEWCOMER).await;
-    wait_for("the learner's data", || holds(&cluster, FOURTH, "a")).await;
+    wait_until("the learner's data", || holds(&cluster, FOURTH, "a")).await;
     change(&cluster, ReplicaChange::Members { promote: vec![], remove: vec![NEWCOMER] }).await;
-    wait_for("the learner to go", || cluster.replica(FOURTH, RANGE).is_none()).await;
+    wait_until("the learner to go", || cluster.replica(FOURTH, RANGE).is_none()).await;
     // The leader does not know of the tombstone until the store reports it.
     add_learner(&cluster, FOURTH, NEWCOMER).await;
     cluster.put(RANGE, "b", "2").await;
     let leader = cluster.leader(RANGE).await;
-    wait_for("the learner to be let go", || leader.descriptor().replica(NEWCOMER).is_none()).await;
+    wait_until("the learner to be let go", || leader.descriptor().replica(NEWCOMER).is_none())
+        .await;
     assert!(cluster.replica(FOURTH, RANGE).is_none(), "an id that is gone never comes back");
     let next = ReplicaId(NEWCOMER.get() + 1);
     add_learner(&cluster, FOURTH, next).await;
-    wait_for("the new learner's data", || holds(&cluster, FOURTH, "b")).await;
+    wait_until("the new learner's data", || holds(&cluster, FOURTH, "b")).await;
     assert_eq!(cluster.replica(FOURTH, RANGE).unwrap().replica_id(), next);
 }
 
@@ -154,7 +156,7 @@ async fn a_range_grows_from_one_replica_to_three() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_never_fits_is_refused() {
+async fn invalid_conf_changes_are_refused() {
     let cluster = four_nodes().await;
     let leader = cluster.leader(RANGE).await;
     let taken = leader.descriptor().replicas[0].id;
@@ -185,8 +187,8 @@ async fn a_learner_takes_part_in_a_split() {
     new.replicas.push((FOURTH, ReplicaId(400)));
     leader.split(&token, bound("m"), new).await.unwrap();
     cluster.put(RIGHT, "y", "3").await;
-    wait_for("the right side at the learner", || holds(&cluster, FOURTH, "y")).await;
-    wait_for("the left side at the learner", || holds(&cluster, FOURTH, "a")).await;
+    wait_until("the right side at the learner", || holds(&cluster, FOURTH, "y")).await;
+    wait_until("the left side at the learner", || holds(&cluster, FOURTH, "a")).await;
     let roles = cluster.replica(FOURTH, RIGHT).unwrap().descriptor();
     assert_eq!(roles.replica_on(FOURTH).unwrap().role, ReplicaRole::Learner);
 }
@@ -207,7 +209,7 @@ async fn a_change_survives_a_power_cut_of_all() {
     cluster.put(RANGE, "b", "2").await;
     let descriptor = cluster.leader(RANGE).await.descriptor();
     assert!(descriptor.replica_on(leaving).is_none() && !descriptor.is_joint());
-    wait_for("the removed replica to go", || cluster.replica(leaving, RANGE).is_none()).await;
+    wait_until("the removed replica to go", || cluster.replica(leaving, RANGE).is_none()).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -227,7 +229,7 @@ async fn no_voter_is_removed_until_the_remaining_ones_have_caught_up() {
     let refused = right.change_replicas(remove.clone()).await;
     assert!(matches!(refused, Err(RaftError::ChangeFailed { .. })), "{refused:?}");
     cluster.boot(away, engine);
-    wait_for("the late member", || {
+    wait_until("the late member", || {
         cluster.replica(away, RIGHT).is_some_and(|replica| replica.applied_index() > 0)
     })
     .await;

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use cribwork_engine::Engine;
 use cribwork_multiraft::{CfChecksums, RaftError};
+use cribwork_testkit::wait_until;
 use cribwork_types::Cf;
 
-use crate::harness::{Cluster, RANGE, one_put, stores, wait_for};
+use crate::harness::{Cluster, RANGE, one_put, stores};
 
 const LIMIT: Duration = Duration::from_secs(10);
 
@@ -80,7 +81,7 @@ async fn a_replica_that_skipped_the_entry_has_no_checksum() {
     cluster.settle(RANGE).await;
     let engine = cluster.kill(late);
     cluster.boot(late, engine);
-    wait_for("the replica to be back", || {
+    wait_until("the replica to be back", || {
         cluster.replica(late, RANGE).is_some_and(|replica| replica.applied_index() > index)
     })
     .await;

@@ -3,9 +3,10 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use cribwork_testkit::wait_until;
 use tokio::time::Instant;
 
-use crate::harness::{Cluster, RANGE, one_put, put, stores, wait_for};
+use crate::harness::{Cluster, RANGE, one_put, put, stores};
 
 /// Options under which no timer flushes anything during a test.
 const NEVER: Duration = Duration::from_secs(24 * 3600);
@@ -100,7 +101,7 @@ async fn a_silent_follower_delays_one_commit_and_no_more() {
         let leader = cluster.leader(RANGE).await;
         let home = leader.leader().leader.unwrap().store;
         let followers = stores().into_iter().filter(|store| *store != home).collect::<Vec<_>>();
-        wait_for("liveness", || {
+        wait_until("liveness", || {
             followers.iter().all(|store| cluster.nodes[&home].multi.store_is_live(*store))
         })
         .await;

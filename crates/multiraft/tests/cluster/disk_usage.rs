@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use cribwork_engine::Engine;
 use cribwork_multiraft::{DiskUsage, RaftError};
+use cribwork_testkit::wait_until;
 use cribwork_types::{Cf, StoreId};
 
-use crate::harness::{Cluster, RANGE, stores, wait_for};
+use crate::harness::{Cluster, RANGE, stores};
 
 /// Marks the disks of `full` as full on all nodes, once all nodes see each other as live.
 async fn fill(cluster: &Cluster, full: &[StoreId], room: DiskUsage) {
@@ -14,7 +15,7 @@ async fn fill(cluster: &Cluster, full: &[StoreId], room: DiskUsage) {
         node.multi.set_full_stores(full.iter().copied().collect());
         let own = if full.contains(store) { room } else { DiskUsage::Enough };
         node.multi.set_disk_usage(own);
-        wait_for("the others", || stores().iter().all(|it| node.multi.store_is_live(*it))).await;
+        wait_until("the others", || stores().iter().all(|it| node.multi.store_is_live(*it))).await;
     }
 }
 
@@ -40,7 +41,7 @@ async fn a_store_with_a_full_disk_is_left_out_until_it_has_space() {
 
     // With another node dead, the full store is needed and accepts entries, but new data is refused.
     let engine = cluster.kill(other);
-    wait_for("the death", || !cluster.nodes[&full].multi.store_is_live(other)).await;
+    wait_until("the death", || !cluster.nodes[&full].multi.store_is_live(other)).await;
     cluster.put(RANGE, "k", "w").await;
     let refused = cluster.nodes[&home].multi.check_disk_space(RANGE, false).unwrap_err();
     assert!(

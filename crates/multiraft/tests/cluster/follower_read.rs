@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_multiraft::{RaftError, Replica, ReplicaState};
+use cribwork_testkit::wait_until;
 use cribwork_types::{Cf, StoreId};
 
-use crate::harness::{Cluster, RANGE, bound, stores, wait_for};
+use crate::harness::{Cluster, RANGE, bound, stores};
 use crate::splits::new_range;
 
 const LIMIT: Duration = Duration::from_secs(5);
@@ -22,7 +23,7 @@ async fn follower(cluster: &Cluster) -> (StoreId, Arc<Replica>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_waits_for_what_its_leader_names() {
+async fn a_follower_waits_for_the_read_index_of_its_leader() {
     let cluster = Cluster::start().await;
     let (_, follower) = follower(&cluster).await;
     for round in 0..100 {
@@ -57,7 +58,7 @@ async fn a_quiesced_follower_that_has_applied_enough_stays_quiesced() {
     cluster.settle(RANGE).await;
     let (store, follower) = follower(&cluster).await;
     cluster.nodes[&store].multi.set_quiesce_after(Duration::from_millis(1));
-    wait_for("it to quiesce", || follower.state() == ReplicaState::Cold).await;
+    wait_until("it to quiesce", || follower.state() == ReplicaState::Cold).await;
     let handle = follower.follower_read(follower.applied_index(), LIMIT).await.unwrap();
     assert_eq!(handle.snapshot.get(Cf::Raw, b"k").unwrap().unwrap(), "v");
     assert_eq!(follower.state(), ReplicaState::Cold);

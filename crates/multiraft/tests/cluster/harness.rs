@@ -9,61 +9,16 @@ use cribwork_engine::{Engine, LogWriter, LogWriterMetrics, LogWriterOptions, Mem
 use cribwork_multiraft::{
     MultiRaft, MultiRaftMetrics, MultiRaftOptions, NoObserver, NodeParts, Replica, Sender,
 };
+use cribwork_testkit::{TestRuntime, TestRuntimeOptions, wait_until};
 use cribwork_transport::{Class, Message, MessageHandler, SendError};
 use cribwork_types::{
-    BoxFuture, Cf, FeatureLevel, KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor,
-    ReplicaId, ReplicaRole, Runtime, StoreId, WriteBatch, key,
+    Cf, FeatureLevel, KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId,
+    ReplicaRole, StoreId, WriteBatch, key,
 };
 use prometheus_client::registry::Registry;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
 
 pub const RANGE: RangeId = RangeId(1);
-
-/// tokio's clock, which tests pause: no stall of the machine ends a lease. A node's tasks end when it is killed.
-pub struct TestRuntime {
-    start: Instant,
-    alive: tokio::sync::watch::Sender<bool>,
-}
-
-impl TestRuntime {
-    pub fn new() -> Arc<Self> {
-        let (alive, _) = tokio::sync::watch::channel(true);
-        Arc::new(Self { start: Instant::now(), alive })
-    }
-}
-
-impl Runtime for TestRuntime {
-    fn now(&self) -> Duration {
-        self.start.elapsed() + Duration::from_secs(1)
-    }
-    fn wall_ms(&self) -> u64 {
-        0
-    }
-    fn random_u64(&self) -> u64 {
-        rand_u64()
-    }
-    fn spawn(&self, task: BoxFuture<()>) {
-        let mut alive = self.alive.subscribe();
-        tokio::spawn(async move {
-            tokio::select! {
-                _ = alive.wait_for(|alive| !alive) => {}
-                () = task => {}
-            }
-        });
-    }
-    fn spawn_worker(&self, _: &str, worker: BoxFuture<()>) {
-        self.spawn(worker);
-    }
-    fn sleep(&self, duration: Duration) -> BoxFuture<()> {
-        Box::pin(tokio::time::sleep(duration))
-    }
-}
-
-fn rand_u64() -> u64 {
-    use std::hash::{BuildHasher, Hasher};
-    std::collections::hash_map::RandomState::new().build_hasher().finish()
-}
 
 /// Delivers messages in order per pair of stores, unless the pair is cut.
 #[derive(Default)]
@@ -137,7 +92,7 @@ struct Port {
 
 impl Sender for Port {
     fn send(&self, to: StoreId, _: Class, message: Message) -> Result<(), SendError> {
-        if *self.runtime.alive.borrow() {
+        if !self.runtime.is_stopped() {
             let _ = self.wire.lane(self.from, to).send(message);
         }
         Ok(())
@@ -236,7 +191,12 @@ impl Cluster {
         engine: Arc<MemoryEngine>,
         disk: Arc<dyn Engine>,
     ) {
-        let runtime = TestRuntime::new();
+        // Tests pause tokio's clock, so a stall of the machine cannot expire a lease.
+        let runtime = TestRuntime::with_options(TestRuntimeOptions {
+            uptime: Duration::from_secs(1),
+            wall_ms: 0,
+            ..Default::default()
+        });
         let mut options = MultiRaftOptions::new(store);
         (self.tune)(&mut options);
         let writer = LogWriter::start(
@@ -271,7 +231,7 @@ impl Cluster {
     pub fn kill_keeping(&mut self, store: StoreId, unsynced: usize) -> Arc<MemoryEngine> {
         self.wire.handlers.lock().unwrap().remove(&store);
         let node = self.nodes.remove(&store).unwrap();
-        node.runtime.alive.send_replace(false);
+        node.runtime.stop();
         node.engine.crash_keeping(unsynced)
     }
 
@@ -286,7 +246,7 @@ impl Cluster {
                 node.multi.replica(range).filter(|replica| replica.leader().is_self)
             })
         };
-        wait_for("a leader", || found().is_some()).await;
+        wait_until("a leader", || found().is_some()).await;
         found().unwrap()
     }
 
@@ -305,7 +265,7 @@ impl Cluster {
     pub async fn wait_for_cut_log(&self, store: StoreId, range: RangeId) {
         let first = [range.get().to_be_bytes().as_slice(), &[1], &0u64.to_be_bytes()].concat();
         let engine = self.nodes[&store].engine.clone();
-        wait_for("the log to be compacted", || engine.get(Cf::Raft, &first).unwrap().is_none())
+        wait_until("the log to be compacted", || engine.get(Cf::Raft, &first).unwrap().is_none())
             .await;
     }
 
@@ -316,7 +276,7 @@ impl Cluster {
         let members =
             self.nodes.iter().filter(|(store, _)| descriptor.replica_on(**store).is_some());
         let members: Vec<&Node> = members.map(|(_, node)| node).collect();
-        wait_for("followers to catch up", || {
+        wait_until("followers to catch up", || {
             members.iter().all(|node| {
                 node.multi.replica(range).is_some_and(|it| it.applied_index() >= target)
             })
@@ -342,13 +302,4 @@ pub fn one_put(name: &str, value: &str) -> WriteBatch {
 
 pub fn bound(name: &str) -> Bytes {
     Bytes::from(key::encode(name.as_bytes()))
-}
-
-/// Polls until `condition` holds; fails the test after ten seconds.
-pub async fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(10);
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
 }

@@ -5,10 +5,11 @@ use std::sync::atomic::Ordering;
 
 use cribwork_engine::{DiskSpace, Engine, MemoryEngine};
 use cribwork_multiraft::{MultiRaftOptions, stored_logs};
+use cribwork_testkit::wait_until;
 use cribwork_types::{Cf, KeyRange, Mutation, StoreId, WriteBatch};
 
-use crate::dying::Dying;
-use crate::harness::{Cluster, RANGE, stores, wait_for};
+use crate::dying::dying_disk;
+use crate::harness::{Cluster, RANGE, stores};
 
 /// A mutation of the batch that replaces a range.
 fn replaces(mutation: &Mutation) -> bool {
@@ -64,9 +65,9 @@ async fn the_power_goes(
         cluster.put(RANGE, "new", "v").await;
     }
     cluster.wait_for_cut_log(home, RANGE).await;
-    let disk = Dying::new(&engine, replaces, DiskSpace::default());
+    let (disk, is_dead) = dying_disk(&engine, replaces);
     cluster.boot_behind(behind, engine, disk.clone());
-    wait_for("the installation", || disk.is_dead.load(Ordering::SeqCst)).await;
+    wait_until("the installation", || is_dead.load(Ordering::SeqCst)).await;
 
     let engine = cluster.kill_keeping(behind, unsynced);
     assert_eq!(held(&engine), left);
@@ -77,7 +78,7 @@ async fn the_power_goes(
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_installation_that_was_not_synced_leaves_what_was_there() {
+async fn an_unsynced_installation_leaves_the_old_data() {
     the_power_goes(short_logs, 0, [true, false], [true, false]).await;
 }
 
@@ -87,7 +88,7 @@ async fn an_installation_that_reached_the_disk_is_whole() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_snapshot_whose_installation_was_not_synced_leaves_what_was_there() {
+async fn an_unsynced_large_snapshot_installation_leaves_the_old_data() {
     the_power_goes(staged, 0, [true, false], [true, false]).await;
 }
 
@@ -113,7 +114,7 @@ async fn one_behind(tune: fn(&mut MultiRaftOptions)) -> (Cluster, StoreId, Arc<M
     }
     let disk = cluster.nodes[&home].engine.clone();
     // Wait until no further compaction is needed.
-    wait_for("a short log", || {
+    wait_until("a short log", || {
         let logs = stored_logs(&*disk.snapshot()).unwrap();
         logs.iter().all(|log| log.cut.is_some() && log.entries.len() <= 45)
     })
@@ -122,7 +123,7 @@ async fn one_behind(tune: fn(&mut MultiRaftOptions)) -> (Cluster, StoreId, Arc<M
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_is_too_large_for_memory_comes_by_way_of_the_store() {
+async fn a_snapshot_too_large_for_memory_is_staged_on_disk() {
     let (mut cluster, behind, engine) = one_behind(staged).await;
     cluster.boot(behind, engine);
     cluster.settle(RANGE).await;
@@ -134,7 +135,7 @@ async fn a_snapshot_that_is_too_large_for_memory_comes_by_way_of_the_store() {
     }
     // Staged rows sort after all groups.
     let staged = KeyRange::new(vec![u8::MAX; 8], "");
-    wait_for("nothing to be left staged", || {
+    wait_until("nothing to be left staged", || {
         !engine.snapshot().cursor(Cf::Raft, &staged).seek_to_first().unwrap()
     })
     .await;
@@ -146,13 +147,14 @@ async fn a_large_snapshot_that_fits_only_once_is_refused_before_anything_is_repl
     let (mut cluster, behind, engine) = one_behind(staged).await;
     // The snapshot has 600 kB.
     let space = DiskSpace { capacity_bytes: 100 << 20, available_bytes: 400_000 };
-    let disk = Dying::new(&engine, replaces, space);
+    let (disk, is_dead) = dying_disk(&engine, replaces);
+    disk.set_disk_space(space);
     cluster.boot_behind(behind, engine.clone(), disk.clone());
-    wait_for("the snapshot to be refused", || {
+    wait_until("the snapshot to be refused", || {
         cluster.counted("cribwork_raft_snapshots_refused_total") > 0
     })
     .await;
-    assert!(!disk.is_dead.load(Ordering::SeqCst), "the installation has begun");
+    assert!(!is_dead.load(Ordering::SeqCst), "the installation has begun");
     assert_eq!(held(&engine), [true, false]);
 }
 
@@ -167,7 +169,7 @@ async fn replicated_entries_are_compacted_early_and_missing_ones_are_kept() {
         cluster.put(RANGE, "large", &"x".repeat(60_000)).await;
     }
     let heard = cluster.wire.delivered(home, other);
-    wait_for("three checks", || cluster.wire.delivered(home, other) > heard + 160).await;
+    wait_until("three checks", || cluster.wire.delivered(home, other) > heard + 160).await;
     assert_eq!(cluster.counted("cribwork_raft_log_cuts_total"), 0);
     cluster.boot(away, engine);
     for store in stores() {
@@ -181,7 +183,7 @@ async fn replicated_entries_are_compacted_early_and_missing_ones_are_kept() {
 async fn the_log_behind_a_snapshot_is_kept_while_it_is_sent() {
     let (mut cluster, behind, engine) = one_behind(slow).await;
     cluster.boot(behind, engine);
-    wait_for("a snapshot to be sent", || cluster.counted("cribwork_raft_snapshots_sending") == 1)
+    wait_until("a snapshot to be sent", || cluster.counted("cribwork_raft_snapshots_sending") == 1)
         .await;
     // More than normally forces a compaction, but less than the snapshot.
     for _ in 0..130 {
@@ -193,13 +195,13 @@ async fn the_log_behind_a_snapshot_is_kept_while_it_is_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_is_sent_is_progress_of_its_receiver_alone() {
+async fn sending_a_snapshot_counts_as_progress_only_for_its_receiver() {
     let (mut cluster, behind, engine) = one_behind(slow).await;
     cluster.boot(behind, engine);
     let leader = cluster.leader(RANGE).await;
     let sent = || leader.snapshot_progress(|member| member.store == behind);
-    wait_for("data on its way", || sent().is_some_and(|sent| sent.sent_bytes > 0)).await;
+    wait_until("data on its way", || sent().is_some_and(|sent| sent.sent_bytes > 0)).await;
     assert_eq!(leader.snapshot_progress(|member| member.store != behind), None);
     cluster.settle(RANGE).await;
-    wait_for("the answer", || sent().is_none()).await;
+    wait_until("the answer", || sent().is_none()).await;
 }

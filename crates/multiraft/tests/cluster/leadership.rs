@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use cribwork_testkit::wait_until;
 use cribwork_types::StoreId;
 use tokio::time::Instant;
 
-use crate::harness::{Cluster, RANGE, descriptor_on, put, stores, wait_for};
+use crate::harness::{Cluster, RANGE, descriptor_on, put, stores};
 
 fn home(cluster: &Cluster) -> StoreId {
     stores()
@@ -32,7 +33,7 @@ async fn a_dead_leader_is_replaced_within_two_seconds() {
 /// The deferred follower may have a later message from the leader than the successor has. The leader dies after this
 /// many more `messages` to it.
 #[tokio::test(start_paused = true)]
-async fn a_process_that_ends_is_replaced_at_the_first_attempt_when_its_lease_is_over() {
+async fn a_crashed_leader_is_replaced_in_one_election_after_its_lease_expires() {
     for messages in 0..4 {
         let mut cluster = Cluster::start().await;
         cluster.put(RANGE, "k", "v").await;
@@ -40,7 +41,7 @@ async fn a_process_that_ends_is_replaced_at_the_first_attempt_when_its_lease_is_
         write_entries(&cluster, 3).await;
         let [dead, _, spare] = stores();
         let last = cluster.wire.delivered(dead, spare) + messages;
-        wait_for("its last message", || cluster.wire.delivered(dead, spare) >= last).await;
+        wait_until("its last message", || cluster.wire.delivered(dead, spare) >= last).await;
         let asked = cluster.counted("cribwork_raft_campaigns_total");
         cluster.kill(dead);
         let killed = Instant::now();
@@ -105,7 +106,7 @@ async fn a_leader_without_a_quorum_steps_down() {
     cluster.wire.part(old, far);
     let others = [witness, near, far].map(|store| cluster.replica(store, RANGE).unwrap());
     let heir = || others.iter().find(|replica| replica.leader().is_self);
-    wait_for("another leader", || heir().is_some()).await;
+    wait_until("another leader", || heir().is_some()).await;
     put(heir().unwrap(), "k", "w").await.unwrap();
 }
 
@@ -128,7 +129,7 @@ async fn pass_periods(cluster: &Cluster, periods: u64) {
         pairs.map(|(from, to)| wire.delivered(from, to))
     };
     let begun = spoken();
-    wait_for("periods of liveness", || {
+    wait_until("periods of liveness", || {
         spoken().iter().zip(begun).all(|(now, begun)| now - begun >= periods)
     })
     .await;
@@ -160,9 +161,10 @@ async fn leadership_is_transferred() {
     cluster.put(RANGE, "k", "v").await;
     let from = home(&cluster);
     let to = stores().into_iter().find(|store| *store != from).unwrap();
-    wait_for("liveness", || cluster.nodes[&from].multi.store_is_live(to)).await;
+    wait_until("liveness", || cluster.nodes[&from].multi.store_is_live(to)).await;
     cluster.replica(from, RANGE).unwrap().transfer_leader(to).await.unwrap();
-    wait_for("the target to serve", || cluster.replica(to, RANGE).unwrap().leader().is_self).await;
+    wait_until("the target to serve", || cluster.replica(to, RANGE).unwrap().leader().is_self)
+        .await;
     cluster.put(RANGE, "k", "w").await;
     assert_eq!(cluster.get(RANGE, "k").await.as_deref(), Some(&b"w"[..]));
 }
@@ -174,7 +176,7 @@ async fn a_transfer_to_a_dead_store_is_refused_and_harmless() {
     let from = home(&cluster);
     let to = stores().into_iter().find(|store| *store != from).unwrap();
     cluster.kill(to);
-    wait_for("the death to be noticed", || !cluster.nodes[&from].multi.store_is_live(to)).await;
+    wait_until("the death to be noticed", || !cluster.nodes[&from].multi.store_is_live(to)).await;
     assert!(cluster.replica(from, RANGE).unwrap().transfer_leader(to).await.is_err());
     cluster.put(RANGE, "k", "w").await;
 }
@@ -185,12 +187,12 @@ async fn a_shutdown_transfers_leaderships_first() {
     cluster.put(RANGE, "k", "v").await;
     let from = home(&cluster);
     let others: Vec<_> = stores().into_iter().filter(|store| *store != from).collect();
-    wait_for("liveness", || {
+    wait_until("liveness", || {
         others.iter().all(|store| cluster.nodes[&from].multi.store_is_live(*store))
     })
     .await;
     cluster.nodes[&from].multi.shutdown().await;
-    wait_for("another leader", || {
+    wait_until("another leader", || {
         others.iter().any(|store| cluster.replica(*store, RANGE).unwrap().leader().is_self)
     })
     .await;
@@ -205,12 +207,12 @@ async fn a_shutdown_picks_transfer_targets_by_range() {
     let cluster = Cluster::start_with(|_| {}, vec![members]).await;
     cluster.put(RANGE, "k", "v").await;
     assert_eq!(home(&cluster), first);
-    wait_for("liveness", || {
+    wait_until("liveness", || {
         [second, third].iter().all(|store| cluster.nodes[&first].multi.store_is_live(*store))
     })
     .await;
     cluster.nodes[&first].multi.shutdown().await;
-    wait_for("the first in line to lead", || {
+    wait_until("the first in line to lead", || {
         cluster.replica(third, RANGE).unwrap().leader().is_self
     })
     .await;
@@ -223,7 +225,7 @@ async fn a_restarted_node_can_lead_again() {
     let [first, second, _] = stores();
     let hand_over = async |cluster: &Cluster, to: StoreId| {
         let from = home(cluster);
-        wait_for("liveness", || cluster.nodes[&from].multi.store_is_live(to)).await;
+        wait_until("liveness", || cluster.nodes[&from].multi.store_is_live(to)).await;
         cluster.replica(from, RANGE).unwrap().transfer_leader(to).await.unwrap();
         cluster.put(RANGE, "k", "v").await;
         assert_eq!(home(cluster), to);

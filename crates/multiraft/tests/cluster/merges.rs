@@ -6,10 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_engine::MemoryEngine;
 use cribwork_multiraft::{MergePart, NewRange, RaftError, Replica, ReplicaChange};
+use cribwork_testkit::wait_until;
 use cribwork_types::{KeyRange, RangeDescriptor, RangeEpoch, RangeId, ReplicaId, StoreId};
 
 use crate::conf_change::{change_range, is_forgotten};
-use crate::harness::{Cluster, RANGE, bound, descriptor, one_put, put, stores, wait_for};
+use crate::harness::{Cluster, RANGE, bound, descriptor, one_put, put, stores};
 use crate::safe_points;
 use crate::splits::{RIGHT, new_range};
 
@@ -62,7 +63,7 @@ async fn promise(cluster: &Cluster) -> Arc<RangeDescriptor> {
 
 async fn ready(cluster: &Cluster, store: StoreId, range: RangeId) {
     let replica = || cluster.replica(store, range);
-    wait_for("the prepare", || replica().is_some_and(|it| it.is_merging())).await;
+    wait_until("the prepare", || replica().is_some_and(|it| it.is_merging())).await;
     replica().unwrap().check_merge_prepared(MERGE).await.unwrap();
 }
 
@@ -81,7 +82,7 @@ async fn merged() -> Cluster {
 /// Every store that is up holds one range, with all keys, and nothing of the other.
 async fn check_one_range(cluster: &Cluster) {
     cluster.settle(RANGE).await;
-    wait_for("the source to be gone everywhere", || {
+    wait_until("the source to be gone everywhere", || {
         stores().iter().all(|store| cluster.replica(*store, RIGHT).is_none())
     })
     .await;
@@ -261,7 +262,7 @@ async fn a_prepared_merge_survives_leader_changes() {
         let home = home(&leader);
         let other = stores().into_iter().find(|store| *store != home).unwrap();
         let multi = &cluster.nodes[&home].multi;
-        wait_for("the other store to be live", || multi.store_is_live(other)).await;
+        wait_until("the other store to be live", || multi.store_is_live(other)).await;
         leader.transfer_leader(other).await.unwrap();
     }
     let right = cluster.leader(RIGHT).await;
@@ -345,7 +346,7 @@ async fn a_merged_range_may_split_before_all_stores_apply_the_merge() {
     }
     cluster.wait_for_cut_log(home_of_target(&cluster).await, RANGE).await;
     cluster.boot(behind, engine);
-    wait_for("the late store to hold all of it", || {
+    wait_until("the late store to hold all of it", || {
         let multi = &cluster.nodes[&behind].multi;
         [("n", RANGE), ("z", third)].iter().all(|(key, range)| {
             multi.replica_for_key(&bound(key)).is_some_and(|it| it.range_id() == *range)
@@ -390,7 +391,7 @@ async fn a_store_that_missed_a_split_moves_and_a_merge_forgets_what_it_held() {
     assert_eq!((merged.span.clone(), merged.replica_on(away)), (KeyRange::all(), None));
 
     cluster.wire.heal(away);
-    wait_for("the late replica to go", || {
+    wait_until("the late replica to go", || {
         // The placement driver reports the descriptor if no peer does.
         cluster.nodes[&away].multi.remove_if_stale(&merged);
         cluster.replica(away, RANGE).is_none()

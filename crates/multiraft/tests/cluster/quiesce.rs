@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_multiraft::{QUIESCE_AFTER, Replica, ReplicaState};
+use cribwork_testkit::wait_until;
 use cribwork_types::StoreId;
 
-use crate::harness::{Cluster, RANGE, put, stores, wait_for};
+use crate::harness::{Cluster, RANGE, put, stores};
 
 pub fn replicas(cluster: &Cluster) -> Vec<Arc<Replica>> {
     cluster.nodes.keys().map(|store| cluster.replica(*store, RANGE).unwrap()).collect()
@@ -24,7 +25,7 @@ pub async fn cold_range() -> Cluster {
         node.multi.set_quiesce_after(Duration::from_millis(1));
     }
     // A replica reports being quiesced shortly before its applied state is synced.
-    wait_for("all instances to close", || cluster.counted("cribwork_raft_live_replicas") == 0)
+    wait_until("all instances to close", || cluster.counted("cribwork_raft_live_replicas") == 0)
         .await;
     cluster
 }
@@ -57,7 +58,7 @@ async fn an_idle_range_quiesces_and_resumes_its_term_on_demand() {
     assert_eq!(leader.leader(), before.0, "the same leader in the same term");
     assert_eq!(leader.applied_index(), before.1 + 1, "and no entry but the write");
     assert_eq!(cluster.counted("cribwork_raft_campaigns_total"), 0);
-    wait_for("all to quiesce again", || all_are(&cluster, ReplicaState::Cold)).await;
+    wait_until("all to quiesce again", || all_are(&cluster, ReplicaState::Cold)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -66,7 +67,7 @@ async fn a_replica_woken_by_a_read_quiesces_again_soon() {
     assert_eq!(cluster.get(RANGE, "k").await, None);
     assert_eq!(cluster.leader(RANGE).await.state(), ReplicaState::Live);
     // The instance closes long before `QUIESCE_AFTER`.
-    wait_for("all replicas to quiesce", || all_are(&cluster, ReplicaState::Cold)).await;
+    wait_until("all replicas to quiesce", || all_are(&cluster, ReplicaState::Cold)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -74,7 +75,7 @@ async fn reads_that_need_no_instance_keep_none() {
     let cluster = cold_range().await;
     cluster.put(RANGE, "k", "w").await;
     let leader = cluster.leader(RANGE).await;
-    wait_for("a read at the quiesced leader", || {
+    wait_until("a read at the quiesced leader", || {
         leader.try_read().is_some() && leader.state() == ReplicaState::Cold
     })
     .await;
@@ -82,14 +83,14 @@ async fn reads_that_need_no_instance_keep_none() {
 
 /// Here every instance is one too many.
 #[tokio::test(start_paused = true)]
-async fn above_their_bound_idle_instances_close_whatever_is_set() {
+async fn idle_instances_over_the_limit_close_regardless_of_settings() {
     let cluster = Cluster::start_tuned(|options| options.live_idle_max = 0).await;
     for (after, closed) in [(QUIESCE_AFTER, 3), (Duration::ZERO, 6)] {
         for node in cluster.nodes.values() {
             node.multi.set_quiesce_after(after);
         }
         cluster.put(RANGE, "k", "v").await;
-        wait_for("all replicas to quiesce", || {
+        wait_until("all replicas to quiesce", || {
             cluster.counted("cribwork_raft_gone_cold_total") >= closed
         })
         .await;
@@ -122,8 +123,10 @@ async fn a_restarted_node_discovers_the_leaders() {
     let other = stores().into_iter().find(|store| *store != leader).unwrap();
     let engine = cluster.kill(other);
     cluster.boot(other, engine);
-    wait_for("the leader to be named", || cluster.replica(other, RANGE).unwrap().has_live_leader())
-        .await;
+    wait_until("the leader to be named", || {
+        cluster.replica(other, RANGE).unwrap().has_live_leader()
+    })
+    .await;
     assert!(all_are(&cluster, ReplicaState::Cold), "that wakes no replica");
     cluster.put(RANGE, "k", "w").await;
     cluster.settle(RANGE).await;
@@ -138,7 +141,7 @@ async fn a_restarted_leader_is_not_trusted_to_lead_on() {
     drop(leader);
     let engine = cluster.kill(store);
     cluster.boot(store, engine);
-    wait_for("an election", || {
+    wait_until("an election", || {
         replicas(&cluster).iter().any(|it| it.leader().is_self && it.leader().term > term)
     })
     .await;

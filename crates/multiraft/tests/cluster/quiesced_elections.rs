@@ -3,25 +3,26 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use cribwork_engine::{DiskSpace, Engine};
+use cribwork_engine::Engine;
 use cribwork_multiraft::{Replica, ReplicaState};
+use cribwork_testkit::wait_until;
 use cribwork_types::{Cf, Mutation, StoreId};
 
-use crate::dying::Dying;
-use crate::harness::{Cluster, RANGE, descriptor_on, stores, wait_for};
+use crate::dying::dying_disk;
+use crate::harness::{Cluster, RANGE, descriptor_on, stores};
 use crate::quiesce::{all_are, cold_range, home, replicas};
 
 /// The leader of a term after `term`, once there is one.
 async fn successor(cluster: &Cluster, term: u64) -> Arc<Replica> {
     let found = || replicas(cluster).into_iter().find(|it| it.leads() && it.leader().term > term);
-    wait_for("an election", || found().is_some()).await;
+    wait_until("an election", || found().is_some()).await;
     found().unwrap()
 }
 
 async fn all_follow(cluster: &Cluster, leader: &Replica) {
     let follows =
         |it: &Arc<Replica>| it.has_live_leader() && it.leader().leader == leader.leader().leader;
-    wait_for("all to know the leader", || replicas(cluster).iter().all(follows)).await;
+    wait_until("all to know the leader", || replicas(cluster).iter().all(follows)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -57,15 +58,15 @@ async fn a_vote_whose_sync_has_failed_elects_no_leader() {
     let mut cluster = cold_range().await;
     let [_, voter, candidate] = stores().map(|store| cluster.kill(store));
     let is_vote = |it: &Mutation| matches!(it, Mutation::Put { cf: Cf::Raft, .. });
-    let disk = Dying::new(&voter, is_vote, DiskSpace::default());
+    let (disk, is_dead) = dying_disk(&voter, is_vote);
     cluster.boot_behind(StoreId(2), voter, disk.clone());
     // It campaigns first.
     cluster.boot(StoreId(3), candidate);
-    wait_for("the vote to be written", || disk.is_dead.load(Ordering::SeqCst)).await;
+    wait_until("the vote to be written", || is_dead.load(Ordering::SeqCst)).await;
     let is_led = || replicas(&cluster).iter().any(|it| it.leads());
     let campaigns = || cluster.counted("cribwork_raft_campaigns_total");
     let before = campaigns();
-    wait_for("more attempts", || is_led() || campaigns() > before + 3).await;
+    wait_until("more attempts", || is_led() || campaigns() > before + 3).await;
     assert!(!is_led());
 }
 

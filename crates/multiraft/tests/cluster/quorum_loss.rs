@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 
 use cribwork_engine::{Engine, MemoryEngine};
 use cribwork_multiraft::{Continuation, FreeIds, Recovery, ReplicaChange, StoreView};
+use cribwork_testkit::wait_until;
 use cribwork_types::{RangeId, ReplicaId, StoreId};
 
 use crate::conf_change::change_range;
-use crate::harness::{Cluster, RANGE, bound, stores, wait_for};
+use crate::harness::{Cluster, RANGE, bound, stores};
 use crate::splits::{RIGHT, new_range};
 
 /// Waits until all members have on their disks what the leader has applied.
 async fn wait_for_disks(cluster: &Cluster, range: RangeId) {
     let wanted = cluster.leader(range).await.applied_index();
-    wait_for("all logs to be on disk", || {
+    wait_until("all logs to be on disk", || {
         stores().into_iter().all(|store| {
             let log = cluster.replica(store, range).and_then(|replica| replica.acknowledged_log());
             log.is_some_and(|(_, index)| index >= wanted)
@@ -68,7 +69,7 @@ async fn the_last_of_three_goes_on_with_everything_and_grows_again() {
 
     // A lost store that returns is no longer a member.
     cluster.boot(lost, old);
-    wait_for("the replicas of before to go", || {
+    wait_until("the replicas of before to go", || {
         [RANGE, RIGHT].into_iter().all(|range| cluster.replica(lost, range).is_none())
     })
     .await;

@@ -1,9 +1,10 @@
 //! Crashes, restarts, replicas that fell behind.
 
 use cribwork_multiraft::ReplicaState;
+use cribwork_testkit::wait_until;
 use cribwork_types::{Cf, KeyRange, RangeId, WriteBatch, key};
 
-use crate::harness::{Cluster, RANGE, bound, descriptor, put, stores, wait_for};
+use crate::harness::{Cluster, RANGE, bound, descriptor, put, stores};
 
 #[tokio::test(start_paused = true)]
 async fn acknowledged_writes_survive_a_power_cut_of_all() {
@@ -66,7 +67,7 @@ async fn start_up_builds_no_instance_until_it_is_needed() {
     assert_eq!(cluster.replica(store, RANGE).unwrap().state(), ReplicaState::Cold);
     cluster.wire.heal(store);
     cluster.put(RANGE, "k", "w").await;
-    wait_for("the first message to wake it", || {
+    wait_until("the first message to wake it", || {
         cluster.replica(store, RANGE).unwrap().state() == ReplicaState::Live
     })
     .await;

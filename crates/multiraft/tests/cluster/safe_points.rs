@@ -1,9 +1,10 @@
 //! Replicated GC safe points, and conditional deletes.
 
 use cribwork_multiraft::ConditionalDelete;
+use cribwork_testkit::wait_until;
 use cribwork_types::{Cf, RangeId, Timestamp};
 
-use crate::harness::{Cluster, RANGE, bound, put, stores, wait_for};
+use crate::harness::{Cluster, RANGE, bound, put, stores};
 use crate::splits::{RIGHT, new_range};
 
 /// Raises the safe point of a range.
@@ -64,7 +65,7 @@ async fn a_snapshot_brings_the_safe_point() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_written_since_is_not_deleted() {
+async fn a_value_written_later_is_not_deleted() {
     let cluster = Cluster::start().await;
     for name in ["a", "b"] {
         cluster.put(RANGE, name, "old").await;
@@ -85,7 +86,7 @@ async fn what_was_written_since_is_not_deleted() {
     assert_eq!(cluster.get(RANGE, "a").await, None);
     assert_eq!(cluster.get(RANGE, "b").await.unwrap(), "new");
     cluster.settle(RANGE).await;
-    wait_for("all stores to hold the same", || {
+    wait_until("all stores to hold the same", || {
         let held = |store| {
             let engine = &cluster.nodes[&store].engine;
             ["a", "b"].map(|key| {

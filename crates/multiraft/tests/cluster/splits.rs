@@ -1,9 +1,10 @@
 //! Splits: routing, fencing by epoch, crashes, and members that miss a split.
 
 use cribwork_multiraft::{NewRange, RaftError};
+use cribwork_testkit::wait_until;
 use cribwork_types::{Cf, KeyRange, RangeId, ReplicaId};
 
-use crate::harness::{Cluster, RANGE, bound, descriptor, one_put, put, stores, wait_for};
+use crate::harness::{Cluster, RANGE, bound, descriptor, one_put, put, stores};
 
 pub const RIGHT: RangeId = RangeId(2);
 
@@ -92,7 +93,7 @@ async fn a_split_survives_a_power_cut_of_all() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_slept_through_a_split_catches_up() {
+async fn a_member_that_missed_a_split_catches_up() {
     let mut cluster = Cluster::start().await;
     cluster.put(RANGE, "z", "1").await;
     cluster.settle(RANGE).await;
@@ -103,7 +104,7 @@ async fn a_member_that_slept_through_a_split_catches_up() {
     split(&cluster, "m").await;
     cluster.put(RIGHT, "z", "2").await;
     cluster.boot(behind, engine);
-    wait_for("the right side on the late member", || {
+    wait_until("the right side on the late member", || {
         cluster.replica(behind, RIGHT).is_some_and(|replica| replica.applied_index() > 0)
     })
     .await;
@@ -201,7 +202,7 @@ async fn reads_wait_for_a_split_whose_caller_has_left() {
         tokio::task::yield_now().await;
     }
     assert_eq!(served, 0, "read while the split was pending");
-    wait_for("reads of the left side", || leader.try_read().is_some()).await;
+    wait_until("reads of the left side", || leader.try_read().is_some()).await;
     assert_eq!(cluster.get(RIGHT, "z").await.as_deref(), Some(&b"1"[..]));
 }
 
@@ -227,7 +228,7 @@ async fn a_member_that_got_the_split_by_snapshot_has_both_sides() {
     cluster.boot(behind, engine);
     cluster.settle(RANGE).await;
     cluster.put(RIGHT, "zz", "3").await;
-    wait_for("the right side by snapshot", || {
+    wait_until("the right side by snapshot", || {
         let engine = &cluster.nodes[&behind].engine;
         let get =
             |name: &[u8]| cribwork_engine::Engine::get(engine.as_ref(), Cf::Raw, name).unwrap();
@@ -261,7 +262,7 @@ async fn a_member_without_data_votes_when_the_leader_is_gone() {
     cluster.kill(home);
     cluster.boot(behind, engine);
     let vote = |cluster: &Cluster| cluster.replica(behind, RIGHT).and_then(|it| it.saved_vote());
-    wait_for("its vote", || vote(&cluster).is_some()).await;
+    wait_until("its vote", || vote(&cluster).is_some()).await;
     // It remembers that it voted, data or no data.
     let given = vote(&cluster).unwrap();
     let engine = cluster.kill(behind);

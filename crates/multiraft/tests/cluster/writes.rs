@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use cribwork_multiraft::RaftError;
+use cribwork_testkit::wait_until;
 use cribwork_types::{Cf, WriteBatch, limits};
 
-use crate::harness::{Cluster, RANGE, one_put, put, stores, wait_for};
+use crate::harness::{Cluster, RANGE, one_put, put, stores};
 
 #[tokio::test(start_paused = true)]
 async fn a_write_reaches_every_replica() {
@@ -53,7 +54,7 @@ async fn a_follower_refuses_and_names_the_leader() {
         .filter_map(|node| node.multi.replica(RANGE))
         .find(|replica| replica.replica_id() != leader.replica_id())
         .unwrap();
-    wait_for("the follower to learn of its leader", || follower.leader().leader.is_some()).await;
+    wait_until("the follower to learn of its leader", || follower.leader().leader.is_some()).await;
     for error in [follower.token().await.err(), follower.read().await.err()] {
         match error {
             Some(RaftError::NotLeader { leader: Some(named), .. }) => {
@@ -73,14 +74,14 @@ async fn what_was_evaluated_under_another_leader_has_no_effect() {
         .iter()
         .find(|store| cluster.replica(**store, RANGE).unwrap().replica_id() != first.replica_id())
         .unwrap();
-    wait_for("liveness", || cluster.nodes[&stores()[0]].multi.store_is_live(other)).await;
+    wait_until("liveness", || cluster.nodes[&stores()[0]].multi.store_is_live(other)).await;
     first.transfer_leader(other).await.unwrap();
-    wait_for("the new leader", || cluster.replica(other, RANGE).unwrap().leader().is_self).await;
+    wait_until("the new leader", || cluster.replica(other, RANGE).unwrap().leader().is_self).await;
     // Back again: same replica, later term.
     let second = cluster.leader(RANGE).await;
     let home = first.descriptor().replica(first.replica_id()).unwrap().store;
     second.transfer_leader(home).await.unwrap();
-    wait_for("the old leader to lead again", || first.leader().is_self).await;
+    wait_until("the old leader to lead again", || first.leader().is_self).await;
     let refused = first.propose(&stale, one_put("stale", "v")).await;
     assert!(matches!(refused, Err(RaftError::NotLeader { .. })), "{refused:?}");
     assert_eq!(cluster.get(RANGE, "stale").await, None);
@@ -106,7 +107,7 @@ async fn an_isolated_leader_neither_reads_nor_writes() {
     let home = old.descriptor().replica(old.replica_id()).unwrap().store;
     cluster.wire.isolate(home);
     let others: Vec<_> = stores().into_iter().filter(|store| *store != home).collect();
-    wait_for("a new leader", || {
+    wait_until("a new leader", || {
         others.iter().any(|store| cluster.replica(*store, RANGE).unwrap().leader().is_self)
     })
     .await;
@@ -121,6 +122,6 @@ async fn an_isolated_leader_neither_reads_nor_writes() {
     let write = put(&Arc::clone(&old), "k", "3").await;
     assert!(write.is_err(), "{write:?}");
     cluster.wire.heal(home);
-    wait_for("the old leader to follow", || !old.leader().is_self).await;
+    wait_until("the old leader to follow", || !old.leader().is_self).await;
     assert_eq!(cluster.get(RANGE, "k").await.as_deref(), Some(&b"2"[..]));
 }

@@ -118,7 +118,8 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use bytes::Bytes;
-    use cribwork_engine::{DiskSpace, EngineError, EngineSnapshot, MemoryEngine, StoreIdentity};
+    use cribwork_engine::testing::{HookedEngine, Operation};
+    use cribwork_engine::{EngineError, MemoryEngine, StoreIdentity};
     use cribwork_placement::{BootstrapPlan, PlannedStore};
     use cribwork_types::{
         Cf, KeyRange, RangeDescriptor, RangeEpoch, ReplicaDescriptor, ReplicaId, ReplicaRole, key,
@@ -135,58 +136,6 @@ mod tests {
 
     /// One row for each range other than the placement group.
     const ROWS: [&str; 3] = ["a", "n", "z"];
-
-    /// An engine that loses power after `most` writes and syncs, counted over all engines that share `steps`.
-    struct PowerLoss {
-        engine: Arc<MemoryEngine>,
-        steps: Arc<AtomicUsize>,
-        most: usize,
-    }
-
-    impl PowerLoss {
-        fn step(&self) -> Result<(), EngineError> {
-            if self.steps.fetch_add(1, Ordering::Relaxed) < self.most {
-                return Ok(());
-            }
-            Err(EngineError::Io { what: "disk", detail: "the power is off".to_owned() })
-        }
-    }
-
-    impl Engine for PowerLoss {
-        fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
-            self.step()?;
-            self.engine.write(batch)
-        }
-
-        fn sync(&self) -> Result<(), EngineError> {
-            self.step()?;
-            self.engine.sync()
-        }
-
-        fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-            self.engine.get(cf, key)
-        }
-
-        fn snapshot(&self) -> Arc<dyn EngineSnapshot> {
-            self.engine.snapshot()
-        }
-
-        fn approximate_size_bytes(&self, cf: Cf, range: &KeyRange) -> u64 {
-            self.engine.approximate_size_bytes(cf, range)
-        }
-
-        fn used_bytes(&self) -> u64 {
-            self.engine.used_bytes()
-        }
-
-        fn disk_space(&self) -> DiskSpace {
-            self.engine.disk_space()
-        }
-
-        fn flush(&self) -> Result<(), EngineError> {
-            self.sync()
-        }
-    }
 
     /// An empty store of cluster 7, which was initialised with three stores.
     fn member(store: u64) -> Arc<MemoryEngine> {
@@ -260,7 +209,7 @@ mod tests {
         ClusterRecovery::plan(&views, runtime).unwrap()
     }
 
-    /// Writes the recovery to both stores, losing power after `most` steps.
+    /// Writes the recovery to both stores, losing power after `most` writes and syncs in total.
     fn write(
         recovery: &ClusterRecovery,
         stores: &[Arc<MemoryEngine>; 2],
@@ -268,7 +217,18 @@ mod tests {
     ) -> Result<(), ServerError> {
         let steps = Arc::new(AtomicUsize::new(0));
         let failing = |engine: &Arc<MemoryEngine>| -> Arc<dyn Engine> {
-            Arc::new(PowerLoss { engine: engine.clone(), steps: steps.clone(), most })
+            let (disk, steps) = (HookedEngine::new(engine.clone()), steps.clone());
+            disk.set_hook(move |operation| {
+                let is_step = matches!(operation, Operation::Write(_) | Operation::Sync);
+                if is_step && steps.fetch_add(1, Ordering::Relaxed) >= most {
+                    return Err(EngineError::Io {
+                        what: "disk",
+                        detail: "the power is off".to_owned(),
+                    });
+                }
+                Ok(())
+            });
+            disk
         };
         let engines = [(StoreId(1), failing(&stores[0])), (StoreId(2), failing(&stores[1]))];
         recovery.write(&BTreeMap::from(engines))

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::harness::{TestNode, config, eventually, free_addresses};
+use cribwork_testkit::wait_until_blocking;
+
+use super::harness::{TestNode, config, free_addresses};
 use crate::Config;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -28,7 +30,7 @@ fn a_placement_leader_that_starts_a_day_ahead_uses_the_time_of_its_peers() {
         assert!(timestamp_ms(node).abs_diff(right.wall_ms()) < 60_000);
         assert!(node.node().state().clock.now_ms().abs_diff(right.wall_ms()) < 60_000);
     }
-    eventually("only the first clock counts as wrong", || {
+    wait_until_blocking("only the first clock counts as wrong", || {
         nodes.iter().map(|it| it.node().place().unwrap().has_wrong_clock()).eq([true, false, false])
     });
     nodes.into_iter().for_each(TestNode::shutdown);
@@ -46,6 +48,8 @@ fn timestamps_that_are_a_day_ahead_keep_advancing() {
     node.wait_ready();
     let first = timestamp_ms(&node);
     assert!(first >= before && first > node.node().runtime().wall_ms() + 60_000);
-    eventually("a second has passed by the timestamps", || timestamp_ms(&node) >= first + 1_000);
+    wait_until_blocking("a second has passed by the timestamps", || {
+        timestamp_ms(&node) >= first + 1_000
+    });
     node.shutdown();
 }

@@ -10,10 +10,11 @@ use bytes::Bytes;
 use cribwork_multiraft::RaftError;
 use cribwork_proto::cribwork::admin::{Operator, TransferLeaderOperator, operator};
 use cribwork_rpc::ServerError;
+use cribwork_testkit::wait_until_blocking;
 use cribwork_types::{Cf, RangeId, StoreId, WriteBatch, key};
 use tempfile::TempDir;
 
-use super::harness::{TestNode, config, eventually, free_addresses};
+use super::harness::{TestNode, config, free_addresses};
 use crate::Config;
 
 struct Cluster {
@@ -119,7 +120,7 @@ fn three_nodes_share_the_ranges_and_follow_placement() {
             to_store: cluster.store(target).get(),
         })),
     }]);
-    eventually("leadership moves", || cluster.leads(target, RangeId(1)));
+    wait_until_blocking("leadership moves", || cluster.leads(target, RangeId(1)));
     cluster.shutdown();
 }
 
@@ -138,7 +139,7 @@ fn a_split_takes_ids_from_placement_and_happens_everywhere() {
     for node in &cluster.nodes {
         let multi = node.node().multi().unwrap();
         let here = || multi.replica(right.id).is_some_and(|it| *it.descriptor() == right);
-        eventually("the right side is everywhere", here);
+        wait_until_blocking("the right side is everywhere", here);
         node.wait_ready();
     }
     let group = RaftError::RangeNotFound { range: RangeId::PLACEMENT, store: running.store() };
@@ -155,7 +156,7 @@ fn leaders_move_before_a_node_stops_and_the_cluster_survives_a_full_restart() {
     last.shutdown();
     for range in 0..6 {
         let found = || (0..2).any(|at| cluster.leads(at, RangeId(range)));
-        eventually("the others lead", found);
+        wait_until_blocking("the others lead", found);
     }
     while let Some(node) = cluster.nodes.pop() {
         node.shutdown();
@@ -177,7 +178,7 @@ fn a_placement_leader_whose_clock_jumps_transfers_leadership_and_timestamps_stay
     };
     node.set_clock_ahead(Duration::from_secs(24 * 60 * 60));
     check_time();
-    eventually("another node leads placement", || {
+    wait_until_blocking("another node leads placement", || {
         (0..3).any(|at| at != leader && cluster.leads(at, RangeId::PLACEMENT))
     });
     check_time();
@@ -200,7 +201,7 @@ fn a_node_that_comes_back_under_another_address_is_found() {
     for other in &cluster.nodes {
         let addresses = other.node().state().addresses.clone();
         let known = || addresses.get(StoreId(3)).is_some_and(|it| it.address == config.listen);
-        eventually("the new address is known", known);
+        wait_until_blocking("the new address is known", known);
     }
     cluster.nodes.push(moved);
     cluster.shutdown();
@@ -345,7 +346,7 @@ fn a_decommissioned_store_is_not_ready_and_its_node_rejoins_as_a_new_store() {
     config.join = vec![cluster.configs[2].listen.clone()];
     let node = TestNode::start(&config);
     node.wait(node.node().wait_member());
-    eventually("the store has left", || {
+    wait_until_blocking("the store has left", || {
         cluster.nodes.iter().any(|other| {
             let place = other.node().state().running().unwrap().pd.clone();
             other.wait(place.decommission(StoreId(4))).is_ok_and(|progress| progress.done)
@@ -353,7 +354,7 @@ fn a_decommissioned_store_is_not_ready_and_its_node_rejoins_as_a_new_store() {
     });
     node.shutdown();
     let node = TestNode::start(&config);
-    eventually("it says so when it is started again", || {
+    wait_until_blocking("it says so when it is started again", || {
         let (status, body) = node.http("/ready");
         status == 503 && body.contains("store 4 was decommissioned")
     });
@@ -371,29 +372,29 @@ fn a_decommissioned_store_is_not_ready_and_its_node_rejoins_as_a_new_store() {
 fn the_consistency_check_covers_all_groups_and_quarantines_an_inconsistent_replica() {
     let cluster = Cluster::ready(3, 1);
     for range in [RangeId::PLACEMENT, RangeId(1)] {
-        eventually("all replicas take part", || {
+        wait_until_blocking("all replicas take part", || {
             let found = cluster.compare(range);
             assert!(found.iter().all(|(_, stores)| stores.is_empty()), "{range}: {found:?}");
             found.is_some()
         });
     }
     cluster.damage(1);
-    eventually("the difference is found", || {
+    wait_until_blocking("the difference is found", || {
         let Some((leader, stores)) = cluster.compare(RangeId(1)) else { return false };
         assert_eq!(stores, [cluster.store(1).get()]);
         assert!(cluster.has_counted_a_difference(leader));
         true
     });
-    eventually("the replica that differs does not lead", || {
+    wait_until_blocking("the replica that differs does not lead", || {
         !cluster.leads(1, RangeId(1)) && cluster.explains("it stays")
     });
     let serves_no_reads = || {
         let replica = cluster.nodes[1].node().multi().unwrap().replica(RangeId(1));
         replica.is_some_and(|replica| replica.is_inconsistent())
     };
-    eventually("the replica is quarantined", serves_no_reads);
+    wait_until_blocking("the replica is quarantined", serves_no_reads);
     cluster.repair(1);
-    eventually("the quarantine is lifted", || {
+    wait_until_blocking("the quarantine is lifted", || {
         let equal = cluster.compare(RangeId(1)).is_some_and(|(_, stores)| stores.is_empty());
         equal && !serves_no_reads()
     });
@@ -403,11 +404,11 @@ fn the_consistency_check_covers_all_groups_and_quarantines_an_inconsistent_repli
 #[test]
 fn the_background_check_finds_an_inconsistent_replica() {
     let cluster = Cluster::ready(3, 1);
-    eventually("all replicas are there, and equal", || {
+    wait_until_blocking("all replicas are there, and equal", || {
         cluster.compare(RangeId(1)).is_some_and(|(_, stores)| stores.is_empty())
     });
     cluster.damage(1);
-    eventually("the check in the background counts it", || {
+    wait_until_blocking("the check in the background counts it", || {
         cluster.nodes.iter().for_each(TestNode::end_long_pauses);
         (0..3).any(|at| cluster.has_counted_a_difference(at))
     });
@@ -417,7 +418,7 @@ fn the_background_check_finds_an_inconsistent_replica() {
 #[test]
 fn an_inconsistent_replica_is_replaced_if_the_setting_allows_it() {
     let cluster = Cluster::ready(3, 1);
-    eventually("the setting is changed", || {
+    wait_until_blocking("the setting is changed", || {
         cluster.nodes.iter().any(|node| {
             let place = node.node().state().running().unwrap().pd.clone();
             node.wait(place.config("replace_differing", Some("on"))).is_ok()
@@ -429,12 +430,14 @@ fn an_inconsistent_replica_is_replaced_if_the_setting_allows_it() {
     };
     let before = replica().expect("a replica everywhere");
     cluster.damage(1);
-    eventually("the difference is found", || {
+    wait_until_blocking("the difference is found", || {
         cluster.compare(RangeId(1)).is_some_and(|(_, stores)| !stores.is_empty())
     });
-    eventually("the replica is removed", || replica() != Some(before));
-    eventually("another replica takes its place", || replica().is_some_and(|now| now != before));
-    eventually("all are equal", || {
+    wait_until_blocking("the replica is removed", || replica() != Some(before));
+    wait_until_blocking("another replica takes its place", || {
+        replica().is_some_and(|now| now != before)
+    });
+    wait_until_blocking("all are equal", || {
         cluster.compare(RangeId(1)).is_some_and(|(_, stores)| stores.is_empty())
     });
     assert!(cluster.explains("remove it and re-replicate the range"));

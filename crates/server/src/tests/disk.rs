@@ -1,57 +1,19 @@
 //! A node whose disk fills up and is then freed.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-
-use bytes::Bytes;
-use cribwork_engine::{DiskSpace, Engine, EngineError, EngineSnapshot, MemoryEngine};
+use cribwork_engine::testing::HookedEngine;
+use cribwork_engine::{DiskSpace, MemoryEngine};
 use cribwork_proto::errorpb;
 use cribwork_proto::kvrpcpb::{Context, RawDeleteRequest, RawGetRequest, RawPutRequest};
 use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
 use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Answer;
-use cribwork_types::{Cf, KeyRange, WriteBatch, key};
+use cribwork_testkit::wait_until_blocking;
+use cribwork_types::key;
 
-use super::harness::{TestNode, config, eventually};
+use super::harness::{TestNode, config};
 
-/// A store on a disk of 100 GiB.
-struct Small {
-    engine: Arc<MemoryEngine>,
-    available_bytes: AtomicU64,
-}
-
-impl Engine for Small {
-    fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
-        self.engine.write(batch)
-    }
-
-    fn sync(&self) -> Result<(), EngineError> {
-        self.engine.sync()
-    }
-
-    fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.engine.get(cf, key)
-    }
-
-    fn snapshot(&self) -> Arc<dyn EngineSnapshot> {
-        self.engine.snapshot()
-    }
-
-    fn approximate_size_bytes(&self, cf: Cf, range: &KeyRange) -> u64 {
-        self.engine.approximate_size_bytes(cf, range)
-    }
-
-    fn used_bytes(&self) -> u64 {
-        self.engine.used_bytes()
-    }
-
-    fn disk_space(&self) -> DiskSpace {
-        let available_bytes = self.available_bytes.load(Ordering::SeqCst);
-        DiskSpace { capacity_bytes: 100 << 30, available_bytes }
-    }
-
-    fn flush(&self) -> Result<(), EngineError> {
-        self.sync()
-    }
+/// A disk of 100 GiB with `available_bytes` free.
+fn space(available_bytes: u64) -> DiskSpace {
+    DiskSpace { capacity_bytes: 100 << 30, available_bytes }
 }
 
 fn execute(node: &TestNode, command: impl FnOnce(Option<Context>) -> Cmd) -> Answer {
@@ -79,16 +41,17 @@ fn put(node: &TestNode) -> Option<Box<errorpb::Error>> {
 
 #[test]
 fn a_disk_that_fills_up_stops_new_data_and_nothing_else() {
-    let (dir, available_bytes) = (tempfile::tempdir().unwrap(), AtomicU64::new(50 << 30));
-    let disk = Arc::new(Small { engine: MemoryEngine::new(), available_bytes });
+    let dir = tempfile::tempdir().unwrap();
+    let disk = HookedEngine::new(MemoryEngine::new());
+    disk.set_disk_space(space(50 << 30));
     let node = TestNode::start_over(&config(dir.path()), disk.clone());
     node.init(1).unwrap();
     node.wait_ready();
     assert_eq!(put(&node), None);
 
-    disk.available_bytes.store(900 << 20, Ordering::SeqCst);
+    disk.set_disk_space(space(900 << 20));
     let refused = || put(&node).and_then(|error| error.disk_full).is_some();
-    eventually("new data is refused", refused);
+    wait_until_blocking("new data is refused", refused);
     let get =
         |context| Cmd::RawGet(RawGetRequest { context, key: "k".into(), ..Default::default() });
     assert!(matches!(execute(&node, get), Answer::RawGet(answer) if answer.value == "v"));
@@ -100,12 +63,12 @@ fn a_disk_that_fills_up_stops_new_data_and_nothing_else() {
         answer => panic!("{answer:?}"),
     }
     let says_so = || node.node().place().unwrap().stores().unwrap()[0].disk_full;
-    eventually("placement knows", says_so);
+    wait_until_blocking("placement knows", says_so);
     assert_eq!(node.http("/ready").0, 200, "it serves");
     let metrics = node.http("/metrics").1;
     assert!(metrics.contains("cribwork_disk_full 1"), "{metrics}");
 
-    disk.available_bytes.store(2 << 30, Ordering::SeqCst);
-    eventually("there is room again", || put(&node).is_none());
+    disk.set_disk_space(space(2 << 30));
+    wait_until_blocking("there is room again", || put(&node).is_none());
     node.shutdown();
 }

@@ -8,11 +8,12 @@ use cribwork_proto::kvrpcpb::*;
 use cribwork_proto::pdpb::UpdateGcSafePointRequest;
 use cribwork_proto::pdpb::pd_client::PdClient;
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
+use cribwork_testkit::wait_until_blocking;
 use cribwork_types::{Cf, KeyRange, RangeId, key};
 use tonic::Request;
 use tonic::transport::Channel;
 
-use super::harness::{TestNode, eventually};
+use super::harness::TestNode;
 
 /// A minimal client of one node.
 struct Client<'n> {
@@ -127,7 +128,7 @@ fn old_versions_are_deleted_once_no_lock_needs_them() {
 
     let safe_point = client.now();
     assert_eq!(client.raise_safe_point(safe_point), safe_point);
-    eventually("one version of each key is left", || {
+    wait_until_blocking("one version of each key is left", || {
         (client.rows(Cf::Write), client.rows(Cf::Default), client.rows(Cf::Lock)) == (2, 0, 0)
     });
     assert_eq!(client.get("z", safe_point).value, "both", "committed, as its primary was");
@@ -169,7 +170,7 @@ fn each_lock_is_resolved_by_its_own_primary() {
     client.commit(start, "c");
     let safe_point = client.now();
     client.raise_safe_point(safe_point);
-    eventually("no lock is left", || client.rows(Cf::Lock) == 0);
+    wait_until_blocking("no lock is left", || client.rows(Cf::Lock) == 0);
     assert_eq!(client.get("d", safe_point).value, "2", "committed, as its primary was");
     drop(client);
     node.shutdown();
@@ -197,12 +198,12 @@ fn a_live_transaction_holds_back_gc() {
     client.put("a", "2");
     let safe_point = client.now();
     client.raise_safe_point(safe_point);
-    eventually("the lock blocks GC", || {
+    wait_until_blocking("the lock blocks GC", || {
         node.http("/metrics").1.contains("cribwork_gc_held_back 1\n")
     });
     assert_eq!(client.get("a", start).value, "1");
     client.commit(start, "b");
-    eventually("the old version of a is gone", || client.rows(Cf::Write) == 2);
+    wait_until_blocking("the old version of a is gone", || client.rows(Cf::Write) == 2);
     assert!(client.get("a", start).error.is_some());
     drop(client);
     node.shutdown();
@@ -225,7 +226,7 @@ fn expired_values_leave_the_disk_and_what_replaced_them_stays() {
         assert_eq!(answer, RawPutResponse::default());
     }
     assert_eq!(client.rows(Cf::Raw), 4);
-    eventually("the expired value is gone", || client.rows(Cf::Raw) == 3);
+    wait_until_blocking("the expired value is gone", || client.rows(Cf::Raw) == 3);
     drop(client);
     node.shutdown();
 }
@@ -275,10 +276,10 @@ fn destroying_continues_past_a_busy_range_and_after_a_client_timeout() {
     });
     request.set_timeout(Duration::from_millis(200));
     node.wait(client.tikv.unsafe_destroy_range(request)).unwrap_err();
-    eventually("the other range is empty", || client.rows(Cf::Write) == 1);
+    wait_until_blocking("the other range is empty", || client.rows(Cf::Write) == 1);
     node.wait(busy.rollback_merge(merge, planned)).unwrap();
     drop(busy);
-    eventually("so is this one", || client.rows(Cf::Write) == 0);
+    wait_until_blocking("so is this one", || client.rows(Cf::Write) == 0);
     drop(client);
     node.shutdown();
 }

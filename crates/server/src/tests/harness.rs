@@ -4,64 +4,23 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cribwork_engine::{Engine, EngineOptions};
 use cribwork_rpc::ServerError;
 use cribwork_runtime::{TokioRuntime, tokio_runtime};
-use cribwork_types::{BoxFuture, Runtime};
-use tokio::sync::Notify;
+use cribwork_testkit::{ClockOverride, wait_until_blocking};
 
 use crate::{Config, Node, NodeOptions, RunningNode};
 
 /// Sleeps at least this long are pauses of background workers, not timeouts.
 const LONG_PAUSE: Duration = Duration::from_secs(45);
 
-/// The real runtime, except that tests can skew the wall clock and cut long pauses short.
-struct OwnClock {
-    machine: TokioRuntime,
-    ahead_ms: AtomicU64,
-    pauses_end: Arc<Notify>,
-}
-
-impl Runtime for OwnClock {
-    fn now(&self) -> Duration {
-        self.machine.now()
-    }
-
-    fn wall_ms(&self) -> u64 {
-        self.machine.wall_ms() + self.ahead_ms.load(Ordering::Relaxed)
-    }
-
-    fn random_u64(&self) -> u64 {
-        self.machine.random_u64()
-    }
-
-    fn spawn(&self, task: BoxFuture<()>) {
-        self.machine.spawn(task);
-    }
-
-    fn spawn_worker(&self, name: &str, worker: BoxFuture<()>) {
-        self.machine.spawn_worker(name, worker);
-    }
-
-    fn sleep(&self, duration: Duration) -> BoxFuture<()> {
-        let (slept, ended) = (self.machine.sleep(duration), self.pauses_end.clone());
-        Box::pin(async move {
-            tokio::select! {
-                () = slept => {}
-                () = ended.notified(), if duration >= LONG_PAUSE => {}
-            }
-        })
-    }
-}
-
 /// A node and the threads that run it.
 pub(crate) struct TestNode {
     runtime: tokio::runtime::Runtime,
     workers: TokioRuntime,
-    clock: Arc<OwnClock>,
+    clock: Arc<ClockOverride<TokioRuntime>>,
     node: Option<RunningNode>,
 }
 
@@ -93,7 +52,7 @@ impl TestNode {
     pub(crate) fn start_ahead(config: &Config, ahead: Duration) -> Self {
         let mut started = None;
         let start = || Self::try_start_over(config, None, ahead);
-        eventually("the store of the node before is closed", || match start() {
+        wait_until_blocking("the store of the node before is closed", || match start() {
             Ok(node) => started.insert(node).node.is_some(),
             Err(ServerError::Engine(cribwork_engine::EngineError::Locked { .. })) => false,
             Err(error) => panic!("{error}"),
@@ -128,11 +87,8 @@ impl TestNode {
         let runtime = tokio_runtime(2).unwrap();
         let _entered = runtime.enter();
         let workers = TokioRuntime::new(runtime.handle().clone());
-        let clock = Arc::new(OwnClock {
-            machine: workers.clone(),
-            ahead_ms: AtomicU64::new(ahead.as_millis() as u64),
-            pauses_end: Arc::default(),
-        });
+        let clock = ClockOverride::new(workers.clone());
+        clock.set_wall_offset_ms(ahead.as_millis() as i64);
         let options =
             NodeOptions { engine, runtime: clock.clone(), ..NodeOptions::new(config.clone()) };
         let node = Some(runtime.block_on(Node::start(options))?);
@@ -141,12 +97,12 @@ impl TestNode {
 
     /// Sets the node's wall clock ahead of the machine's.
     pub(crate) fn set_clock_ahead(&self, by: Duration) {
-        self.clock.ahead_ms.store(by.as_millis() as u64, Ordering::Relaxed);
+        self.clock.set_wall_offset_ms(by.as_millis() as i64);
     }
 
     /// Wakes the background workers that are in a long pause.
     pub(crate) fn end_long_pauses(&self) {
-        self.clock.pauses_end.notify_waiters();
+        self.clock.end_sleeps(LONG_PAUSE);
     }
 
     pub(crate) fn node(&self) -> &RunningNode {
@@ -211,13 +167,4 @@ fn http(address: SocketAddr, path: &str) -> (u16, String) {
     stream.read_to_string(&mut answer).unwrap();
     let status = answer.split(' ').nth(1).unwrap().parse().unwrap();
     (status, answer)
-}
-
-/// Polls until `condition` holds, with a timeout of 10 seconds.
-pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(10);
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting until: {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
 }

@@ -1,35 +1,8 @@
 //! Tests of the driver, with fake workers.
 
+use cribwork_testkit::TestRuntime;
+
 use super::*;
-
-/// Tokio's paused clock: time advances only when all tasks are waiting.
-struct TestRuntime(tokio::time::Instant);
-
-impl Runtime for TestRuntime {
-    fn now(&self) -> Duration {
-        self.0.elapsed()
-    }
-
-    fn wall_ms(&self) -> u64 {
-        1_700_000_000_000
-    }
-
-    fn random_u64(&self) -> u64 {
-        4
-    }
-
-    fn spawn(&self, task: cribwork_types::BoxFuture<()>) {
-        tokio::spawn(task);
-    }
-
-    fn spawn_worker(&self, _name: &str, worker: cribwork_types::BoxFuture<()>) {
-        tokio::spawn(worker);
-    }
-
-    fn sleep(&self, duration: Duration) -> cribwork_types::BoxFuture<()> {
-        Box::pin(tokio::time::sleep(duration))
-    }
-}
 
 /// Takes `latency` per operation; every `fails`th operation fails.
 struct Fake {
@@ -63,7 +36,7 @@ fn fake(runtime: &Arc<dyn Runtime>, latency_ms: u64, fails: u32) -> Fake {
 
 #[tokio::test(start_paused = true)]
 async fn workers_run_until_the_time_is_up() {
-    let runtime: Arc<dyn Runtime> = Arc::new(TestRuntime(tokio::time::Instant::now()));
+    let runtime: Arc<dyn Runtime> = TestRuntime::new();
     let options = CommonOptions { duration: Duration::from_secs(2), ..Default::default() };
     let workers = vec![fake(&runtime, 10, 0), fake(&runtime, 20, 0)];
     let (workers, summary) = drive("fake", &runtime, &options, 1, workers).await.unwrap();
@@ -75,7 +48,7 @@ async fn workers_run_until_the_time_is_up() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failure_is_an_error_and_no_operation() {
-    let runtime: Arc<dyn Runtime> = Arc::new(TestRuntime(tokio::time::Instant::now()));
+    let runtime: Arc<dyn Runtime> = TestRuntime::new();
     let options = CommonOptions { duration: Duration::from_secs(1), ..Default::default() };
     let workers = vec![fake(&runtime, 10, 2)];
     let (workers, summary) = drive("fake", &runtime, &options, 1, workers).await.unwrap();
@@ -97,7 +70,7 @@ async fn a_lost_worker_ends_the_run() {
             panic!("on purpose");
         }
     }
-    let runtime: Arc<dyn Runtime> = Arc::new(TestRuntime(tokio::time::Instant::now()));
+    let runtime: Arc<dyn Runtime> = TestRuntime::new();
     let outcome = drive("bad", &runtime, &CommonOptions::default(), 1, vec![Bad]).await;
     assert_eq!(outcome.err(), Some(WorkloadError::WorkerLost));
 }

@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests unwrap")]
 
 use super::*;
-use crate::lease::support::tests::{hear, store};
+use crate::lease::support::tests::{send_heartbeat, store};
 
 const LEADER: StoreId = StoreId(1);
 const OTHER: StoreId = StoreId(3);
@@ -13,20 +13,20 @@ fn a_supported_leader_keeps_the_vote() {
     let (leader, _) = store(11);
     let (support, clock) = store(22);
     let fortification = Fortification::default();
-    hear(&support, &leader, 11);
+    send_heartbeat(&support, &leader, 11);
     assert!(fortification.acknowledge(&support, 5, LEADER));
     assert!(!fortification.grant_vote(&support, 6, OTHER, false), "it is supported");
     assert_eq!(fortification.term(), 5);
-    clock.set(200);
-    hear(&support, &leader, 11);
-    clock.set(499);
+    clock.set_ms(200);
+    send_heartbeat(&support, &leader, 11);
+    clock.set_ms(499);
     assert_eq!(
         fortification.blocks_vote(&support, OTHER),
         Some((LEADER, Duration::from_millis(500)))
     );
     assert_eq!(fortification.blocks_vote(&support, LEADER), None, "its own vote is its own");
     assert!(!fortification.grant_vote(&support, 6, OTHER, false));
-    clock.set(500);
+    clock.set_ms(500);
     assert_eq!(fortification.blocks_vote(&support, OTHER), None);
     assert!(fortification.grant_vote(&support, 6, OTHER, false));
     assert!(!fortification.acknowledge(&support, 5, LEADER), "the vote of a later term is given");
@@ -38,14 +38,14 @@ fn returning_support_restores_the_fortification() {
     let (leader, _) = store(11);
     let (support, clock) = store(22);
     let fortification = Fortification::default();
-    hear(&support, &leader, 11);
+    send_heartbeat(&support, &leader, 11);
     assert!(fortification.acknowledge(&support, 5, LEADER));
-    clock.set(1_000);
-    hear(&support, &leader, 11);
+    clock.set_ms(1_000);
+    send_heartbeat(&support, &leader, 11);
     assert!(!fortification.grant_vote(&support, 6, OTHER, false));
     // A new incarnation leads none of the ranges that the old one led.
     let (leader, _) = store(12);
-    hear(&support, &leader, 12);
+    send_heartbeat(&support, &leader, 12);
     assert!(fortification.grant_vote(&support, 6, OTHER, false));
 }
 
@@ -55,9 +55,9 @@ fn each_acknowledgement_fortifies_the_current_incarnation() {
     let (support, _) = store(22);
     let fortification = Fortification::default();
     // A heartbeat from the leader's earlier incarnation arrives late, and that of the later one was lost.
-    hear(&support, &earlier, 11);
+    send_heartbeat(&support, &earlier, 11);
     assert!(fortification.acknowledge(&support, 5, LEADER));
-    hear(&support, &later, 12);
+    send_heartbeat(&support, &later, 12);
     assert!(fortification.acknowledge(&support, 5, LEADER));
     assert!(!fortification.grant_vote(&support, 6, OTHER, false));
 }
@@ -68,7 +68,7 @@ fn an_acknowledgement_without_support_does_not_fortify() {
     let (support, _) = store(22);
     let fortification = Fortification::default();
     assert!(fortification.acknowledge(&support, 5, LEADER));
-    hear(&support, &leader, 11);
+    send_heartbeat(&support, &leader, 11);
     assert_eq!(fortification.blocks_vote(&support, OTHER), None);
     assert!(fortification.acknowledge(&support, 5, LEADER));
     assert!(fortification.blocks_vote(&support, OTHER).is_some());
@@ -79,7 +79,7 @@ fn a_transfer_or_a_later_term_releases_the_fortification() {
     let (leader, _) = store(11);
     let (support, _) = store(22);
     let fortification = Fortification::default();
-    hear(&support, &leader, 11);
+    send_heartbeat(&support, &leader, 11);
     assert!(fortification.acknowledge(&support, 5, LEADER));
     assert!(fortification.grant_vote(&support, 6, OTHER, true), "the leader has asked for it");
     assert_eq!(fortification.blocks_vote(&support, OTHER), None);

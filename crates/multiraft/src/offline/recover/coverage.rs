@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named_up_to_the_bound_above_all_keys() {
+    fn gaps_are_reported_and_split_at_the_top_bound() {
         let top = key::top_bound();
         let whole = [range(2, 3, "m", ""), range(1, 3, "", "m")];
         assert_eq!(covered(&whole), Ok((vec![], vec![])));

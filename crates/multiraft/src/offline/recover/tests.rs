@@ -249,7 +249,7 @@ fn keys_without_a_surviving_replica_get_an_empty_range() {
 }
 
 #[test]
-fn what_the_next_start_would_overwrite_is_refused() {
+fn a_store_with_a_pending_installation_is_refused() {
     let last = store(3, &[range(4, "", "")]);
     let mut begun = WriteBatch::new();
     begun.put(Cf::State, keys::installation(RangeId(4)), "a snapshot");
@@ -271,7 +271,7 @@ fn replicas_of_different_times_are_refused() {
 }
 
 #[test]
-fn no_id_that_a_store_names_is_free() {
+fn the_highest_ids_include_tombstones() {
     let last = store(3, &[range(4, "", "")]);
     let mut batch = WriteBatch::new();
     tombstone::write_tombstone(&mut batch, RangeId(8), ReplicaId(77));

@@ -1,15 +1,13 @@
 //! Which votes a quiesced replica grants, and which requests it leaves to an instance.
 
-use std::sync::atomic::Ordering;
-
 use cribwork_engine::{Engine, MemoryEngine};
+use cribwork_testkit::ManualRuntime;
 use cribwork_types::{Cf, RangeDescriptor, ReplicaId, Timestamp, WriteBatch};
 
 use super::*;
 use crate::format::initial_state::InitialState;
 use crate::format::keys;
 use crate::format::records::{Payload, ReplicaRecord, encode_entry};
-use crate::log::tests::OneThread;
 use crate::store::tests::{RANGE, member, open_on};
 
 const END: LogId = LogId { term: 5, index: 0 };
@@ -28,9 +26,9 @@ fn disk() -> Arc<MemoryEngine> {
 }
 
 fn voter(engine: Arc<MemoryEngine>, age_ms: u64) -> Arc<Replica> {
-    let clock = Arc::<OneThread>::default();
+    let clock = ManualRuntime::cooperative();
     let multi = open_on(clock.clone(), engine, StoreId(2));
-    clock.now_ms.store(age_ms, Ordering::Relaxed);
+    clock.set_ms(age_ms);
     multi.replica(RANGE).unwrap()
 }
 

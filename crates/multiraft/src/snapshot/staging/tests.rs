@@ -2,9 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "tests unwrap")]
 
-use std::sync::atomic::AtomicU64;
-
-use cribwork_engine::{DiskSpace, EngineError, EngineSnapshot, MemoryEngine};
+use cribwork_engine::testing::HookedEngine;
+use cribwork_engine::{DiskSpace, MemoryEngine};
 use cribwork_fuzz::{Shape, target};
 use cribwork_types::{ReplicaDescriptor, ReplicaId, ReplicaRole, StoreId};
 
@@ -113,7 +112,7 @@ fn a_start_finds_what_was_there_or_all_of_the_snapshot() {
 
 /// The power fails again while the next start resumes the installation.
 #[test]
-fn a_start_that_dies_is_followed_by_another() {
+fn a_crash_while_resuming_an_installation_is_recovered() {
     for kept in 0..6 {
         let engine = before();
         install(&engine);
@@ -147,7 +146,7 @@ pub(crate) fn damaged() -> Arc<MemoryEngine> {
 }
 
 #[test]
-fn what_cannot_be_ended_is_kept_and_nothing_else() {
+fn only_the_pieces_of_a_damaged_installation_are_kept() {
     let engine = damaged();
     for _ in 0..2 {
         let damaged = resume(&*engine).unwrap().damaged;
@@ -160,49 +159,13 @@ fn what_cannot_be_ended_is_kept_and_nothing_else() {
     }
 }
 
-/// A store with a settable amount of free disk space.
-struct Disk {
-    engine: Arc<MemoryEngine>,
-    available_bytes: AtomicU64,
+/// A disk of 100 GiB with `available_bytes` free.
+fn space(available_bytes: u64) -> DiskSpace {
+    DiskSpace { capacity_bytes: 100 << 30, available_bytes }
 }
 
-impl Engine for Disk {
-    fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
-        self.engine.write(batch)
-    }
-
-    fn sync(&self) -> Result<(), EngineError> {
-        self.engine.sync()
-    }
-
-    fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.engine.get(cf, key)
-    }
-
-    fn snapshot(&self) -> Arc<dyn EngineSnapshot> {
-        self.engine.snapshot()
-    }
-
-    fn approximate_size_bytes(&self, cf: Cf, range: &KeyRange) -> u64 {
-        self.engine.approximate_size_bytes(cf, range)
-    }
-
-    fn used_bytes(&self) -> u64 {
-        self.engine.used_bytes()
-    }
-
-    fn disk_space(&self) -> DiskSpace {
-        let available_bytes = self.available_bytes.load(Ordering::Relaxed);
-        DiskSpace { capacity_bytes: 100 << 30, available_bytes }
-    }
-
-    fn flush(&self) -> Result<(), EngineError> {
-        self.engine.flush()
-    }
-}
-
-/// Every task gets more turns than it takes to end an installation.
-async fn all_get_on() {
+/// Yields more often than an installation needs to finish.
+async fn run_pending_tasks() {
     for _ in 0..1000 {
         tokio::task::yield_now().await;
     }
@@ -211,23 +174,24 @@ async fn all_get_on() {
 /// Other writers have filled the disk since the installation began. Continuing would stop the node, at every start.
 #[tokio::test]
 async fn an_installation_continues_only_with_disk_space() {
-    let (engine, available_bytes) = (interrupted(), AtomicU64::new(1 << 20));
-    let disk = Arc::new(Disk { engine: engine.clone(), available_bytes });
+    let engine = interrupted();
+    let disk = HookedEngine::new(engine.clone());
+    disk.set_disk_space(space(1 << 20));
     let multi = open(disk.clone(), StoreId(1));
     let replica = multi.replica(RANGE).unwrap();
     let waiting = || multi.node.context.metrics.installations_waiting.get();
-    all_get_on().await;
+    run_pending_tasks().await;
     assert_eq!((waiting(), held(&engine).0.len()), (1, 1), "only the neighbour's");
     assert!(replica.instance().await.is_err(), "out of service");
 
     // There is space now, but another writer takes it first.
-    disk.available_bytes.store(1 << 30, Ordering::Relaxed);
+    disk.set_disk_space(space(1 << 30));
     multi.set_disk_usage(DiskUsage::Spent);
-    all_get_on().await;
+    run_pending_tasks().await;
     assert_eq!((waiting(), held(&engine).0.len()), (1, 1));
 
     multi.set_disk_usage(DiskUsage::Reserve);
-    all_get_on().await;
+    run_pending_tasks().await;
     assert_eq!((waiting(), held(&engine).0.len() as u64), (0, ROWS + 1));
     assert!(is_clean(&engine) && replica.is_initialised());
     assert_eq!(replica.applied_index(), 90);

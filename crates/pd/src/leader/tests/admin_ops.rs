@@ -6,10 +6,11 @@ use cribwork_placement::{Decision, MERGE, Operator};
 use cribwork_proto::cribwork::admin::{
     DecisionInfo, MoveReplicaRequest, RegisterRequest, ScatterRequest,
 };
+use cribwork_testkit::wait_until_blocking;
 use cribwork_types::{FeatureLevel, RangeId, StoreId};
 use tonic::Code;
 
-use super::harness::{TestNode, eventually};
+use super::harness::TestNode;
 
 /// A cluster of four stores. The fourth joined later and has no replicas.
 fn four_stores(ranges: u32) -> TestNode {
@@ -75,7 +76,7 @@ fn a_requested_move_takes_its_first_step() {
     let node = four_stores(1);
     heartbeat_all(&node);
     node.driver.move_replica(&move_replica(1, 2, 4, false)).unwrap();
-    eventually("a step", || {
+    wait_until_blocking("a step", || {
         heartbeat_all(&node);
         let explained = node.driver.explain_range(RangeId(1)).unwrap();
         says(&explained.decisions, "add a learner on store 4")
@@ -98,7 +99,7 @@ fn ranges_are_scattered_on_request_and_balancing_waits() {
     node.heartbeat(2, true, &[]);
     node.heartbeat(3, true, &[]);
     let led: Vec<_> = node.plan.ranges.iter().map(|range| (range.clone(), 1)).collect();
-    eventually("a leadership transfer", || {
+    wait_until_blocking("a leadership transfer", || {
         node.heartbeat(1, true, &led);
         let explained = node.driver.explain_range(RangeId(1)).unwrap();
         let mut decisions = explained.decisions.iter();
@@ -138,7 +139,7 @@ fn explain_shows_a_result_for_all_ranges_and_stores_involved() {
         let explained = node.driver.explain_store(StoreId(store)).unwrap();
         assert_eq!(reported(&explained.decisions), [took_part; 2], "{explained:?}");
     }
-    eventually("a note about the placement group", || {
+    wait_until_blocking("a note about the placement group", || {
         let explained = node.driver.explain_store(StoreId(1)).unwrap();
         says(&explained.decisions, "leads the placement group")
     });
@@ -195,7 +196,7 @@ fn a_store_that_holds_nothing_is_gone_at_once_and_one_that_is_needed_stays() {
     let node = four_stores(1);
     heartbeat_all(&node);
     assert!(!node.wait(node.driver.decommission(StoreId(4))).unwrap().done);
-    eventually("store 4 is decommissioned", || {
+    wait_until_blocking("store 4 is decommissioned", || {
         heartbeat_all(&node);
         node.wait(node.driver.decommission(StoreId(4))).unwrap().done
     });

@@ -2,7 +2,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cribwork_engine::{Engine, LogWriter, LogWriterMetrics, LogWriterOptions, MemoryEngine};
 use cribwork_multiraft::{
@@ -221,14 +221,5 @@ impl TestNode {
             ..HeartbeatRequest::default()
         };
         self.wait(self.driver.heartbeat(request)).unwrap()
-    }
-}
-
-/// Polls until `condition` holds, for at most 10 seconds.
-pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(10);
-    while !condition() {
-        assert!(Instant::now() < deadline, "never: {what}");
-        std::thread::yield_now();
     }
 }

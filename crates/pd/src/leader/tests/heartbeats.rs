@@ -7,9 +7,10 @@ use cribwork_placement::InconsistentReplica;
 use cribwork_proto::cribwork::admin::operator::Step;
 use cribwork_proto::cribwork::admin::{DecisionInfo, HeartbeatRequest, HeartbeatResponse};
 use cribwork_router::split;
+use cribwork_testkit::wait_until_blocking;
 use cribwork_types::{FeatureLevel, RangeDescriptor, RangeId, ReplicaId, StoreId, key};
 
-use super::harness::{CLUSTER, TestNode, eventually};
+use super::harness::{CLUSTER, TestNode};
 use crate::leader::RangeSummary;
 
 fn lookup(node: &TestNode, encoded: &[u8]) -> RangeSummary {
@@ -67,7 +68,7 @@ fn a_store_with_too_many_leaders_gets_transfer_operators() {
     node.heartbeat(2, true, &[]);
     node.heartbeat(3, true, &[]);
     let mut reported = Vec::new();
-    eventually("operators", || {
+    wait_until_blocking("operators", || {
         node.heartbeat(2, true, &[]);
         node.heartbeat(3, true, &[]);
         reported = transfers(&node.heartbeat(1, true, &ranges));
@@ -104,7 +105,7 @@ fn a_store_with_a_slow_disk_transfers_all_its_leaders() {
     let heartbeat =
         |store, ms| node.heartbeat_with_sync(store, true, &third(&node, store), Some(ms)).operators;
     let mut reported = 0;
-    eventually("operators", || {
+    wait_until_blocking("operators", || {
         assert!(heartbeat(2, 4).is_empty() && heartbeat(3, 4).is_empty());
         reported = heartbeat(1, 400).len();
         reported > 0
@@ -127,7 +128,7 @@ fn a_split_resets_the_split_age_and_a_conf_change_does_not() {
         (range.uncut_ms, range.unchanged_ms)
     };
     let id = parent.id;
-    eventually("it grows older", || ages(id).0 > 50);
+    wait_until_blocking("it grows older", || ages(id).0 > 50);
     let mut moved = parent;
     moved.epoch.conf_ver += 1;
     node.heartbeat(1, false, &[(moved.clone(), 1)]);
@@ -138,7 +139,7 @@ fn a_split_resets_the_split_age_and_a_conf_change_does_not() {
     let ids: Vec<_> =
         moved.replicas.iter().zip(50..).map(|(it, id)| (it.store, ReplicaId(id))).collect();
     let (left, right) = split(&moved, &bound, RangeId(9), &ids).unwrap();
-    eventually("time passes", || ages(id).1 > 50);
+    wait_until_blocking("time passes", || ages(id).1 > 50);
     node.heartbeat(1, false, &[(left, 1), (right, 1)]);
     for id in [id, RangeId(9)] {
         let (uncut, unchanged) = ages(id);

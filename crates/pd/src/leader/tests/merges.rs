@@ -1,8 +1,9 @@
 //! A merge outlives the placement leader that started it. The stores never respond, so no range prepares.
 
 use cribwork_proto::cribwork::admin::MergeRequest;
+use cribwork_testkit::wait_until_blocking;
 
-use super::harness::{TestNode, eventually};
+use super::harness::TestNode;
 use crate::leader::meta_storage::MergeState;
 
 /// Sends heartbeats from all stores. Store 1 leads all ranges.
@@ -26,21 +27,21 @@ fn a_merge_that_was_begun_is_driven_by_the_next_leader() {
     heartbeat_all(&node);
     let begun = node.driver.merge(&MergeRequest { range: 1, watched: 0 }).unwrap();
     assert!(!begun.done && begun.other_range == 2, "{begun:?}");
-    eventually("its row", || {
+    wait_until_blocking("its row", || {
         heartbeat_all(&node);
         states(&node) == [MergeState::Preparing]
     });
     // The row was applied, so it survives a power failure.
     let node = node.crash();
-    eventually("the row again", || {
+    wait_until_blocking("the row again", || {
         heartbeat_all(&node);
         !states(&node).is_empty()
     });
     // The next leader gets no response either, and rolls the merge back.
-    eventually("the decision", || {
+    wait_until_blocking("the decision", || {
         heartbeat_all(&node);
         states(&node) == [MergeState::Abandoned]
     });
     let node = node.crash();
-    eventually("the decision once more", || states(&node) == [MergeState::Abandoned]);
+    wait_until_blocking("the decision once more", || states(&node) == [MergeState::Abandoned]);
 }

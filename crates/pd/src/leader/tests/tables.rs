@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 use cribwork_placement::IdKind;
 use cribwork_proto::cribwork::admin::RegisterRequest;
 use cribwork_rpc::ServerError;
+use cribwork_testkit::wait_until_blocking;
 use cribwork_types::{FeatureLevel, StoreId, Timestamp};
 use tonic::Code;
 
-use super::harness::{TestNode, eventually};
+use super::harness::TestNode;
 
 fn register_request(address: &str, instance: u64) -> RegisterRequest {
     let (address, feature_level) = (address.to_owned(), FeatureLevel::OWN.0);
@@ -99,7 +100,7 @@ fn a_wiped_node_becomes_a_new_store_once_the_old_one_is_down() {
     let refused = ask().unwrap_err().to_string();
     assert!(refused.contains("store 4") && refused.contains("a moment ago"), "{refused}");
     assert_eq!(state(&node, 4), "up");
-    eventually("store 4 is silent", || ask().is_ok());
+    wait_until_blocking("store 4 is silent", || ask().is_ok());
     assert_eq!(ask().unwrap().store_id, 5, "the same process is the same store");
     assert!(state(&node, 4).starts_with("decommission"));
     // All of this is persisted.
@@ -124,7 +125,7 @@ fn a_store_of_the_plan_is_replaced_only_after_it_has_been_there() {
     node.heartbeat(3, true, &[]);
     let node = node.crash();
     let ask = || node.wait(node.driver.register(register_request(&address, 77)));
-    eventually("store 3 is silent", || ask().is_ok());
+    wait_until_blocking("store 3 is silent", || ask().is_ok());
     assert_eq!(ask().unwrap().store_id, 4);
     assert!(state(&node, 3).starts_with("decommission"));
 }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use cribwork_multiraft::{DiskUsage, ReplicaState};
+use cribwork_testkit::wait_until_blocking;
 use cribwork_types::{Cf, RangeId, WriteBatch};
 
 use super::Cluster;
 use crate::health::{Prober, ProblemKind, Survey, Verdict, judge};
-use crate::tests::harness::eventually;
 
 impl Cluster {
     fn survey(&self) -> Survey {
@@ -27,7 +27,7 @@ impl Cluster {
 #[test]
 fn a_replica_that_takes_no_entries_is_not_healthy_although_its_store_is_up() {
     let cluster = Cluster::ready(3, 1);
-    eventually("healthy", || cluster.gauges("cribwork_cluster_healthy") == ["1"]);
+    wait_until_blocking("healthy", || cluster.gauges("cribwork_cluster_healthy") == ["1"]);
     let range = RangeId(1);
     let leader = (0..3).find(|at| cluster.leads(*at, range)).unwrap();
     let is_follower = |at: &usize| *at != leader && !cluster.leads(*at, RangeId::PLACEMENT);
@@ -42,7 +42,7 @@ fn a_replica_that_takes_no_entries_is_not_healthy_although_its_store_is_up() {
         replica.propose(&replica.token().await.unwrap(), batch).await.unwrap();
     });
 
-    eventually("placement counts it", || {
+    wait_until_blocking("placement counts it", || {
         cluster.gauges("cribwork_cluster_ranges_under_replicated") == ["1"]
     });
     assert_eq!(cluster.gauges("cribwork_cluster_problems{kind=\"lagging\"}"), ["1"]);
@@ -58,7 +58,9 @@ fn a_replica_that_takes_no_entries_is_not_healthy_although_its_store_is_up() {
     assert_eq!((status.nodes_up, status.under_replicated), (3, 1));
 
     multi(stuck).set_disk_usage(DiskUsage::Enough);
-    eventually("it has caught up", || judge(&cluster.survey()).verdict == Verdict::Healthy);
+    wait_until_blocking("it has caught up", || {
+        judge(&cluster.survey()).verdict == Verdict::Healthy
+    });
 }
 
 #[test]
@@ -71,7 +73,7 @@ fn checks_and_scrapes_wake_no_quiesced_replica() {
         };
         replicas.map(|replicas| replicas.iter().filter(is_live).count()).sum()
     };
-    eventually("all ranges are quiesced", || {
+    wait_until_blocking("all ranges are quiesced", || {
         cluster.gauges("cribwork_cluster_healthy") == ["1"] && live() == 0
     });
     assert_eq!(judge(&cluster.survey()).summary, "3 nodes, 31 ranges");
