@@ -8,6 +8,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use cribwork_types::SplitMix64;
+
 static STATE: AtomicU64 = AtomicU64::new(0);
 
 /// Seeds the system's randomness. Call it before any hash map is created on this thread.
@@ -17,8 +19,8 @@ pub fn seed(seed: u64) {
 
 /// The next number.
 fn draw() -> u64 {
-    let before = STATE.fetch_add(crate::random::STEP, Ordering::Relaxed);
-    crate::random::mix(before.wrapping_add(crate::random::STEP))
+    let before = STATE.fetch_add(SplitMix64::STEP, Ordering::Relaxed);
+    SplitMix64::new(before).next_u64()
 }
 
 /// `getrandom(2)`, from the seed. Never fails.

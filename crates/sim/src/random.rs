@@ -1,31 +1,23 @@
-//! Seeded choices: SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators, 2014).
+//! Seeded choices.
 
 use std::ops::Range;
 use std::time::Duration;
 
-/// The increment of the state.
-pub(crate) const STEP: u64 = 0x9E37_79B9_7F4A_7C15;
-
-/// The output function.
-pub(crate) fn mix(state: u64) -> u64 {
-    let mixed = (state ^ (state >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    mixed ^ (mixed >> 31)
-}
+use cribwork_types::SplitMix64;
 
 /// A stream of random numbers.
 #[derive(Clone, Debug)]
-pub(crate) struct Random(u64);
+pub(crate) struct Random(SplitMix64);
 
 impl Random {
     /// Each `purpose` gives an independent stream for the same seed.
     pub(crate) fn new(seed: u64, purpose: u64) -> Self {
-        Self(mix(seed.wrapping_add(purpose.wrapping_mul(STEP))))
+        let state = seed.wrapping_add(purpose.wrapping_mul(SplitMix64::STEP));
+        Self(SplitMix64::new(SplitMix64::mix(state)))
     }
 
     pub(crate) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(STEP);
-        mix(self.0)
+        self.0.next_u64()
     }
 
     /// A number below `bound`, which must not be zero. The modulo bias does not matter here.

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use cribwork_router::tagged_bounds;
-use cribwork_types::{KeyRange, key};
+use cribwork_types::{KeyRange, SplitMix64, key};
 
 /// The tag and how many ranges its keys are split into.
 #[derive(Clone, Copy, Debug)]
@@ -72,12 +72,9 @@ pub(crate) fn spread_evenly(index: u32, count: u32) -> u32 {
     ((u64::from(index) << 32) / u64::from(count)) as u32
 }
 
-/// A deterministic hash of a number (SplitMix64's finalizer).
+/// A deterministic hash of a number.
 pub(crate) fn scramble(number: u64) -> u64 {
-    let mut z = number.wrapping_add(0x9E37_79B9_7F4A_7C15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    z ^ (z >> 31)
+    SplitMix64::new(number).next_u64()
 }
 
 #[cfg(test)]

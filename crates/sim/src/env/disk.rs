@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use cribwork_engine::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot};
-use cribwork_types::{Cf, KeyRange, WriteBatch};
+use cribwork_types::{Cf, KeyRange, SplitMix64, WriteBatch};
 use parking_lot::Mutex;
 
 use crate::env::store::{Store, StoreKind};
@@ -146,7 +146,7 @@ impl SimDisk {
             return Ok(());
         }
         let hash = key.iter().fold(cf as u64, |hash, byte| {
-            crate::random::mix(hash.wrapping_mul(31).wrapping_add(u64::from(*byte)))
+            SplitMix64::mix(hash.wrapping_mul(31).wrapping_add(u64::from(*byte)))
         });
         match hash % BLOCKS == damaged {
             true => {
