@@ -50,8 +50,8 @@ fn a_second_store_gets_no_voter_and_a_third_brings_two_at_once() {
     assert!(model.view.ranges.iter().all(on_first), "balance moved a range to the new store");
     assert_eq!(
         explain_range(&model.view, &model.policy, RangeId(1))[0].summary,
-        "range 1: 1 of 3 replicas, but with 2 voters a failure of store 2 would stop it, so it \
-         waits for one more store"
+        "range 1: 1 of 3 replicas, but with 2 voters a failure of store 2 would make it \
+         unavailable, so it waits for one more store"
     );
     join(&mut model);
     assert_eq!(voter_counts(&mut model), [1, 3]);
