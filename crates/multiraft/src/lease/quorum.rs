@@ -87,11 +87,6 @@ impl QuorumTracker {
         self.table.lock().acks.iter().find(|ack| ack.member == member).map(|ack| ack.took)
     }
 
-    /// Releases unused capacity.
-    pub(crate) fn shrink(&self) {
-        self.table.lock().acks.shrink_to_fit();
-    }
-
     /// The latest time such that a quorum of each of `voter_sets` has acknowledged a request sent then or later in
     /// `term`. `me` counts as acknowledging `now`. Returns `None` if there is no such time.
     pub(crate) fn quorum_sent(

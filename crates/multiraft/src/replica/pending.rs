@@ -35,11 +35,6 @@ impl PendingProposals {
         self.waiting.lock().is_empty()
     }
 
-    /// Releases unused capacity.
-    pub(crate) fn shrink(&self) {
-        self.waiting.lock().shrink_to_fit();
-    }
-
     /// Reports the outcomes of proposal `number`, in the order of its commands.
     pub(crate) fn decide(&self, number: u64, outcomes: Vec<ProposalOutcome>) {
         let Some(waiting) = self.waiting.lock().remove(&number) else {

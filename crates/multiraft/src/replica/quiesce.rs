@@ -119,21 +119,12 @@ impl Replica {
             Some((active, settled)) => self.close_at(&lock, active, settled).await,
             None => Ok(()),
         };
-        self.shrink_tables();
         drop(lock);
         self.leadership.notify();
         if !self.lifecycle.release_messages() {
             self.build_and_deliver();
         }
         closed
-    }
-
-    /// Releases the small tables that were allocated among the instance's memory. The allocator returns only whole
-    /// pages, and one small allocation keeps a page.
-    fn shrink_tables(&self) {
-        self.proposals.pending().shrink();
-        self.proposals.batcher().shrink();
-        self.leadership.quorum_tracker().shrink();
     }
 
     async fn close_at(

@@ -103,11 +103,6 @@ impl Batcher {
         queue.commands.is_empty() && !queue.running
     }
 
-    /// Releases unused capacity.
-    pub(crate) fn shrink(&self) {
-        self.queue.lock().commands.shrink_to_fit();
-    }
-
     /// Makes all queued commands due. Returns true if the caller must start the batch task.
     pub(crate) fn flush(&self) -> bool {
         let mut queue = self.queue.lock();
