@@ -173,7 +173,7 @@ idle_cpu_percent() {
   jq -n "($(cpu_ms) - $before) / 600 | . * 100 | round / 100"
 }
 
-# metric NAME [NODE]: its sum over the nodes that run, or of that one. Names are in docs/metrics.md.
+# metric NAME [NODE]: its sum over the nodes that run, or of that one. Names are in docs/reference/metrics.md.
 metric() {
   local node text name value sum=0
   for node in ${2:-"${!pids[@]}"}; do

@@ -44,8 +44,6 @@ pub const REGION_ALLOWED: &[(&str, &str)] = &[
 /// Test code that may sleep: only test clocks, and loops that poll a condition.
 pub const SLEEP_ALLOWED: &[(&str, &str)] = &[
     ("tests/src/poll.rs", "the one loop that waits, with a deadline, for a condition to hold"),
-    ("crates/multiraft/tests/cluster/harness.rs", "the test clock, and the loop that waits"),
-    ("crates/server/src/tests/harness.rs", "the loop that waits for a condition"),
     ("crates/workload/src/drive/tests.rs", "the test clock"),
     ("crates/client/src/tests/", "the test clock"),
     ("crates/sim/src/cluster/tests.rs", "the loop that retries, in simulated time"),
