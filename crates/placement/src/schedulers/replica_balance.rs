@@ -174,7 +174,7 @@ fn movable<'b, 'a>(
     held.get(&from).into_iter().flatten().copied().filter(may_move)
 }
 
-/// Used to prefer followers, because moving a leader needs a leadership transfer first.
+/// Followers are preferred, because moving a leader needs a leadership transfer first.
 fn leads(range: &RangeView, store: StoreId) -> bool {
     range.leader.is_some_and(|leader| leader.store == store)
 }

@@ -66,7 +66,7 @@ fn banned_macro(tokens: &[TokenTree], report: &mut Report<'_>) {
     }
 }
 
-/// Reports `#[ignore]`, also inside `cfg_attr`.
+/// Reports the `ignore` attribute, also inside `cfg_attr`.
 fn ignored_test(tokens: &[TokenTree], report: &mut Report<'_>) {
     if is_punct(tokens.first(), '#')
         && let Some(attribute) = group(tokens.get(1), Delimiter::Bracket)

@@ -172,8 +172,8 @@ fn references(path: &str, text: &str) -> Vec<String> {
 #[test]
 fn a_guard_is_a_test_under_its_whole_path() {
     let guard = |name: &str| references("docs/a.md", &format!("- A. Guarded\n  by `{name}`.\n"));
-    for good in ["raft::log::tests::syncs", "raft::log::syncs", "raft", "it::holds", "it"] {
-        assert_eq!(guard(&format!("cribwork-a::{good}")), [""; 0], "{good}");
+    for valid in ["raft::log::tests::syncs", "raft::log::syncs", "raft", "it::holds", "it"] {
+        assert_eq!(guard(&format!("cribwork-a::{valid}")), [""; 0], "{valid}");
     }
     for missing in ["log::raft::syncs", "holds", "plain::syncs", "plain::gone", "it::b"] {
         assert_one(&guard(&format!("cribwork-a::{missing}")), 2, "no such path");
@@ -191,8 +191,9 @@ fn a_guard_is_a_test_under_its_whole_path() {
 #[test]
 fn links_and_anchors_resolve() {
     let link = |to: &str| references("docs/a.md", &format!("# Own\n[a]({to}) `[b](gone.md)`\n"));
-    for good in ["#own", "../crates/a", "https://example.com/a.md", "decisions/0001-a.md#again-1"] {
-        assert_eq!(link(good), [""; 0], "{good}");
+    for valid in ["#own", "../crates/a", "https://example.com/a.md", "decisions/0001-a.md#again-1"]
+    {
+        assert_eq!(link(valid), [""; 0], "{valid}");
     }
     assert_eq!(link("decisions/0001-a.md#the-raft-log-why"), [""; 0]);
     for missing in ["b.md", "decisions/0001", "../../docs/a.md"] {
