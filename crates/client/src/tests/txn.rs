@@ -131,7 +131,7 @@ async fn the_first_committer_wins() {
     assert_eq!(conflict.key, bytes("f"));
     let (loser, (start, commit)) = (second.start_ts(), winner);
     let text = format!(
-        "write conflict on key f: transaction {loser} came too late: transaction {start}, open for 0 ms, \
+        "write conflict on key f: transaction {loser} lost: transaction {start}, open for 0 ms, \
          committed at {commit}, 0 ms after {loser} began"
     );
     assert_eq!(error.to_string(), text);
