@@ -48,7 +48,7 @@ demo: build ## a cluster in one process that moves money and checks every cent (
 	$(CARGO_TARGET_DIR)/release/cribwork demo $(ARGS)
 
 test: setup ## all tests: units, real processes, the examples and the simulator
-	@$(MAKE) --no-print-directory --jobs 2 --output-sync=target test-workspace test-sim
+	@$(MAKE) --no-print-directory --jobs 2 test-workspace test-sim
 
 # The end-to-end tests run the `cribwork` binary of their own profile, so it is built with the same features.
 test-build: setup
