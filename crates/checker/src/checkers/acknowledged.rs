@@ -57,7 +57,8 @@ fn raw_event(index: usize, operation: &Operation) -> Events<'_> {
         Op::Delete { key } => {
             events.writes.insert(key, write(None));
         }
-        Op::Cas { key, value, swapped, .. } if *swapped != Some(false) => {
+        // Only a response can say that it did not swap. Without one, `swapped` is whatever the recorder defaults to.
+        Op::Cas { key, value, swapped, .. } if *swapped != Some(false) || !operation.is_ok() => {
             events.writes.insert(key, write(Some(value)));
         }
         _ => {}

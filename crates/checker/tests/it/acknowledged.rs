@@ -67,6 +67,16 @@ fn failed_and_unknown_writes() {
 }
 
 #[test]
+fn a_compare_and_swap_without_a_response_may_have_swapped() {
+    let not_swapped = CAS_B.replace("}", r#","swapped":false}"#);
+    let unknown = [("1 0-1 ok", PUT_A), ("2 2- unknown", &not_swapped)];
+    raw(&unknown, r#""a""#, &[]);
+    raw(&unknown, r#""b""#, &[]);
+    let failed = [("1 0-1 ok", PUT_A), ("2 2-3 failed", &not_swapped)];
+    raw(&failed, r#""b""#, &[("overwritten or failed", &[1, 2])]);
+}
+
+#[test]
 fn a_key_without_final_read_is_not_passed_over() {
     let verdict = check(&[
         r#"1 0-1 ok {"kind":"put","key":"other","value":"a"}"#,
