@@ -246,9 +246,12 @@ proptest! {
 
     #[test]
     fn simulated_histories_pass((seed, load) in small()) {
+        let may_exhaust = load.few_values && load.unknown_percent > 0;
         let history = simulate(seed, load);
         let verdict = linearizable(&history, &Options::default());
-        prop_assert!(verdict.ok(), "{verdict:?}");
+        prop_assert!(verdict.violations.is_empty(), "{verdict:?}");
+        // Many unknown writes of the same few values can exceed the search budget.
+        prop_assert!(!verdict.exhausted || may_exhaust, "{verdict:?}");
     }
 
     #[test]
