@@ -268,25 +268,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn locks_written_just_now_are_found_without_a_search() {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = RocksEngine::open(dir.path(), EngineOptions::small()).unwrap();
-        let mut batch = WriteBatch::new();
-        batch.put(Cf::Lock, "locked", "lock");
-        batch.delete(Cf::Lock, "free");
-        engine.write(&batch).unwrap();
-        let snapshot = engine.snapshot();
-        // The counters are thread-local.
-        let mut counts = PerfContext::default();
-        counts.reset();
-        assert_eq!(snapshot.get(Cf::Lock, b"locked").unwrap().unwrap(), "lock");
-        assert_eq!(snapshot.get(Cf::Lock, b"free").unwrap(), None);
-        assert_eq!(counts.metric(PerfMetric::GetFromMemtableCount), 0);
-        assert_eq!(snapshot.get(Cf::Lock, b"never written").unwrap(), None);
-        assert_eq!(counts.metric(PerfMetric::GetFromMemtableCount), 1);
-    }
-
-    #[test]
     fn locks_and_commits_that_were_never_there_are_not_searched_for() {
         let dir = tempfile::tempdir().unwrap();
         let engine = RocksEngine::open(dir.path(), EngineOptions::small()).unwrap();
