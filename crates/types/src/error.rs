@@ -55,7 +55,7 @@ impl CodedError for CodecError {
     fn hint(&self) -> &'static str {
         match self {
             CodecError::UnknownVersion { .. } => {
-                "the data was written by a newer build: run that build, or restore from a backup"
+                "the data was written by a newer version: upgrade Cribwork, or restore from a backup"
             }
             _ => "the data is corrupt or in another format: check where it came from",
         }
