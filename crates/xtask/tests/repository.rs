@@ -16,7 +16,7 @@ fn crates_use_only_what_their_layer_may_use() {
 }
 
 #[test]
-fn bugs_put_in_on_purpose_stay_in_the_simulator() {
+fn only_the_simulator_enables_mutants() {
     let findings = seeded::check_repository(&root()).expect("cargo metadata runs");
     assert!(findings.is_empty(), "\n{}\n", findings.join("\n"));
 }

@@ -231,7 +231,7 @@ fn ranges_split_and_leaders_move_on_command() {
 }
 
 #[test]
-fn demo_proves_itself() {
+fn demo_verifies_its_result() {
     let _turn = cribwork_tests::Turn::take();
     let args = ["demo", "--duration", "3s", "--nodes", "3", "--ranges", "4", "--output", "json"];
     let report = cribwork_tests::run(&args, Duration::from_secs(90)).json();

@@ -59,7 +59,7 @@ fn wait_rebuilt(cluster: &Cluster, old: u64, new: u64) {
 }
 
 #[test]
-fn a_damaged_store_is_set_aside_and_made_anew_from_the_others() {
+fn a_damaged_store_is_set_aside_and_re_replicated() {
     let mut cluster = Cluster::with_ranges(3, 4);
     let load = Load::new();
     load.block_on(write_all(&cluster, 1));

@@ -43,7 +43,7 @@ fn a_stopped_node_hands_its_ranges_over() {
 }
 
 #[test]
-fn nobody_notices_that_all_nodes_are_restarted_in_turn() {
+fn a_rolling_restart_fails_no_request() {
     let mut cluster = Cluster::with_ranges(3, 1);
     // Longer than three restarts take, even under this load on two cores.
     let args = ["workload", "bank", "--duration", "40s", "--workers", "8", "--output", "json"];

@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_goes_where_tikv_clients_look() {
+    fn a_refusal_uses_the_field_that_tikv_clients_check() {
         fn noticed<A: KvResponse>(kind: Kind) {
             let mut response: A =
                 failed(kind, Dialect::Tikv, Failure::Refused("no".into())).unwrap();

@@ -389,7 +389,7 @@ mod tests {
 
     /// Each such message would cost as much as one with entries.
     #[test]
-    fn where_entries_flow_no_message_tells_only_of_commits() {
+    fn a_busy_range_sends_no_commit_only_messages() {
         let (mut announced, mut news) = (AnnouncedCommit::default(), 0);
         announced.note(at(0), 9, Duration::ZERO);
         for index in 1..=30 {

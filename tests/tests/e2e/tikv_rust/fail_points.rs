@@ -145,7 +145,7 @@ impl Victim {
 }
 
 #[test]
-fn whoever_dies_at_a_fail_point_leaves_all_or_nothing() {
+fn a_client_that_dies_at_a_fail_point_leaves_all_or_nothing() {
     if let Ok(endpoints) = std::env::var(ENDPOINTS) {
         return die(endpoints.split(',').map(str::to_owned).collect());
     }
@@ -165,7 +165,7 @@ fn whoever_dies_at_a_fail_point_leaves_all_or_nothing() {
 fn watch_die(cluster: &Cluster, death: Death) {
     // Without the name of the binary, which is the crate's.
     let module = module_path!().split_once("::").expect("a module").1;
-    let test = format!("{module}::whoever_dies_at_a_fail_point_leaves_all_or_nothing");
+    let test = format!("{module}::a_client_that_dies_at_a_fail_point_leaves_all_or_nothing");
     let mut process = Command::new(std::env::current_exe().unwrap());
     process.args(["--exact", &test, "--nocapture"]);
     process.env(ENDPOINTS, cluster.endpoints().join(",")).env("FAILPOINTS", death.fail_points());

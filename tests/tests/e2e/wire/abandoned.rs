@@ -58,7 +58,7 @@ impl Wire {
 }
 
 #[test]
-fn an_abandoned_async_commit_is_finished_for_whoever_meets_it() {
+fn an_abandoned_async_commit_is_resolved_for_the_next_reader() {
     let wire = Wire::start(3, 4);
     let keys = ["a", "\u{5000}b", "\u{10FFFF}c"];
     let whole = wire.timestamp();

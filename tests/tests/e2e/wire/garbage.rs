@@ -63,7 +63,7 @@ fn send(address: &str, input: &[u8]) {
 }
 
 #[test]
-fn garbage_on_the_ports_disturbs_nobody() {
+fn garbage_on_the_ports_does_not_affect_other_clients() {
     let mut wire = Wire::start(1, 1);
     let flags = wire.cluster.node(0).flags().clone();
     for address in [&flags.listen, &flags.http] {
@@ -92,7 +92,7 @@ fn garbage_on_the_ports_disturbs_nobody() {
 }
 
 #[test]
-fn streams_of_nonsense_disturb_nobody() {
+fn invalid_streams_do_not_affect_other_clients() {
     let mut wire = Wire::start(1, 1);
     let empty = |test_id: u64| Request {
         cmd: Some(Cmd::Empty(BatchCommandsEmptyRequest { test_id, ..Default::default() })),

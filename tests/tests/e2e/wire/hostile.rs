@@ -135,7 +135,7 @@ fn crowds_make_room_for_others() {
 }
 
 #[test]
-fn floods_of_frames_harm_nobody() {
+fn frame_floods_do_not_affect_other_clients() {
     let mut scene = Scene::new();
     let flood = |frames: &[u8], times: usize| {
         let mut connection = Connection::open(&scene.grpc).unwrap();

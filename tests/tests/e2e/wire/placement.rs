@@ -30,7 +30,7 @@ fn refused<T: Debug>(
 }
 
 #[test]
-fn placement_refuses_what_makes_no_sense() {
+fn placement_rejects_invalid_requests() {
     let mut wire = Wire::start(1, 2);
     let mut pd = wire.pd();
     let other = Some(RequestHeader { cluster_id: wire.cluster_id ^ 1, ..Default::default() });

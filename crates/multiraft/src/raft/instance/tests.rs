@@ -42,7 +42,7 @@ async fn a_snapshot_that_ends_within_the_log_only_tells_what_is_committed() {
 /// The disk holds a snapshot up to entry 6 of term 3, and still the four entries that it replaced. They may be from a
 /// later term, whose leader committed nothing.
 #[tokio::test]
-async fn a_crash_between_an_installation_and_its_purge_is_made_up_for() {
+async fn a_purge_interrupted_after_an_installation_is_redone() {
     let (installed, next) = (LogId { term: 3, index: 6 }, LogId { term: 5, index: 7 });
     for replaced_term in 2..=4 {
         let mut left = WriteBatch::new();
