@@ -196,10 +196,12 @@ mod tests {
         }
     }
 
-    /// Nothing listens on port 1.
     #[test]
     fn no_cluster_is_a_failure() {
-        let line = "status --endpoints 127.0.0.1:1 --timeout 200ms";
-        assert_eq!(status(line), exit::FAILED);
+        // A socket that is bound but does not listen refuses connections, and keeps its port reserved.
+        let closed = tokio::net::TcpSocket::new_v4().unwrap();
+        closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let line = format!("status --endpoints {} --timeout 200ms", closed.local_addr().unwrap());
+        assert_eq!(status(&line), exit::FAILED);
     }
 }
