@@ -27,9 +27,6 @@ endif
 # Arguments for the program that a target runs: make demo ARGS="--nodes 5 --duration 30s"
 ARGS ?=
 
-# Cargo unifies the features of what it builds together, and the simulator enables the mutants.
-WORKSPACE := --workspace --exclude cribwork-sim
-
 .DEFAULT_GOAL := help
 .PHONY: help setup build demo test test-build test-workspace test-sim clients upgrade chaos verify lint fix bench peers sim mutants nightly fuzz figures
 
@@ -50,17 +47,18 @@ demo: build ## a cluster in one process that moves money and checks every cent (
 test: setup ## all tests: units, real processes, the examples and the simulator
 	@$(MAKE) --no-print-directory --jobs 2 test-workspace test-sim
 
-# The end-to-end tests run the `cribwork` binary of their own profile, so it is built with the same features.
+# All tests share one build. Cargo unifies the features of what it builds together, so these debug binaries contain the
+# mutants, which only the simulator can activate.
 test-build: setup
-	cargo build $(WORKSPACE) --bins --tests
+	cargo build --workspace --bins --tests
 
 test-workspace: test-build
-	cargo test $(WORKSPACE) --no-fail-fast $(ARGS)
+	cargo test --workspace --no-fail-fast $(ARGS) -- --skip whole_cluster::
 	examples/run.sh $(CARGO_TARGET_DIR)/debug/cribwork $(CARGO_TARGET_DIR)/debug
 
 # The simulator has no real-time deadlines, so it runs in the CPU time that the other tests spend waiting.
-test-sim: setup
-	nice -n 19 cargo test --profile sim -p cribwork-sim --no-fail-fast
+test-sim: test-build
+	nice -n 19 cargo test --workspace --test runs $(ARGS)
 
 # Not a part of `test`, because they need Go, Java and Python. BIN=path tests that binary and builds none.
 clients: $(if $(BIN),,build) ## TiKV's clients and applications against real clusters (ARGS="juicefs java" BIN=path)

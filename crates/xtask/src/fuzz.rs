@@ -142,7 +142,7 @@ pub fn run_repository(root: &Path, options: &Options) -> anyhow::Result<Vec<Stri
 fn list(root: &Path) -> anyhow::Result<Vec<Target>> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let built = Command::new(cargo)
-        .args(["test", "--locked", "--workspace", "--exclude", "cribwork-sim", "--lib", "--no-run"])
+        .args(["test", "--locked", "--workspace", "--lib", "--no-run"])
         .arg("--message-format=json-render-diagnostics")
         .current_dir(root)
         .stderr(Stdio::inherit())

@@ -1,11 +1,5 @@
 //! End-to-end runs of the simulator's binary, each in its own process.
 
-#![allow(
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "tests unwrap, and wait for the processes that they start"
-)]
-
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
@@ -128,7 +122,7 @@ fn a_bug_is_found_and_the_exit_code_says_so() {
 }
 
 #[test]
-fn mutants_tells_how_many_seeds_each_took() {
+fn mutants_reports_how_many_seeds_each_took() {
     let bugs = ["--bugs", "skip-apply,no-latches", "--max-seeds", "10", "--duration", "20s"];
     let output = sim(&[&["mutants", "--output", "json"], &bugs[..]].concat());
     let mutants: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -143,7 +137,7 @@ fn mutants_tells_how_many_seeds_each_took() {
 fn the_model_of_client_go_finds_the_bugs_that_our_client_cannot() {
     let directory = tempfile::tempdir().unwrap();
     let table = directory.path().join("mutants.md");
-    std::fs::write(&table, include_str!("../../../docs/mutants.md")).unwrap();
+    std::fs::write(&table, include_str!("../../../../docs/mutants.md")).unwrap();
     let bugs =
         "optimistic-unchecked,undetermined-as-abort,async-repeat-falls-back,checked-key-locked";
     let search = ["--max-seeds", "300", "--duration", "30s", "--table", table.to_str().unwrap()];
