@@ -158,7 +158,7 @@ impl Replica {
             Err(error) => Err(error),
         };
         if let Err(error) = restarted {
-            tracing::error!(range = %self.range_id(), %error, "cannot restart the replica");
+            error.log(self.range_id(), "cannot restart the replica");
         }
     }
 

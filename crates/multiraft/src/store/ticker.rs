@@ -164,7 +164,7 @@ impl Renewals {
 fn maintain(node: &Node, replica: &Arc<Replica>, periodic: bool) {
     let Some(active) = replica.active() else { return };
     if let Some(why) = active.raft.fatal() {
-        if node.context.is_stopping() {
+        if node.context.is_stopping() || replica.lifecycle().is_closing(&active) {
             return;
         }
         tracing::error!(range = %replica.range_id(), why, "the Raft instance has failed, restarting it");
@@ -201,5 +201,20 @@ mod tests {
             replica.leadership().changed().await;
         }
         assert_eq!(replica.active().unwrap().raft.fatal(), None);
+    }
+
+    #[tokio::test]
+    async fn an_instance_that_is_being_closed_has_not_failed() {
+        let multi = follower(true);
+        let replica = multi.replica(RANGE).unwrap();
+        let active = replica.instance().await.unwrap();
+        // A close holds the lock from before it stops the instance until it has dropped it.
+        let lock = replica.lifecycle().lock().await;
+        active.raft.shutdown().await;
+        maintain(&multi.node, &replica, true);
+        assert_eq!(multi.node.context.metrics.rebuilt.get(), 0);
+        replica.lifecycle().deactivate(&lock);
+        drop(lock);
+        assert!(replica.lifecycle().is_closing(&active), "the ticker may have read it earlier");
     }
 }

@@ -72,6 +72,11 @@ impl Lifecycle {
         Some(BuildLock { _guard: self.building.try_lock().ok()? })
     }
 
+    /// True if another task is closing `instance`, or has closed it. That tells an intended stop from a failure.
+    pub(crate) fn is_closing(&self, instance: &Arc<ActiveInstance>) -> bool {
+        self.try_lock().is_none() || self.instance().is_none_or(|now| !Arc::ptr_eq(&now, instance))
+    }
+
     /// Drops the quiesced state, and then publishes a new instance.
     pub(crate) fn activate(&self, _: &BuildLock<'_>, instance: Arc<ActiveInstance>, now_ms: u64) {
         self.set_resumes_term(false);
