@@ -3,19 +3,21 @@
 
 #![forbid(unsafe_code)]
 
+use std::time::Duration;
+
 use cribwork_benches::{Cluster, Leader, spread, system};
 use criterion::{BenchmarkId, Throughput};
 
-const GROUPS: u32 = 64;
+const GROUPS: u32 = 1000;
 const PROPOSERS: usize = 64;
 const VALUE: &[u8] = &[b'v'; 128];
 
 fn main() {
     system("propose", |group| {
         group.throughput(Throughput::Elements(1));
-        // The same cluster for both: groups without work cost next to nothing.
+        // The same cluster for all: idle groups cost almost nothing.
         let cluster = Cluster::start(GROUPS);
-        for busy in [1, GROUPS as usize] {
+        for busy in [1, PROPOSERS] {
             let leaders: Vec<Leader> =
                 cluster.leaders()[..busy].iter().cycle().take(PROPOSERS).cloned().collect();
             let workers: Vec<_> = leaders.iter().map(|leader| leader.handle.clone()).collect();
@@ -29,5 +31,20 @@ fn main() {
                 });
             });
         }
+        group.bench_function(BenchmarkId::new("round_among", GROUPS), |bencher| {
+            bencher.iter_custom(|commands| one_round_per_command(&cluster, commands));
+        });
     });
+}
+
+/// Each proposer moves through all groups that its node leads, so two commands almost never share an entry.
+fn one_round_per_command(cluster: &Cluster, commands: u64) -> Duration {
+    let nodes = cluster.leaders_by_node();
+    let handle = |worker: usize| nodes[worker % nodes.len()][0].handle.clone();
+    let workers: Vec<_> = (0..PROPOSERS).map(handle).collect();
+    spread(&workers, commands, move |worker, number| {
+        let led = &nodes[worker % nodes.len()];
+        let leader = led[number as usize % led.len()].clone();
+        async move { leader.put(number, VALUE).await }
+    })
 }

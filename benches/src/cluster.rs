@@ -87,6 +87,12 @@ impl Cluster {
     pub fn leaders(&self) -> &[Leader] {
         &self.leaders
     }
+
+    /// For each node, the leaders that it hosts.
+    pub fn leaders_by_node(&self) -> Vec<Vec<Leader>> {
+        let hosted = |node| self.leaders.iter().skip(node).step_by(STORES.len()).cloned().collect();
+        (0..STORES.len()).map(hosted).collect()
+    }
 }
 
 impl Node {
