@@ -28,7 +28,7 @@ endif
 ARGS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo test test-build test-workspace test-sim clients upgrade chaos verify lint fix bench peers sim mutants nightly fuzz figures
+.PHONY: help setup build demo test test-build test-workspace test-sim test-peers clients upgrade chaos verify lint fix bench peers sim mutants nightly fuzz figures
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-8s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -100,7 +100,7 @@ verify: setup ## read-only checks: format, lints, layering, tidiness, documentat
 	cargo run --locked --quiet -p cribwork-xtask -- tidy
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --workspace
 
-lint: ## read-only checks of the shell, Python, Go and Java code in tests/clients and tests/upgrade
+lint: ## read-only checks of the shell, Python, Go and Java code in tests/clients, tests/upgrade and benches/peers
 	tests/clients/lint.sh
 
 fix: setup ## apply rustfmt and clippy's automatic fixes
@@ -111,6 +111,11 @@ bench: setup ## criterion benchmarks, then one table
 	cargo bench -p cribwork-benches $(ARGS)
 	@cargo run --quiet -p cribwork-xtask -- bench-table
 
-peers: build ## compare with etcd (run) and PostgreSQL (bank), about ten minutes (ARGS="run"; benches/README.md)
+# `run` and `bank` are scripts that take their cases from CASES.
+peers: build ## compare with etcd, PostgreSQL and Dragonboat, half an hour (ARGS="latency"; benches/README.md)
 	cargo build --release -p cribwork-peers
-	set -e; for script in $(or $(ARGS),run bank); do benches/peers/$$script.sh; done
+	set -e; for script in $(filter run bank,$(ARGS)); do benches/peers/$$script.sh; done
+	$(if $(ARGS),$(if $(filter-out run bank,$(ARGS)),benches/peers/compare.sh $(filter-out run bank,$(ARGS))),benches/peers/compare.sh)
+
+test-peers:
+	benches/peers/test.sh

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Lints the shell, Python, Go and Java code of the client and upgrade tests. Changes nothing in the repository.
+# Lints the shell, Python, Go and Java code of the client tests, the upgrade tests and the peer comparison.
+# Changes nothing in the repository.
 set -euo pipefail
 # shellcheck source=tests/clients/env.sh
 . "$(dirname "$0")/env.sh"
@@ -9,15 +10,15 @@ set -euo pipefail
 
 cd "$clients/../.."
 # python/check.sh and the other figure scripts are older than this check.
-mapfile -t scripts < <(find tests/clients tests/upgrade -name '*.sh' -not -path tests/clients/python/check.sh)
+mapfile -t scripts < <(find tests/clients tests/upgrade benches/peers -name '*.sh' -not -path tests/clients/python/check.sh)
 shellcheck --external-sources "${scripts[@]}" tests/figures/{stall,scans}.sh .ci/run deploy/conda-rocksdb.sh examples/run.sh
 
 cd "$clients"
-ruff check --quiet . ../upgrade
-ruff format --quiet --diff . ../upgrade
+ruff check --quiet . ../upgrade ../../benches/peers
+ruff format --quiet --diff . ../upgrade ../../benches/peers
 mypy
 
-for module in */go.mod; do
+for module in */go.mod ../../benches/peers/{dragonboat,relay}/go.mod; do
   go -C "${module%/*}" vet ./...
   unformatted=$(gofmt -l "${module%/*}")
   if [[ -n $unformatted ]]; then

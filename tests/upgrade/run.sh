@@ -4,6 +4,7 @@
 #                                     options: gate.py --help
 #   run.sh interface BINARY           checks that BINARY has every flag, field, metric and RPC of each release
 #   run.sh api [PACKAGE...]           checks that Rust code written against each release compiles
+#   run.sh binary COMMIT              builds a release once, and prints the path of its binary
 #   run.sh record COMMIT              writes interfaces/COMMIT.txt from a release
 #   run.sh store COMMIT               has a release write stores/COMMIT again
 set -euo pipefail
@@ -16,7 +17,7 @@ mapfile -t releases < <(grep --only-matching '^[0-9a-f]\{40\}' "$here/releases.t
 
 usage() {
   echo "run.sh: $1" >&2
-  echo "usage: $0 gate BINARY [OPTION...] | interface BINARY | api [PACKAGE...] | record COMMIT | store COMMIT" >&2
+  echo "usage: $0 gate BINARY [OPTION...] | interface BINARY | api [PACKAGE...] | binary COMMIT | record COMMIT | store COMMIT" >&2
   exit 64
 }
 
@@ -78,6 +79,10 @@ case ${1:-} in
     ;;
   interface) check_interface "${2:-}" ;;
   api) check_api "${@:2}" ;;
+  binary)
+    select_release "${2:-}" >&2
+    echo "$cache/$commit/cribwork"
+    ;;
   record)
     select_release "${2:-}"
     sources=$(mktemp -d)

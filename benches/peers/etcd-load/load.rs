@@ -1,35 +1,29 @@
-//! The closed loop: workers, their histograms, and the report.
+//! The closed loop of puts and gets.
 
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
 use bytes::Bytes;
-use hdrhistogram::Histogram;
+use cribwork_peers::etcd::{self, Client, TXN_OPERATIONS_MAX, connect};
+use cribwork_peers::tally::{Summary, Tally};
 use rand::rngs::SmallRng;
 use rand::{Rng, RngExt};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use crate::etcd::{self, Client};
 use crate::{Gets, Options};
 
 /// Pause after a failed request, so that a member that refuses at once is not flooded.
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
-/// Latencies are kept in microseconds up to this, with three significant digits.
-const LATENCY_US_MAX: u64 = 60_000_000;
+/// Bytes in one request of `--fill`. etcd accepts 1.5 MiB by default.
+const FILL_BYTES_MAX: usize = 1 << 20;
 
-/// What the run did. Latencies are those of successful operations.
+/// The result of a run.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
-    ops: u64,
-    ops_per_s: f64,
-    p50_ms: f64,
-    p95_ms: f64,
-    p99_ms: f64,
-    errors: u64,
+    #[serde(flatten)]
+    summary: Summary,
     /// Gets that found a value.
     found: u64,
-    duration_s: f64,
 }
 
 /// Runs the load and waits for its end. Requests in flight at the end count if they succeed; the rate
@@ -42,36 +36,41 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<Report> {
         Gets::Leader => to_leader.clone(),
         Gets::All => connect(&options.endpoints, options.connections).await?,
     };
+    if options.fill {
+        fill(to_leader[0].clone(), &Plan::new(options)).await?;
+    }
     let start = Instant::now();
     let mut workers = JoinSet::new();
     for index in 0..options.workers {
         let worker = Worker {
             put: to_leader[index as usize % to_leader.len()].clone(),
             get: for_gets[index as usize % for_gets.len()].clone(),
-            // Unlike every other run: a repeated run must not meet the keys it has just written.
+            // A random seed, so that a repeated run does not write the same keys in the same order.
             rng: rand::make_rng(),
             until: start + options.duration,
-            tally: Tally::new()?,
+            tally: Tally::default(),
         };
         let plan = Plan::new(options);
         workers.spawn(worker.run(plan));
     }
-    let mut total = Tally::new()?;
-    while let Some(tally) = workers.join_next().await {
-        total.merge(&tally.context("a worker panicked")?)?;
-    }
-    Ok(total.report(start.elapsed()))
+    let total = Tally::collect(workers).await?;
+    Ok(Report { summary: total.summary(start.elapsed()), found: total.found })
 }
 
-/// `each` connections to every address, interleaved so that neighbours go to different members.
-async fn connect(addresses: &[String], each: u32) -> anyhow::Result<Vec<Client>> {
-    let mut clients = Vec::new();
-    for _ in 0..each {
-        for address in addresses {
-            clients.push(Client::connect(address).await?);
-        }
+async fn fill(mut client: Client, plan: &Plan) -> anyhow::Result<()> {
+    let mut rng: SmallRng = rand::make_rng();
+    let per_request =
+        (FILL_BYTES_MAX / (plan.key_size + plan.value_size)).clamp(1, TXN_OPERATIONS_MAX);
+    for first in (0..plan.keys).step_by(per_request) {
+        let pair = |number| {
+            let mut value = vec![0; plan.value_size];
+            rng.fill_bytes(&mut value);
+            (plan.key(number), Bytes::from(value))
+        };
+        let pairs: Vec<_> = (first..plan.keys).take(per_request).map(pair).collect();
+        client.put_if_unchanged(&[], &pairs).await?;
     }
-    Ok(clients)
+    Ok(())
 }
 
 /// What every worker needs to know of the options.
@@ -108,7 +107,7 @@ struct Worker {
 }
 
 impl Worker {
-    async fn run(mut self, plan: Plan) -> Tally {
+    async fn run(mut self, plan: Plan) -> anyhow::Result<Tally> {
         let mut value = vec![0; plan.value_size];
         loop {
             let key = plan.key(self.rng.random_range(0..plan.keys));
@@ -118,7 +117,7 @@ impl Worker {
             }
             let begin = Instant::now();
             if begin >= self.until {
-                return self.tally;
+                return Ok(self.tally);
             }
             let outcome = if is_get {
                 self.get.get(key).await
@@ -126,53 +125,15 @@ impl Worker {
                 self.put.put(key, Bytes::copy_from_slice(&value)).await.map(|()| false)
             };
             match outcome {
-                Ok(found) => self.tally.record(begin.elapsed(), found),
+                Ok(found) => {
+                    self.tally.record(begin.elapsed());
+                    self.tally.found += u64::from(found);
+                }
                 Err(_) => {
                     self.tally.errors += 1;
                     tokio::time::sleep(ERROR_PAUSE).await;
                 }
             }
-        }
-    }
-}
-
-/// Counts of one worker, or of all.
-struct Tally {
-    latency_us: Histogram<u64>,
-    errors: u64,
-    found: u64,
-}
-
-impl Tally {
-    fn new() -> anyhow::Result<Tally> {
-        let latency_us = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3)?;
-        Ok(Tally { latency_us, errors: 0, found: 0 })
-    }
-
-    fn record(&mut self, latency: Duration, found: bool) {
-        self.latency_us.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX));
-        self.found += u64::from(found);
-    }
-
-    fn merge(&mut self, other: &Tally) -> anyhow::Result<()> {
-        self.latency_us.add(&other.latency_us)?;
-        self.errors += other.errors;
-        self.found += other.found;
-        Ok(())
-    }
-
-    fn report(&self, elapsed: Duration) -> Report {
-        let ms = |quantile: f64| self.latency_us.value_at_quantile(quantile) as f64 / 1e3;
-        let ops = self.latency_us.len();
-        Report {
-            ops,
-            ops_per_s: ops as f64 / elapsed.as_secs_f64(),
-            p50_ms: ms(0.50),
-            p95_ms: ms(0.95),
-            p99_ms: ms(0.99),
-            errors: self.errors,
-            found: self.found,
-            duration_s: elapsed.as_secs_f64(),
         }
     }
 }
@@ -186,20 +147,5 @@ mod tests {
         let plan = |key_size| Plan { read_percent: 0, key_size, value_size: 0, keys: 1 };
         assert_eq!(plan(16).key(42), "0000000000000042");
         assert_eq!(plan(2).key(1234), "34");
-    }
-
-    #[test]
-    fn tallies_add_up() {
-        let mut total = Tally::new().expect("valid bounds");
-        for latency_ms in [1, 2, 3, 100] {
-            let mut one = Tally::new().expect("valid bounds");
-            one.record(Duration::from_millis(latency_ms), latency_ms > 2);
-            one.errors = 1;
-            total.merge(&one).expect("equal bounds");
-        }
-        let report = total.report(Duration::from_secs(2));
-        assert_eq!((report.ops, report.errors, report.found), (4, 4, 2));
-        assert_eq!(report.ops_per_s, 2.0);
-        assert!((1.9..2.1).contains(&report.p50_ms) && report.p99_ms > 99.0, "{report:?}");
     }
 }

@@ -10,10 +10,8 @@
     reason = "a load generator measures real time, and no simulator ever runs it"
 )]
 
-mod etcd;
 mod load;
 
-use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
@@ -43,10 +41,13 @@ struct Options {
     /// Keys drawn from, uniformly.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
+    /// Write every key before the load, so that gets find their keys.
+    #[arg(long)]
+    fill: bool,
     /// HTTP/2 connections for each endpoint used; workers share them evenly.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1024))]
     connections: u32,
-    /// Who serves gets. Puts always go to the leader.
+    /// Which members serve gets. Puts always go to the leader.
     #[arg(long, value_enum, default_value_t = Gets::Leader)]
     gets: Gets,
 }
@@ -61,16 +62,7 @@ enum Gets {
 }
 
 #[tokio::main]
-async fn main() -> ExitCode {
-    match load::run(&Options::parse()).await.and_then(|report| Ok(serde_json::to_string(&report)?))
-    {
-        Ok(line) => {
-            println!("{line}");
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            eprintln!("etcd-load: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+async fn main() -> anyhow::Result<()> {
+    println!("{}", serde_json::to_string(&load::run(&Options::parse()).await?)?);
+    Ok(())
 }

@@ -1,5 +1,5 @@
-// Command ycsb runs go-ycsb's core workload with go-ycsb's TiKV driver. It stands in for the go-ycsb command, which
-// links twenty other drivers and opens a profiling port on all interfaces.
+// Command ycsb runs go-ycsb's core workload with go-ycsb's TiKV driver, or with its etcd driver if db=etcd. It stands
+// in for the go-ycsb command, which links twenty other drivers and opens a profiling port on all interfaces.
 //
 //	ycsb load|run WORKLOAD_FILE [NAME=VALUE...]
 package main
@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/magiconair/properties"
+	_ "github.com/pingcap/go-ycsb/db/etcd"
 	_ "github.com/pingcap/go-ycsb/db/tikv"
 	"github.com/pingcap/go-ycsb/pkg/client"
 	"github.com/pingcap/go-ycsb/pkg/measurement"
@@ -38,11 +39,20 @@ func run(args []string) error {
 	if err != nil {
 		return fmt.Errorf("create the workload: %w", err)
 	}
-	driver, err := ycsb.GetDBCreator("tikv").Create(settings)
+	name := settings.GetString("db", "tikv")
+	creator := ycsb.GetDBCreator(name)
+	if creator == nil {
+		return errors.New("db must be tikv or etcd")
+	}
+	driver, err := creator.Create(settings)
 	if err != nil {
 		return fmt.Errorf("connect: %w", err)
 	}
-	client.NewClient(settings, workload, client.DbWrapper{DB: strictDB{driver}}).Run(context.Background())
+	// The etcd driver reports missing rows itself, and its updates leave rows incomplete.
+	if name == "tikv" {
+		driver = strictDB{DB: driver, valuesHoldKeys: settings.GetBool(prop.DataIntegrity, prop.DataIntegrityDefault)}
+	}
+	client.NewClient(settings, workload, client.DbWrapper{DB: driver}).Run(context.Background())
 	measurement.Output()
 	return driver.Close()
 }

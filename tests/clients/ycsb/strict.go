@@ -13,6 +13,8 @@ import (
 // acknowledged.
 type strictDB struct {
 	ycsb.DB
+	// With dataintegrity=true each value begins with its row's key, which shows the order of a scan.
+	valuesHoldKeys bool
 }
 
 func (db strictDB) Read(ctx context.Context, table, key string, fields []string) (map[string][]byte, error) {
@@ -31,7 +33,9 @@ func (db strictDB) Scan(ctx context.Context, table, start string, count int, fie
 	if len(rows) == 0 || len(rows) > count {
 		return nil, fmt.Errorf("a scan of up to %d rows from %s returned %d", count, start, len(rows))
 	}
-	// With dataintegrity=true each value begins with its row's key, which is how a scan's order can be seen here.
+	if !db.valuesHoldKeys {
+		return rows, nil
+	}
 	previous := ""
 	for i, row := range rows {
 		key, _, _ := strings.Cut(string(row[fields[0]]), ":")

@@ -1,0 +1,89 @@
+"""What to measure: cases, their syntax, and the named groups of them."""
+
+from dataclasses import dataclass, replace
+from typing import Any
+
+YCSB = ("ycsb-a", "ycsb-b", "ycsb-c", "ycsb-e")
+# Workloads that change the cluster, so that each run needs a new one. Their size ends a run, not the duration.
+ONE_SHOT = ("sustained", "presplit")
+
+# For each workload, the peers that can run it.
+PEERS = {
+    "put": ("etcd", "etcd-debian", "dragonboat"),
+    "get": ("etcd", "etcd-debian"),
+    "transfer": ("postgres", "etcd", "etcd-debian"),
+    **dict.fromkeys(YCSB, ("etcd", "etcd-debian")),
+    **dict.fromkeys(ONE_SHOT, ()),
+}
+# Another Cribwork binary, which can run any workload.
+BASELINE = "baseline"
+# The peers whose connections can go through the relay.
+RELAYED = ("etcd", "etcd-debian", BASELINE)
+
+ETCDS = "peers=etcd+etcd-debian"
+GROUPS = {
+    "kv": [f"put,{ETCDS}", f"put,workers=256,{ETCDS}", f"get,{ETCDS}"],
+    "ranges": [f"put,ranges=1,{ETCDS}", f"put,ranges=1000,{ETCDS}+dragonboat"],
+    "transfers": [f"transfer,ranges={r},workers={w},peers=postgres" for r in (1, 16) for w in (16, 64)],
+    "latency": [f"{case},workers=16,{ETCDS}" for case in ("put,rtt=2", "transfer,rtt=2", "put,rtt=30")],
+    "ycsb": [f"{work},keys=20000,peers=etcd" for work in YCSB],
+    "sustained": ["sustained,peers=baseline"],
+    "presplit": ["presplit,ranges=4096"],
+}
+DEFAULT_GROUPS = ("kv", "ranges", "transfers", "latency", "ycsb")
+
+# The numeric settings of a case, with their lowest and highest values.
+BOUNDS = {"workers": (1, 4096), "ranges": (1, 4096), "rtt": (0, 1000), "keys": (1000, 10**8), "mib": (1, 2**20)}
+
+
+@dataclass(frozen=True)
+class Case:
+    work: str
+    workers: int = 64
+    ranges: int = 16
+    # The round trip of every connection, in milliseconds.
+    rtt: int = 0
+    keys: int = 100_000
+    # How much `sustained` writes.
+    mib: int = 2048
+    peers: tuple[str, ...] = ()
+
+    def __str__(self) -> str:
+        ranges = f"{self.ranges:,} range{'s' * (self.ranges != 1)}"
+        if self.work == "presplit":
+            return f"presplit, {ranges}"
+        size = f"{self.mib:,} MiB" if self.work == "sustained" else ranges
+        return f"{self.work}, {self.workers} worker{'s' * (self.workers != 1)}, {size}" + (
+            f", {self.rtt} ms" if self.rtt else ""
+        )
+
+
+def parse(text: str) -> Case:
+    """Parse WORKLOAD[,NAME=VALUE...]. A ValueError says what is wrong."""
+    work, *settings = text.split(",")
+    if work not in PEERS:
+        raise ValueError(f"{work!r} is neither a group ({', '.join(GROUPS)}) nor a workload ({', '.join(PEERS)})")
+    case = replace(Case(work), **dict(map(_setting, settings)))
+    for peer in case.peers:
+        if peer not in (able := (*PEERS[work], BASELINE)):
+            raise ValueError(f"{peer!r} is not a peer for {work}: use {', '.join(able)}")
+        if case.rtt and peer not in RELAYED:
+            raise ValueError(f"{peer} cannot run with rtt: use {', '.join(RELAYED)}")
+    return case
+
+
+def _setting(text: str) -> tuple[str, Any]:
+    name, _, value = text.partition("=")
+    if name == "peers":
+        return name, tuple(dict.fromkeys(filter(None, value.split("+"))))
+    if name not in BOUNDS:
+        raise ValueError(f"{name!r} is not a setting: use peers, {', '.join(BOUNDS)}")
+    lowest, highest = BOUNDS[name]
+    if not value.isdecimal() or not lowest <= int(value) <= highest:
+        raise ValueError(f"{name} must be a whole number from {lowest} to {highest}, not {value!r}")
+    return name, int(value)
+
+
+def expand(names: list[str]) -> list[Case]:
+    """Parse groups and cases. A name that is both means the group."""
+    return [parse(text) for name in names or DEFAULT_GROUPS for text in GROUPS.get(name, [name])]

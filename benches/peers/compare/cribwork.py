@@ -1,0 +1,121 @@
+"""Three Cribwork nodes under `cribwork workload` or go-ycsb."""
+
+import shutil
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+from compare import ycsb
+from compare.cases import ONE_SHOT, YCSB, Case
+from compare.relay import delayed
+from compare.sample import (
+    Load,
+    Sample,
+    cpu_seconds,
+    from_report,
+    milliseconds,
+    peak_rss_mib,
+    report_of,
+    with_cpu,
+    without_setup_cpu,
+)
+from harness.cluster import Cluster, started
+
+# `sustained` writes in slices, and reports the rate of the last few.
+SLICE_S = 10
+LAST_SLICES = 3
+
+
+class Nodes(Cluster):
+    """A cluster whose nodes may advertise other addresses than those they listen on."""
+
+    def __init__(self, directory: Path, binary: str) -> None:
+        super().__init__(directory, binary)
+        self._advertised = dict(self.addresses)
+
+    def advertise(self, addresses: Sequence[str]) -> None:
+        self._advertised = dict(zip(self.addresses, addresses, strict=True))
+        self.endpoints = ",".join(addresses)
+
+    def start(self, store: int, binary: str | None = None, flags: Sequence[str] = ()) -> None:
+        super().start(store, binary, [*flags, "--advertise", self._advertised[store]])
+
+    def pids(self) -> list[int]:
+        return [node.pid for node in self.nodes.values()]
+
+    def workload(self, name: str, case: Case, seconds: float, *flags: object) -> Any:
+        command: list[object] = [self._binary, "workload", name, "--endpoints", self.endpoints, "--output", "json"]
+        command += ["--workers", case.workers, "--ranges", case.ranges, "--duration", milliseconds(seconds)]
+        return report_of([*command, *flags])
+
+
+@contextmanager
+def _running(binary: str, case: Case, directory: Path) -> Iterator[Nodes]:
+    nodes = Nodes(directory, binary)
+    with delayed(list(nodes.addresses.values()), case.rtt, directory) as addresses:
+        nodes.advertise(addresses)
+        with started(nodes):
+            yield nodes
+    for store in nodes.addresses:
+        shutil.rmtree(directory / f"node{store}")
+
+
+@contextmanager
+def start(binary: str, case: Case, directory: Path) -> Iterator[Load]:
+    if case.work in ONE_SHOT:
+
+        def on_new_cluster(_: float) -> Sample:
+            with _running(binary, case, directory) as nodes:
+                return (_sustain if case.work == "sustained" else _presplit)(nodes, case)
+
+        yield on_new_cluster
+    else:
+        with _running(binary, case, directory) as nodes:
+            load = with_cpu(nodes.pids(), _load(nodes, case))
+            # `workload kv` writes all keys before it reads.
+            yield without_setup_cpu(load) if case.work == "get" else load
+
+
+def _load(nodes: Nodes, case: Case) -> Load:
+    if case.work in YCSB:
+        nodes.split(*ycsb.split_keys(case.ranges))
+        return ycsb.prepare(case, ["db=tikv", "tikv.type=raw", f"tikv.pd={nodes.endpoints}"])
+    flags: list[object]
+    if case.work == "transfer":
+        name, flags = "bank", ["--isolation", "serializable", "--receipts", "off"]
+    else:
+        name, flags = "kv", ["--keys", case.keys, "--read-percent", 100 if case.work == "get" else 0]
+    return lambda seconds: from_report(nodes.workload(name, case, seconds, *flags))
+
+
+def _sustain(nodes: Nodes, case: Case) -> Sample:
+    """Write values of 1 KiB at keys that almost never repeat. The cluster splits by size."""
+    slices: list[Any] = []
+    while (ops := sum(report["ops"] for report in slices)) < case.mib * 1024:
+        slices.append(nodes.workload("kv", replace(case, ranges=1), SLICE_S, "--keys", 10**8, "--value-size", "1KiB"))
+    last = slices[-LAST_SLICES:]
+    return Sample(
+        ops=ops,
+        ops_per_s=sum(report["ops"] for report in last) / sum(report["duration_s"] for report in last),
+        errors=sum(report["errors"] for report in slices),
+        p50_ms=median(report["p50_ms"] for report in last),
+        p99_ms=median(report["p99_ms"] for report in last),
+        cpu_s=cpu_seconds(nodes.pids()),
+        more={
+            "longest stall {:,.0f} ms": max(report["max_gap_ms"] for report in slices),
+            "peak RSS {:,.0f} MiB": max(map(peak_rss_mib, nodes.pids())),
+        },
+    )
+
+
+def _presplit(nodes: Nodes, case: Case) -> Sample:
+    """Time a workload's setup, which splits its keys and waits for balanced leaders. An operation is one new range."""
+    begun = time.monotonic()
+    nodes.workload("kv", replace(case, workers=1), 0.1)
+    seconds = time.monotonic() - begun
+    ranges = len(nodes.ask("ranges")) - 1
+    return Sample(ranges, ranges / seconds, cpu_s=cpu_seconds(nodes.pids()), more={"{:,.1f} s": seconds})

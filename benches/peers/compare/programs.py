@@ -1,0 +1,61 @@
+"""Where the programs of the comparison are. The Go programs are built on first use."""
+
+import os
+import shutil
+import subprocess
+from functools import cache
+from pathlib import Path
+
+from harness.process import installed
+
+PEERS = Path(__file__).parent.parent
+ROOT = PEERS.parent.parent
+
+
+class Missing(RuntimeError):
+    """A program is not installed. The message says how to get it."""
+
+
+def _require(path: str | Path, hint: str) -> str:
+    if not (found := shutil.which(path)):
+        raise Missing(f"{path} is missing: {hint}")
+    return found
+
+
+def rust(name: str) -> str:
+    """A release binary of this repository. A variable such as PG_BANK for `pg-bank` names another one."""
+    built = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "release" / name
+    return _require(os.environ.get(name.upper().replace("-", "_"), built), "`make peers` builds it")
+
+
+@cache
+def go(name: str, package: str = ".") -> str:
+    """Build the Go module in the directory `name`."""
+    binary = installed(f"bin/peers-{name}")
+    if subprocess.run(["go", "-C", PEERS / name, "build", "-o", binary, package], check=False).returncode != 0:
+        raise Missing(f"{name} could not be built; its go.mod names the Go version that it needs")
+    return str(binary)
+
+
+def current_etcd() -> str:
+    return go("etcd", "go.etcd.io/etcd/server/v3")
+
+
+def debian_etcd() -> str:
+    return _require(os.environ.get("ETCD", "etcd"), "run `apt-get install etcd-server`, or set ETCD")
+
+
+def postgres() -> Path:
+    """The directory of PostgreSQL's programs."""
+    newest = max(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda it: float(it.parent.name), default=Path())
+    server = Path(os.environ.get("PG_BIN", newest)) / "postgres"
+    return Path(_require(server, "run `apt-get install postgresql`, or set PG_BIN")).parent
+
+
+@cache
+def baseline() -> str:
+    """The Cribwork binary to compare with: BASELINE, or else the first release."""
+    if named := os.environ.get("BASELINE"):
+        return _require(named, "BASELINE must name a cribwork binary")
+    command = [str(ROOT / "tests/upgrade/run.sh"), "binary", "7855a27"]
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout.splitlines()[-1]

@@ -1,0 +1,105 @@
+"""The result of one run, and how it is taken from a load generator and its servers."""
+
+import json
+import os
+import subprocess
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+from harness.process import environment
+
+# Seconds after which a load generator counts as hung, including its setup.
+LOAD_TIMEOUT = 1800
+
+
+@dataclass(frozen=True)
+class Sample:
+    ops: int
+    ops_per_s: float
+    errors: int = 0
+    p50_ms: float | None = None
+    p99_ms: float | None = None
+    # CPU time of all server processes.
+    cpu_s: float = 0.0
+    # Further figures, by a format string that shows one.
+    more: dict[str, float] = field(default_factory=dict)
+
+
+# Runs a case's load for about so many seconds.
+Load = Callable[[float], Sample]
+
+
+def milliseconds(seconds: float) -> str:
+    """A duration as the load generators take it."""
+    return f"{seconds * 1000:.0f}ms"
+
+
+def output_of(command: Sequence[object]) -> str:
+    """Run a load generator to its end, and return its standard output."""
+    words = list(map(str, command))
+    done = subprocess.run(words, capture_output=True, text=True, env=environment(), timeout=LOAD_TIMEOUT, check=False)
+    if done.returncode != 0:
+        raise RuntimeError(f"{' '.join(words)} exited with {done.returncode}:\n{done.stderr[-2000:]}")
+    return done.stdout
+
+
+def report_of(command: Sequence[object]) -> Any:
+    """Run a load generator whose last line is a report like that of `cribwork workload`."""
+    return json.loads(output_of(command).splitlines()[-1])
+
+
+def from_report(report: Any) -> Sample:
+    more = {"{:.3f} retries/op": report["conflicts"] / report["ops"]} if "conflicts" in report else {}
+    errors = report["errors"] + report.get("unknown", 0)
+    return Sample(report["ops"], report["ops_per_s"], errors, report["p50_ms"], report["p99_ms"], more=more)
+
+
+def with_cpu(pids: Sequence[int], load: Load) -> Load:
+    """Add the CPU time that the servers spend during each run."""
+
+    def measured(seconds: float) -> Sample:
+        before = cpu_seconds(pids)
+        sample = load(seconds)
+        return replace(sample, cpu_s=cpu_seconds(pids) - before)
+
+    return measured
+
+
+def without_setup_cpu(load: Load) -> Load:
+    """Subtract the CPU time of a run that does little but its setup."""
+
+    def measured(seconds: float) -> Sample:
+        setup, sample = load(0.01), load(seconds)
+        return replace(sample, cpu_s=sample.cpu_s - setup.cpu_s)
+
+    return measured
+
+
+def cpu_seconds(pids: Sequence[int]) -> float:
+    """The CPU time of the processes and their children, including children that have exited."""
+    while True:
+        children = _children(pids)
+        try:
+            ticks = sum(map(_ticks, [*pids, *children]))
+        except (FileNotFoundError, ProcessLookupError):
+            continue
+        # A child that exited meanwhile may have been counted twice.
+        if _children(pids) == children:
+            return ticks / os.sysconf("SC_CLK_TCK")
+
+
+def _children(pids: Sequence[int]) -> list[int]:
+    return [int(child) for pid in pids for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+
+
+def _ticks(pid: int) -> int:
+    # The command name may contain spaces, so fields count from its closing parenthesis.
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return sum(map(int, fields[11:15]))
+
+
+def peak_rss_mib(pid: int) -> float:
+    status = Path(f"/proc/{pid}/status").read_text()
+    return int(status.partition("VmHWM:")[2].split()[0]) / 1024

@@ -1,0 +1,62 @@
+"""The parts of the comparison that need no server."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from compare import cases, table, ycsb
+from compare.cases import Case
+from compare.sample import Sample, cpu_seconds
+
+
+def test_every_group_parses():
+    assert len(cases.expand(list(cases.GROUPS))) == sum(map(len, cases.GROUPS.values()))
+
+
+def test_a_case_has_settings_and_peers():
+    assert cases.expand(["put,ranges=1000,rtt=2,peers=etcd+baseline"]) == [
+        Case("put", ranges=1000, rtt=2, peers=("etcd", "baseline"))
+    ]
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("putt", "is neither a group"),
+        ("put,threads=3", "is not a setting: use peers, workers"),
+        ("put,workers=0", "from 1 to 4096, not '0'"),
+        ("put,workers", "from 1 to 4096, not ''"),
+        ("get,peers=postgres", "not a peer for get: use etcd"),
+        ("transfer,peers=postgres,rtt=2", "postgres cannot run with rtt"),
+    ],
+)
+def test_a_wrong_case_says_what_would_be_right(text, message):
+    with pytest.raises(ValueError, match=message):
+        cases.parse(text)
+
+
+def test_the_table_has_medians_and_ratios():
+    ours = [Sample(1000, rate, p50_ms=1, p99_ms=2, cpu_s=0.05, more={"{:.0f} s": rate}) for rate in (900, 3000, 1000)]
+    theirs = [Sample(500, 400, errors=2, cpu_s=0.1)] * 3
+    lines = table.render([(Case("put", rtt=2), {"cribwork": ours, "etcd": theirs})]).splitlines()
+    assert [[cell.strip() for cell in line.split("|")[1:-1]] for line in lines[2:]] == [
+        ["put, 64 workers, 16 ranges, 2 ms", "cribwork", "1,000", "900 to 3,000", "", "1.0", "2.0", "50.0", "1000 s"],
+        ["", "etcd", "400", "400 to 400", "2.50", "", "", "200.0", "6 errors"],
+    ]
+
+
+def test_ycsb_counts_real_errors_only():
+    def row(name, count, rate):
+        return f'{{"Operation":"{name}","Count":"{count}","OPS":"{rate}","50th(us)":"1500","99th(us)":"{count}000"}}'
+
+    summary = ",".join([row("INSERT", 3, 1.5), row("SCAN_ERROR", 8, 4), row("TOTAL", 3, 1.5)])
+    errors = ["operation err: unexpected number of result for key [u:1]"] * 7 + ["operation err: timed out"]
+    assert ycsb.parse("\n".join([*errors, f"[{summary}]"])) == Sample(10, 5.0, errors=1, p50_ms=1.5, p99_ms=8.0)
+
+
+def test_cpu_time_includes_children_that_have_exited():
+    before = cpu_seconds([os.getpid()])
+    subprocess.run([sys.executable, "-c", "import time\nwhile time.process_time() < 0.3: pass"], check=True)
+    assert cpu_seconds([os.getpid()]) - before > 0.25

@@ -1,0 +1,3 @@
+module cribwork/benches/peers/relay
+
+go 1.25
