@@ -53,9 +53,8 @@ class Case:
         if self.work == "presplit":
             return f"presplit, {ranges}"
         size = f"{self.mib:,} MiB" if self.work == "sustained" else ranges
-        return f"{self.work}, {self.workers} worker{'s' * (self.workers != 1)}, {size}" + (
-            f", {self.rtt} ms" if self.rtt else ""
-        )
+        workers = f"{self.workers} worker{'s' * (self.workers != 1)}"
+        return f"{self.work}, {workers}, {size}" + (f", {self.rtt} ms" if self.rtt else "")
 
 
 def parse(text: str) -> Case:
