@@ -47,7 +47,8 @@ type Held<'a> = BTreeMap<StoreId, Vec<&'a RangeView>>;
 pub(crate) struct Spread {
     /// Mean load.
     pub(crate) mean: u64,
-    /// The tolerated difference between the loads of two stores.
+    /// The tolerated difference between the loads of two stores. It is at least half the largest range: a store with
+    /// few replicas would need many moves to get closer, and that range's next split would undo them.
     pub(crate) allowed: u64,
     /// The tolerated range of a store's replica count.
     pub(crate) fair: std::ops::RangeInclusive<u64>,
@@ -65,7 +66,7 @@ impl Spread {
         let off = (held * percent / 100).max(count);
         Self {
             mean,
-            allowed: mean.saturating_mul(percent) / 100,
+            allowed: (mean.saturating_mul(percent) / 100).max(ledger.largest() / 2),
             fair: held.saturating_sub(off).div_ceil(count)..=(held + off) / count,
             stores: stores.len(),
         }
@@ -95,7 +96,7 @@ impl Spread {
         let (weight, more, less) = (ledger.weight(range), ledger.load(from), ledger.load(to));
         // Neither store ends up beyond the other's previous load, unless it stays within the tolerance.
         less + weight <= more.max(self.mean + self.allowed / 2)
-            && more.saturating_sub(weight) >= less.min(self.mean - self.allowed / 2)
+            && more.saturating_sub(weight) >= less.min(self.mean.saturating_sub(self.allowed / 2))
             && self.counts_allow(ledger.held(from), ledger.held(to))
     }
 }

@@ -35,6 +35,8 @@ pub(crate) struct ReplicaLedger<'a> {
     loads: BTreeMap<StoreId, u64>,
     /// The replica count of each store, with changes in flight counted as done.
     held: BTreeMap<StoreId, u64>,
+    /// The size of the largest range, in bytes.
+    largest: u64,
     /// The number of replica changes in flight or planned that involve each store.
     changes: BTreeMap<StoreId, usize>,
     changes_total: usize,
@@ -66,11 +68,13 @@ impl<'a> ReplicaLedger<'a> {
             policy,
             loads: view.stores.iter().map(|store| (store.id, 0)).collect(),
             held: BTreeMap::new(),
+            largest: 0,
             changes: BTreeMap::new(),
             changes_total: 0,
             busy: BTreeSet::new(),
         };
         for range in &view.ranges {
+            ledger.largest = ledger.largest.max(range.size_bytes);
             for replica in &range.descriptor.replicas {
                 *ledger.loads.entry(replica.store).or_default() += ledger.weight(range);
                 *ledger.held.entry(replica.store).or_default() += 1;
@@ -145,6 +149,11 @@ impl<'a> ReplicaLedger<'a> {
     /// What a replica of `range` adds to the load of its store.
     pub(crate) fn weight(&self, range: &RangeView) -> u64 {
         range.size_bytes + self.policy.replica_weight_bytes
+    }
+
+    /// The size of the largest range, in bytes.
+    pub(crate) fn largest(&self) -> u64 {
+        self.largest
     }
 
     /// The load of `store`, in bytes.
