@@ -94,6 +94,12 @@ pub trait Engine: Send + Sync + 'static {
         Ok(false)
     }
 
+    /// How far flushes and compactions are behind: 0 while they keep up, and 1 or more when further writes may block.
+    /// Takes some tens of microseconds, so do not call it per request.
+    fn write_pressure(&self) -> f64 {
+        0.0
+    }
+
     /// Flushes the memtables and makes everything durable. The last call of a clean shutdown.
     ///
     /// # Errors
@@ -120,6 +126,11 @@ pub trait EngineSnapshot: Send + Sync + 'static {
 
     /// A cursor over the keys of `range` in `cf`, not yet positioned.
     fn cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn Cursor + Send + '_>;
+
+    /// Like [`Self::cursor`], for a background scan. What it reads does not displace the blocks that requests use.
+    fn uncached_cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
+        self.cursor(cf, range)
+    }
 }
 
 /// An iterator over the keys within fixed bounds. Each move returns whether the cursor is on a key; [`Cursor::key`] and

@@ -13,6 +13,8 @@
 //! would cost a system call per wake-up. The first woken task would also preempt the worker, so the remaining groups
 //! would miss the network frame that carries the first group's messages.
 //!
+//! While compaction is behind, the worker pauses between batches ([`throttle`]).
+//!
 //! Invariants:
 //! - Callbacks run in queue order, each exactly once.
 //! - A callback gets `Ok` only after its append and all earlier ones are written, and synced if the append requested
@@ -21,19 +23,21 @@
 //!   lost pages as clean.
 
 mod sync_times;
+mod throttle;
 
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cribwork_types::quirk::{Quirk, strikes};
-use cribwork_types::{Runtime, WriteBatch, mutant};
+use cribwork_types::{BoxFuture, Runtime, WriteBatch, mutant};
 use crossbeam::queue::ArrayQueue;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::{Engine, EngineError, LogWriterMetrics, mutants};
 use sync_times::SyncTimes;
+use throttle::{PressureGauge, SAMPLE_PERIOD, Throttle};
 
 /// Name of the worker in thread lists.
 const WORKER_NAME: &str = "log-writer";
@@ -104,6 +108,14 @@ struct Shared {
     ended: AtomicBool,
     failure: OnceLock<EngineError>,
     syncs: SyncTimes,
+    runtime: Arc<dyn Runtime>,
+    pressure: PressureGauge,
+    /// The number of the last batch that the worker has begun.
+    begun: AtomicU64,
+    /// The number of the last batch that was synced and has had its callbacks.
+    synced: AtomicU64,
+    /// Notifies [`LogWriter::next_sync`].
+    sync_ended: Notify,
     /// Notifies [`wake_worker`] of an append.
     appended: Notify,
     /// Wakes the worker.
@@ -133,6 +145,11 @@ impl LogWriter {
             ended: AtomicBool::new(false),
             failure: OnceLock::new(),
             syncs: SyncTimes::default(),
+            runtime: Arc::clone(&runtime),
+            pressure: PressureGauge::new(&engine),
+            begun: AtomicU64::new(0),
+            synced: AtomicU64::new(0),
+            sync_ended: Notify::new(),
             appended: Notify::new(),
             work: Notify::new(),
             progress: Notify::new(),
@@ -180,6 +197,31 @@ impl LogWriter {
         let done = Box::new(move |result| drop(sender.send(result)));
         self.append(LogWrite { batch, sync: true, done }).await?;
         receiver.await.unwrap_or(Err(EngineError::Closed))
+    }
+
+    /// Completes when a batch that begins after this call has been synced. Unlike [`Self::barrier`] it causes no sync,
+    /// so it may never complete.
+    pub fn next_sync(&self) -> BoxFuture<()> {
+        let shared = Arc::clone(&self.handle.shared);
+        let before = shared.begun.load(Ordering::SeqCst);
+        Box::pin(async move {
+            loop {
+                let ended = shared.sync_ended.notified();
+                if shared.synced.load(Ordering::SeqCst) > before {
+                    return;
+                }
+                ended.await;
+            }
+        })
+    }
+
+    /// Waits while a write to the engine might block, because its flushes or compactions are far behind. For tasks
+    /// that write to the engine directly. Returns at once after a failure or a close.
+    pub async fn wait_for_compaction(&self) {
+        let shared = &self.handle.shared;
+        while shared.pressure.read(&*shared.runtime) >= 1.0 && shared.check_open().is_ok() {
+            shared.runtime.sleep(SAMPLE_PERIOD / 4).await;
+        }
     }
 
     /// Checks that the writer accepts appends.
@@ -345,13 +387,20 @@ impl Drop for PanicGuard<'_> {
 struct Batch {
     outcome: Result<(), EngineError>,
     callbacks: Vec<LogCallback>,
+    /// The batch's number, if it was synced.
+    synced: Option<u64>,
+    bytes: usize,
 }
 
 impl Batch {
     fn run_callbacks(self, lifecycle: &Lifecycle) {
         let _panic_guard = PanicGuard(lifecycle);
-        let Self { outcome, callbacks } = self;
+        let Self { outcome, callbacks, synced, .. } = self;
         callbacks.into_iter().for_each(|done| done(outcome.clone()));
+        if let Some(number) = synced {
+            lifecycle.shared.synced.store(number, Ordering::SeqCst);
+            lifecycle.shared.sync_ended.notify_waiters();
+        }
     }
 }
 
@@ -385,6 +434,7 @@ struct Worker {
 impl Worker {
     async fn run(self) {
         let shared = Arc::clone(&self.guard.0.shared);
+        let mut throttle = Throttle::default();
         while shared.failure.get().is_none() {
             let closing = shared.closing.load(Ordering::SeqCst);
             if shared.queue.is_empty() {
@@ -400,9 +450,14 @@ impl Worker {
             }
             let Some(first) = shared.pop() else { continue };
             let batch = self.commit(first);
+            let bytes = batch.bytes;
             if let Err(unsent) = self.done.send(batch).await {
                 // The node's runtime is gone, or a callback has panicked.
                 return unsent.0.run_callbacks(&self.guard.0);
+            }
+            if let Some(pause) = throttle.pause(bytes, shared.pressure.read(&*self.runtime)) {
+                self.metrics.throttled_seconds.inc_by(pause.as_secs_f64());
+                self.runtime.sleep(pause).await;
             }
         }
     }
@@ -411,6 +466,7 @@ impl Worker {
     fn commit(&self, first: LogWrite) -> Batch {
         let _panic_guard = PanicGuard(&self.guard.0);
         let shared = &self.guard.0.shared;
+        let number = shared.begun.fetch_add(1, Ordering::SeqCst) + 1;
         let others = shared.queue.len();
         self.metrics.queue_depth.set(others as i64 + 1);
         let LogWrite { mut batch, mut sync, done } = first;
@@ -442,13 +498,18 @@ impl Worker {
                 self.guard.0.fail(error);
             }
         }
-        Batch { outcome, callbacks }
+        let synced = (sync && outcome.is_ok()).then_some(number);
+        Batch { outcome, callbacks, synced, bytes }
     }
 
     fn write(&self, batch: &WriteBatch, sync: bool) -> Result<(), EngineError> {
         mutants::sync_previous_batch(&*self.engine)?;
         if !batch.is_empty() {
+            let start = self.runtime.now();
             self.engine.write(batch)?;
+            self.metrics
+                .write_seconds
+                .inc_by(self.runtime.now().saturating_sub(start).as_secs_f64());
             self.metrics.batches.inc();
         }
         if sync && !mutant!(AckBeforeFsync) {

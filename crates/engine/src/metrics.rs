@@ -1,6 +1,8 @@
 //! Log writer metrics. With the request counts they give a node's cost model: appends per fsync and fsyncs per
 //! transaction.
 
+use std::sync::atomic::AtomicU64;
+
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
@@ -21,6 +23,10 @@ pub struct LogWriterMetrics {
     pub fsync_seconds: Histogram,
     /// Queue length at the start of the last batch (`cribwork_log_queue_depth`).
     pub queue_depth: Gauge,
+    /// Time spent writing batches, without their syncs (`cribwork_log_write_seconds_total`).
+    pub write_seconds: Counter<f64, AtomicU64>,
+    /// Time spent pausing for flushes and compactions (`cribwork_log_throttled_seconds_total`).
+    pub throttled_seconds: Counter<f64, AtomicU64>,
 }
 
 impl LogWriterMetrics {
@@ -34,6 +40,8 @@ impl LogWriterMetrics {
             // From 50 us (a disk with a non-volatile write cache) to 1.6 s (a failing disk).
             fsync_seconds: Histogram::new(exponential_buckets(50e-6, 2.0, 16)),
             queue_depth: Gauge::default(),
+            write_seconds: Counter::default(),
+            throttled_seconds: Counter::default(),
         };
         let all = metrics.clone();
         registry.register("cribwork_log_appends", "Log appends by all Raft groups", all.appends);
@@ -42,6 +50,10 @@ impl LogWriterMetrics {
         registry.register("cribwork_log_bytes", "Bytes of keys and values appended", all.bytes);
         registry.register("cribwork_log_fsync_seconds", "Duration of an fsync", all.fsync_seconds);
         registry.register("cribwork_log_queue_depth", "Queued log appends", all.queue_depth);
+        let help = "Time that the log writer has spent writing batches, without their fsyncs";
+        registry.register("cribwork_log_write_seconds", help, all.write_seconds);
+        let help = "Time that the log writer has paused because compaction was behind";
+        registry.register("cribwork_log_throttled_seconds", help, all.throttled_seconds);
         metrics
     }
 }

@@ -53,6 +53,7 @@ pub struct HookedEngine {
     gate: Mutex<SyncGate>,
     gate_opened: Condvar,
     disk_space: Mutex<Option<DiskSpace>>,
+    write_pressure: Mutex<Option<f64>>,
     writes: AtomicUsize,
     syncs: AtomicUsize,
 }
@@ -66,6 +67,7 @@ impl HookedEngine {
             gate: Mutex::default(),
             gate_opened: Condvar::new(),
             disk_space: Mutex::default(),
+            write_pressure: Mutex::default(),
             writes: AtomicUsize::new(0),
             syncs: AtomicUsize::new(0),
         })
@@ -83,6 +85,11 @@ impl HookedEngine {
     /// Makes [`Engine::disk_space`] return `space`.
     pub fn set_disk_space(&self, space: DiskSpace) {
         *self.disk_space.lock() = Some(space);
+    }
+
+    /// Makes [`Engine::write_pressure`] return `pressure`.
+    pub fn set_write_pressure(&self, pressure: f64) {
+        *self.write_pressure.lock() = Some(pressure);
     }
 
     /// Makes syncs block their thread until [`Self::unblock_syncs`]. They call the hook after that.
@@ -165,6 +172,10 @@ impl Engine for HookedEngine {
 
     fn is_worth_compacting(&self, cf: Cf, range: &KeyRange) -> Result<bool, EngineError> {
         self.inner.is_worth_compacting(cf, range)
+    }
+
+    fn write_pressure(&self) -> f64 {
+        self.write_pressure.lock().unwrap_or_else(|| self.inner.write_pressure())
     }
 
     fn flush(&self) -> Result<(), EngineError> {

@@ -100,6 +100,10 @@ impl Engine for Watched {
         self.reporter.check(self.engine.is_worth_compacting(cf, range))
     }
 
+    fn write_pressure(&self) -> f64 {
+        self.engine.write_pressure()
+    }
+
     fn flush(&self) -> Result<(), EngineError> {
         self.reporter.check(self.engine.flush())
     }
@@ -120,6 +124,11 @@ impl EngineSnapshot for WatchedSnapshot {
             cursor: self.snapshot.cursor(cf, range),
             reporter: &self.reporter,
         })
+    }
+
+    fn uncached_cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
+        let cursor = self.snapshot.uncached_cursor(cf, range);
+        Box::new(WatchedCursor { cursor, reporter: &self.reporter })
     }
 }
 

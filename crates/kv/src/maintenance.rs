@@ -18,7 +18,7 @@ use crate::api::service::KvService;
 use crate::request::context;
 use crate::request::failure::{self, Failure};
 pub use crate::request::load::key_form;
-pub use crate::request::view::View;
+pub use crate::request::view::{UncachedView, View};
 use crate::scheduler::Scheduler;
 use crate::scheduler::latching::txn_keys;
 

@@ -100,6 +100,10 @@ quirks! {
     LeaveLocks = "leave-locks", 1 in 2,
     /// Committed entries are delayed on their way to the apply task, and may outlive their Raft instance.
     HeldApply = "held-apply", 1 in 100,
+    /// The new ranges of a split at several keys elect their first leaders, as if there were many.
+    ElectedSplits = "elected-splits", 1 in 1,
+    /// The engine reports that compaction has fallen behind, so writes are slowed down.
+    CompactionBehind = "compaction-behind", 1 in 60,
 }
 
 /// Longest injected delay, in milliseconds: two leases.

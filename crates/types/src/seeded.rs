@@ -94,6 +94,8 @@ bugs! {
     CampaignOnce = "campaign-once",
     /// A restarted peer is still taken for the leader that its previous incarnation was.
     OldLifeLeads = "old-life-leads",
+    /// A follower's vote lease for a dead leader never ends.
+    VoteLeaseKept = "vote-lease-kept",
     /// A closed Raft instance keeps running, and its work is still accepted.
     GenerationsOverlap = "generations-overlap",
     /// A command evaluated in an earlier term is applied in a later one.
@@ -162,6 +164,8 @@ bugs! {
     AppliedApart = "applied-apart",
     /// The descriptor of a split range is not updated on disk.
     SplitNotWritten = "split-not-written",
+    /// Of the ranges that one entry splits off, only the last is started.
+    SplitStartsLast = "split-starts-last",
     /// A log suffix that a new leader truncated is not deleted from the store.
     TruncationForgotten = "truncation-forgotten",
     /// Log compaction removes more entries than requested.

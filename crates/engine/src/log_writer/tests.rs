@@ -243,3 +243,30 @@ async fn a_panicking_callback_is_fatal() {
     let error = fixture.writer.barrier().await.unwrap_err();
     assert!(matches!(error, EngineError::Stopped { .. }), "{error}");
 }
+
+#[tokio::test]
+async fn the_next_sync_is_one_that_begins_later() {
+    let fixture = start(LogWriterOptions::default());
+    fixture.block_first_sync().await;
+    let mut next = fixture.writer.next_sync();
+    fixture.engine.unblock_syncs();
+    wait_until("the first callback", || fixture.results.lock().len() == 1).await;
+    assert!(next.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    fixture.append(1).await;
+    next.await;
+    assert!(fixture.is_durable(1));
+}
+
+#[tokio::test]
+async fn under_full_pressure_appends_are_slowed_and_direct_writers_wait() {
+    let fixture = start(LogWriterOptions::default());
+    fixture.engine.set_write_pressure(1.0);
+    let mut waiting = pin!(fixture.writer.wait_for_compaction());
+    assert!(waiting.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    let mut batch = WriteBatch::new();
+    batch.put(Cf::Raft, "key", vec![0; 64 << 10]);
+    fixture.writer.write_durable(batch).await.unwrap();
+    wait_until("a pause", || fixture.metrics.throttled_seconds.get() > 0.0).await;
+    fixture.engine.set_write_pressure(0.0);
+    waiting.await;
+}

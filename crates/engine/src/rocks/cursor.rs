@@ -39,6 +39,21 @@ impl RocksSnapshot {
         read_options.set_snapshot(&snapshot);
         RocksSnapshot { read_options, snapshot, database }
     }
+
+    fn cursor_with(
+        &self,
+        cf: Cf,
+        range: &KeyRange,
+        mut options: ReadOptions,
+    ) -> Box<dyn Cursor + Send + '_> {
+        options.set_iterate_lower_bound(&range.start[..]);
+        if let Some(end) = bound(&range.end) {
+            // An inverted range is an empty one.
+            options.set_iterate_upper_bound(end.max(&range.start[..]));
+        }
+        let family = self.database.family(cf);
+        Box::new(RocksCursor { rows: self.snapshot.raw_iterator_cf_opt(&family, options) })
+    }
 }
 
 impl EngineSnapshot for RocksSnapshot {
@@ -50,14 +65,13 @@ impl EngineSnapshot for RocksSnapshot {
     }
 
     fn cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
+        self.cursor_with(cf, range, ReadOptions::default())
+    }
+
+    fn uncached_cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
         let mut options = ReadOptions::default();
-        options.set_iterate_lower_bound(&range.start[..]);
-        if let Some(end) = bound(&range.end) {
-            // An inverted range is an empty one.
-            options.set_iterate_upper_bound(end.max(&range.start[..]));
-        }
-        let family = self.database.family(cf);
-        Box::new(RocksCursor { rows: self.snapshot.raw_iterator_cf_opt(&family, options) })
+        options.fill_cache(false);
+        self.cursor_with(cf, range, options)
     }
 }
 
@@ -113,5 +127,32 @@ impl Cursor for RocksCursor<'_> {
 
     fn value(&self) -> &[u8] {
         self.rows.value().expect("the cursor is on a key")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cribwork_types::WriteBatch;
+
+    use super::*;
+    use crate::{Engine, EngineOptions, RocksEngine, Watched};
+
+    #[test]
+    fn an_uncached_cursor_leaves_the_block_cache_alone() {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(directory.path(), EngineOptions::small()).unwrap();
+        let mut batch = WriteBatch::new();
+        (0..1024u32).for_each(|key| batch.put(Cf::Raw, key.to_be_bytes().to_vec(), vec![7; 1024]));
+        engine.write(&batch).unwrap();
+        engine.flush().unwrap();
+        let cached_after = |mut cursor: Box<dyn Cursor + Send + '_>| {
+            assert!(cursor.seek_to_first().unwrap());
+            while cursor.next().unwrap() {}
+            let (db, family) = (&engine.database.db, engine.database.family(Cf::Raw));
+            db.property_int_value_cf(&family, "rocksdb.block-cache-usage").unwrap().unwrap()
+        };
+        let snapshot = Watched::new(engine.clone(), Arc::new(|_| {})).snapshot();
+        assert!(cached_after(snapshot.uncached_cursor(Cf::Raw, &KeyRange::all())) < 64 << 10);
+        assert!(cached_after(snapshot.cursor(Cf::Raw, &KeyRange::all())) > 1 << 20);
     }
 }

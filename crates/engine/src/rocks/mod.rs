@@ -3,6 +3,7 @@
 //! - `options`: RocksDB's configuration.
 //! - `log_check`: a check of the log files before they are opened.
 //! - `deletions`: the spans in which compaction may reclaim space.
+//! - `pressure`: how far flushes and compactions are behind.
 //! - `reclaim`: gradual freeing of deleted files.
 //! - `database`: the open database.
 //! - `cursor`: snapshots and cursors.
@@ -14,6 +15,7 @@ mod database;
 mod deletions;
 mod log_check;
 mod options;
+mod pressure;
 mod reclaim;
 pub(crate) mod stopped;
 
@@ -249,6 +251,10 @@ impl Engine for RocksEngine {
         }
         rows.status().map_err(|error| EngineError::from_rocks("read", error))?;
         Ok(true)
+    }
+
+    fn write_pressure(&self) -> f64 {
+        pressure::of(&self.database)
     }
 
     fn flush(&self) -> Result<(), EngineError> {

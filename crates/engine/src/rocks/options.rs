@@ -6,6 +6,7 @@ use rocksdb::{
     Options,
 };
 
+use super::pressure;
 use crate::{EngineError, EngineOptions};
 
 /// Options that the Rust binding has no function for; see [`database`].
@@ -125,6 +126,9 @@ fn family(cf: Cf, mut family: Options, options: &EngineOptions, cache: &Cache) -
     family.set_write_buffer_size(memtable_bytes);
     family.set_max_write_buffer_number(MEMTABLES_MAX);
     family.set_level_zero_file_num_compaction_trigger(level0_files);
+    // RocksDB's own stalls are the last resort, after the log writer has slowed writers down.
+    family.set_level_zero_slowdown_writes_trigger(pressure::LEVEL0_FILES.end as i32 + 8);
+    family.set_level_zero_stop_writes_trigger(pressure::LEVEL0_FILES.end as i32 + 16);
     family.set_max_bytes_for_level_base(2 * level0_files as u64 * memtable_bytes as u64);
     // Keep short-lived files small: a disk mounted with `discard` stalls while a file is deleted.
     family.set_target_file_size_base(options.data_memtable_bytes as u64 / 2);

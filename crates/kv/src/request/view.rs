@@ -23,6 +23,20 @@ impl ReadView for View<'_> {
     }
 }
 
+/// Like [`View`], for background scans: what its cursors read is not added to the engine's cache.
+#[derive(Clone, Copy)]
+pub struct UncachedView<'s>(pub &'s dyn EngineSnapshot);
+
+impl ReadView for UncachedView<'_> {
+    fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
+        self.0.get(cf, key).map_err(failed)
+    }
+
+    fn cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn ViewCursor + '_> {
+        Box::new(CursorView(self.0.uncached_cursor(cf, range)))
+    }
+}
+
 /// A snapshot that may hide its locks: for read committed, or because the scanned interval is known to have none.
 pub(crate) struct Isolated<'s> {
     pub(crate) view: View<'s>,

@@ -243,7 +243,7 @@ impl SplitChecker {
         let mut sampler = SplitSampler::new(size_bytes);
         let snapshot = self.engine.snapshot();
         for cf in Cf::DATA {
-            let mut cursor = snapshot.cursor(cf, span);
+            let mut cursor = snapshot.uncached_cursor(cf, span);
             let mut found = cursor.seek_to_first()?;
             let (mut rows, mut bytes) = (0, 0);
             while found {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_kv::maintenance::{MaintenanceError, View, txn_span};
+use cribwork_kv::maintenance::{MaintenanceError, UncachedView, txn_span};
 use cribwork_multiraft::{ConditionalDelete, ReadHandle, Replica};
 use cribwork_mvcc::raw::expired_rows;
 use cribwork_mvcc::{CollectParams, collect};
@@ -171,7 +171,7 @@ impl Collector {
             let (records_max, batch_bytes) = (STEP_ROWS, STEP_BYTES);
             let params =
                 CollectParams { span: &span, safe_point: to, resume, records_max, batch_bytes };
-            let found = collect(&View(&*handle.snapshot), &params)?;
+            let found = collect(&UncachedView(&*handle.snapshot), &params)?;
             result.more_later |= found.more_later;
             if found.records > 0 {
                 if handle.safe_point < to {
@@ -212,8 +212,13 @@ impl Collector {
             while let Some(span) = rest {
                 let begun = self.parts.runtime.now();
                 let handle = self.view(replica, &start).await?;
-                let found =
-                    expired_rows(&View(&*handle.snapshot), cf, &span, now_ms, STEP_RAW_ROWS)?;
+                let found = expired_rows(
+                    &UncachedView(&*handle.snapshot),
+                    cf,
+                    &span,
+                    now_ms,
+                    STEP_RAW_ROWS,
+                )?;
                 let ends = [result.next_end_ms, found.next_end_ms];
                 result.next_end_ms = ends.into_iter().flatten().min();
                 let stale = found.rows.into_iter();

@@ -1,0 +1,66 @@
+//! Write pressure: how close flushes and compactions are to making RocksDB stall writes.
+//!
+//! A stall blocks the writing thread, and starts abruptly. The pressure rises gradually, and reaches 1 before RocksDB's
+//! own limits, so that the log writer can slow writers down first.
+
+use std::ops::Range;
+
+use cribwork_types::Cf;
+use rocksdb::properties::{self, PropName};
+
+use super::database::Database;
+
+/// The level-0 files of a column family between which the pressure rises from 0 to 1.
+pub(super) const LEVEL0_FILES: Range<u64> = 16..32;
+/// The same for memtables that wait to be flushed. RocksDB stops writes at four.
+const UNFLUSHED_MEMTABLES: Range<u64> = 1..3;
+/// The same for bytes that wait to be compacted. RocksDB delays writes from 64 GiB on.
+const UNCOMPACTED_BYTES: Range<u64> = 16 << 30..60 << 30;
+
+/// The highest pressure of any column family.
+pub(super) fn of(database: &Database) -> f64 {
+    let level0 = properties::num_files_at_level(0);
+    let measures: [(&PropName, Range<u64>); 3] = [
+        (&level0, LEVEL0_FILES),
+        (properties::NUM_IMMUTABLE_MEM_TABLE, UNFLUSHED_MEMTABLES),
+        (properties::ESTIMATE_PENDING_COMPACTION_BYTES, UNCOMPACTED_BYTES),
+    ];
+    let mut pressure = 0.0;
+    for cf in Cf::ALL {
+        for (name, limits) in &measures {
+            let value = database.db.property_int_value_cf(&database.family(cf), *name);
+            let excess = value.ok().flatten().unwrap_or(0).saturating_sub(limits.start);
+            pressure = f64::max(pressure, excess as f64 / (limits.end - limits.start) as f64);
+        }
+    }
+    pressure
+}
+
+#[cfg(test)]
+mod tests {
+    use cribwork_types::{KeyRange, WriteBatch};
+
+    use super::*;
+    use crate::{Engine, EngineOptions, RocksEngine};
+
+    #[test]
+    fn the_pressure_follows_the_level_0_files() {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(directory.path(), EngineOptions::small()).unwrap();
+        let database = &engine.database;
+        let off = [("disable_auto_compactions", "true")];
+        database.db.set_options_cf(&database.family(Cf::Raw), &off).unwrap();
+        let add_files = |count| {
+            for _ in 0..count {
+                let mut batch = WriteBatch::new();
+                batch.put(Cf::Raw, "key", "value");
+                engine.write(&batch).unwrap();
+                engine.flush().unwrap();
+            }
+            engine.write_pressure()
+        };
+        assert_eq!([16, 8, 8].map(add_files), [0.0, 0.5, 1.0]);
+        engine.compact(Cf::Raw, &KeyRange::all()).unwrap();
+        assert_eq!(engine.write_pressure(), 0.0);
+    }
+}
