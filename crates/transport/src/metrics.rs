@@ -1,5 +1,7 @@
 //! Transport metrics, with the prefix `cribwork_transport_`. `messages_sent / frames_sent` measures batching.
 
+use std::sync::atomic::AtomicU64;
+
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -30,6 +32,7 @@ pub struct TransportMetrics {
     pub(crate) messages_received: Counter,
     pub(crate) frames_received: Counter,
     pub(crate) bytes_received: Counter,
+    pub(crate) receive_busy_seconds: Counter<f64, AtomicU64>,
     pub(crate) streams_opened: Counter,
     pub(crate) reconnects: Counter,
     dropped: Family<ReasonLabel, Counter>,
@@ -53,6 +56,7 @@ impl TransportMetrics {
             messages_received: Counter::default(),
             frames_received: Counter::default(),
             bytes_received: Counter::default(),
+            receive_busy_seconds: Counter::default(),
             streams_opened: Counter::default(),
             reconnects: Counter::default(),
             dropped: Family::default(),
@@ -72,6 +76,8 @@ impl TransportMetrics {
         for (name, help, counter) in counters {
             registry.register(name, help, counter.clone());
         }
+        let help = "Time that the streams from all peers have spent dispatching messages";
+        registry.register("receive_busy_seconds", help, m.receive_busy_seconds.clone());
         registry.register("messages_sent", "Messages sent to peers", messages_sent);
         registry.register("queue_depth", "Messages queued for sending", queue_depth);
         registry.register(

@@ -25,6 +25,8 @@ pub(crate) const FRAME_MESSAGES_MAX: usize = 1024;
 /// How many of those are reserved for bulk.
 pub(crate) const FRAME_BULK_MESSAGES: usize = 16;
 
+/// The receiver acknowledges at least every this many frames. The window of release 7855a27 is twice as large.
+pub(crate) const ACK_FRAMES_MAX: usize = 8;
 /// Maximum inbound streams, one per peer.
 pub(crate) const INBOUND_STREAMS_MAX: usize = 1024;
 
@@ -93,7 +95,7 @@ impl Default for TransportOptions {
             ],
             frame_bytes_max: MIB / 2,
             frame_bulk_bytes_max: MIB / 8,
-            window_frames_max: 16,
+            window_frames_max: 128,
             window_bytes_max: 4 * MIB,
             window_bulk_bytes_max: MIB,
             control_reserve_frames: 4,

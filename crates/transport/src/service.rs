@@ -20,6 +20,7 @@ use crate::handshake::{Hello, Refusal, read_greeting};
 use crate::inbound::Slot;
 use crate::lanes::cost;
 use crate::link::Links;
+use crate::options::ACK_FRAMES_MAX;
 use crate::shared::Shared;
 
 /// A connection's remote address. A server that does not use plain TCP connections provides it as connect info.
@@ -107,7 +108,7 @@ struct Receiver {
 }
 
 impl Receiver {
-    /// Delivers frames until an ack is due: at half a window, or shortly after the first unacknowledged frame. One ack
+    /// Delivers frames until an ack is due: after a few frames, or shortly after the first unacknowledged one. One ack
     /// per frame would double the packets on a quiet link. Returns `None` when the peer has closed the stream.
     async fn next_ack(&mut self) -> Result<Option<Ack>, Status> {
         loop {
@@ -124,7 +125,7 @@ impl Receiver {
             self.take(frame)?;
             let options = &self.shared.options;
             let bytes_max = options.window_bytes_max.min(options.window_bulk_bytes_max);
-            if self.unacked_frames * 2 >= options.window_frames_max
+            if self.unacked_frames >= ACK_FRAMES_MAX.min(options.window_frames_max.div_ceil(2))
                 || self.unacked_bytes * 2 >= bytes_max
             {
                 return Ok(Some(self.ack()));
@@ -143,7 +144,7 @@ impl Receiver {
     }
 
     fn take(&mut self, frame: Frame) -> Result<(), Status> {
-        let from = self.slot.from;
+        let (from, begun) = (self.slot.from, self.shared.runtime.now());
         if strikes(Quirk::BreakStream) {
             return Err(Status::unavailable("the simulator broke the stream"));
         }
@@ -160,6 +161,9 @@ impl Receiver {
         let handler = &self.shared.handler;
         let deliver = || messages.into_iter().for_each(|message| handler.on_message(from, message));
         self.slot.if_live(deliver).ok_or_else(superseded)?;
+        metrics
+            .receive_busy_seconds
+            .inc_by(self.shared.runtime.now().saturating_sub(begun).as_secs_f64());
         self.received += 1;
         self.unacked_frames += 1;
         self.unacked_bytes += bytes;
