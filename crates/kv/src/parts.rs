@@ -31,6 +31,22 @@ pub trait RangeOps: Send + Sync {
         bound: Bytes,
     ) -> Result<(RangeDescriptor, RangeDescriptor), ServerError>;
 
+    /// Like [`Self::split_here`] for `bounds`, which descend, in one step. It may make only some of the
+    /// splits, but at least one. Returns both sides of each.
+    ///
+    /// # Errors
+    /// As [`Self::split_here`], if no split was made.
+    async fn split_many_here(
+        &self,
+        range: RangeId,
+        bounds: &[Bytes],
+    ) -> Result<Vec<(RangeDescriptor, RangeDescriptor)>, ServerError> {
+        match bounds.first() {
+            Some(bound) => Ok(vec![self.split_here(range, bound.clone()).await?]),
+            None => Ok(Vec::new()),
+        }
+    }
+
     /// Deletes all transactional data in `keys` (plain), in all ranges.
     ///
     /// # Errors

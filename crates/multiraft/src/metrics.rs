@@ -1,6 +1,8 @@
 //! Metrics of a node's Raft groups. Their ratios show the cost of operations, such as commands per entry or entries per
 //! apply batch.
 
+use std::sync::atomic::AtomicU64;
+
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -12,6 +14,7 @@ pub struct MultiRaftMetrics {
     pub(crate) commands: Counter,
     pub(crate) applied_entries: Counter,
     pub(crate) apply_rounds: Counter,
+    pub(crate) apply_busy_seconds: Counter<f64, AtomicU64>,
     pub(crate) read_index: Counter,
     pub(crate) campaigns: Counter,
     pub(crate) elected_cold: Counter,
@@ -85,6 +88,8 @@ impl MultiRaftMetrics {
         for (name, help, counter) in counters {
             registry.register(format!("cribwork_raft_{name}"), help, counter.clone());
         }
+        let help = "Time that the apply task has spent applying entries";
+        registry.register("cribwork_raft_apply_busy_seconds", help, m.apply_busy_seconds.clone());
         let gauges = [
             ("live_replicas", "Active replicas, which hold a Raft instance", &m.live_replicas),
             ("snapshots_sending", "Snapshots being sent", &m.snapshots_sending),

@@ -12,7 +12,7 @@ pub struct MultiRaftOptions {
     /// This node's store.
     pub store: StoreId,
     /// The vote lease and the leader lease: how long a follower refuses votes after its leader's last message, and how
-    /// long a leader may serve without a quorum's acknowledgement. openraft uses one value for both.
+    /// long a leader may serve without a quorum's acknowledgement.
     pub lease: Duration,
     /// How often the ticker renews the lease of a leader that serves reads but appends nothing.
     pub lease_renewal: Duration,
@@ -39,7 +39,8 @@ pub struct MultiRaftOptions {
     pub log_bytes_max: u64,
     /// The size limit of each active replica's entry cache, in bytes. A store-wide limit also applies.
     pub tail_cache_bytes_max: usize,
-    /// Above this many Raft instances, idle replicas quiesce as early as possible. Busy ones always stay active.
+    /// With each multiple of this many Raft instances, the longest time that a replica stays active while idle is
+    /// halved. Busy ones always stay active.
     pub live_idle_max: usize,
     /// The node's total snapshot send rate, in bytes per second; 0 for no limit.
     pub snapshot_bytes_per_second: u64,
@@ -53,7 +54,8 @@ pub struct MultiRaftOptions {
     /// How long the commit index is withheld from followers while entries flow and no caller waits for them, so that
     /// they apply in fewer, larger steps. Twice as long if no entries come to carry it.
     pub lazy_apply: Duration,
-    /// How often deferred followers, which commits do not need, get new entries.
+    /// How long an entry may be uncommitted before the deferred followers get it too. Committed entries reach them in
+    /// batches, within about twelve times as long.
     pub lazy_append: Duration,
     /// How long a deferred write waits to share an entry with another write.
     pub lazy_write: Duration,
@@ -82,7 +84,7 @@ impl MultiRaftOptions {
             snapshot_memory_bytes_max: 64 << 20,
             snapshot_unasked_bytes: 512 << 20,
             lazy_commit: Duration::from_millis(5),
-            lazy_apply: Duration::from_millis(100),
+            lazy_apply: Duration::from_millis(250),
             lazy_append: Duration::from_millis(40),
             lazy_write: Duration::from_millis(20),
         }
@@ -99,7 +101,17 @@ impl MultiRaftOptions {
         self.snapshot_unasked_bytes.min(most)
     }
 
-    /// The timeout of a vote round. openraft requires `heartbeat_timeout < vote_timeout < lease`.
+    /// How long a deferred follower waits at most for a committed entry, apart from the alignment of flushes.
+    pub(crate) fn backlog_age_max(&self) -> Duration {
+        self.lazy_append * BACKLOG_PERIODS
+    }
+
+    /// How long after a write all followers have been sent its entry and a commit index that covers it.
+    pub(crate) fn announcement_max(&self) -> Duration {
+        self.backlog_age_max() + self.lazy_append + self.lazy_apply * 2
+    }
+
+    /// The timeout of a vote round. openraft requires `heartbeat_timeout < vote_timeout`.
     pub(crate) fn vote_timeout(&self) -> Duration {
         self.lease * 4 / 5
     }
@@ -119,10 +131,16 @@ impl MultiRaftOptions {
     }
 }
 
+/// The age of a backlog at which it is flushed, in periods of `lazy_append`.
+const BACKLOG_PERIODS: u32 = 12;
 /// Commands that may wait in one range's batcher; over it proposals fail with `Busy`.
 pub(crate) const PROPOSALS_QUEUED_MAX: usize = 4096;
 /// Bytes that may wait in one range's batcher.
 pub(crate) const PROPOSAL_BYTES_QUEUED_MAX: usize = 64 << 20;
+/// Entries that one range may have in flight. A leader that loses its quorum leaves their outcomes undetermined.
+pub(crate) const ENTRIES_IN_FLIGHT_MAX: usize = 16;
+/// No further entry is proposed while a range has this many bytes in flight.
+pub(crate) const ENTRY_BYTES_IN_FLIGHT_MAX: usize = 2 * ENTRY_BYTES_TARGET;
 /// Bytes of commands that the batcher puts into one entry (a larger command gets its own).
 pub(crate) const ENTRY_BYTES_TARGET: usize = 1 << 20;
 /// Bytes in the entry caches of all ranges together, excluding entries in flight to the disk.
@@ -133,8 +151,8 @@ pub(crate) const LOG_READ_BYTES_MAX: usize = 1 << 20;
 pub(crate) const APPLY_QUEUE_MAX: usize = 4096;
 /// Bytes of commands after which an apply batch is written.
 pub(crate) const APPLY_BATCH_BYTES_MAX: usize = 8 << 20;
-/// Append messages that one inbound stream may hold before its peer has to send again.
-pub(crate) const INBOUND_STREAM_MAX: usize = 256;
+/// Appends and heartbeats that one replica may have in progress before its leader has to send again.
+pub(crate) const INBOUND_APPENDS_MAX: usize = 256;
 /// Entries in one append request. openraft reads this many for each probe, even to a dead member.
 pub(crate) const APPEND_ENTRIES_MAX: usize = 64;
 /// Append requests of one outbound stream that may be in flight.

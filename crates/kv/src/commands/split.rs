@@ -61,25 +61,27 @@ impl Command for SplitRegionRequest {
         }
         let mut regions: Vec<Region> = Vec::with_capacity(bounds.len() + 1);
         let mut left = range.as_ref().clone();
-        for bound in bounds {
-            if bound == left.span.start {
-                continue;
-            }
-            let (rest, right) = match scheduler.ranges.split_here(range.id, bound).await {
-                Ok(both) => both,
+        bounds.retain(|bound| *bound != left.span.start);
+        let mut rest = &bounds[..];
+        while !rest.is_empty() {
+            let made = match scheduler.ranges.split_many_here(range.id, rest).await {
+                Ok(made) => made,
                 Err(error) if regions.is_empty() => return Err(error.into()),
-                // TiKV's clients treat any successful response as complete. This error makes them retry the rest.
-                Err(_) if dialect.is_tikv() => {
-                    return Err(target.epoch_not_match(&scheduler.multi));
-                }
                 // An error would mean that no split was made. The caller sees in the response which ones are missing.
                 Err(error) => {
                     tracing::info!(range = %range.id, %error, "only some of the requested splits succeeded");
                     break;
                 }
             };
-            regions.push((&right).into());
-            left = rest;
+            for (shrunk, right) in made {
+                regions.push((&right).into());
+                left = shrunk;
+            }
+            rest = &rest[rest.partition_point(|bound| !left.span.contains(bound))..];
+        }
+        if regions.len() < bounds.len() && dialect.is_tikv() {
+            // TiKV's clients treat any successful response as complete. This error makes them retry the rest.
+            return Err(target.epoch_not_match(&scheduler.multi));
         }
         regions.push((&left).into());
         regions.reverse();

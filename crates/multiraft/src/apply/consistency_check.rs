@@ -142,7 +142,7 @@ async fn sums(
     let mut all = Vec::new();
     for (cf, span) in data_spans(descriptor) {
         let mut sum = RowChecksum::default();
-        let mut cursor = snapshot.cursor(cf, &span);
+        let mut cursor = snapshot.uncached_cursor(cf, &span);
         let (mut found, mut rows, mut bytes) = (cursor.seek_to_first()?, 0, 0);
         while found {
             sum.row(cursor.key(), cursor.value());

@@ -64,6 +64,8 @@ pub(crate) async fn run(applier: Arc<Applier>, mut jobs: mpsc::Receiver<Job>) {
     while let Some(first) = jobs.recv().await {
         // Yield once, so that other groups can submit their entries: fewer, larger writes.
         tokio::task::yield_now().await;
+        applier.context.writer.wait_for_compaction().await;
+        let begun = applier.context.runtime.now();
         group.push(first);
         let mut bytes = 0;
         while bytes < APPLY_BATCH_BYTES_MAX
@@ -75,6 +77,8 @@ pub(crate) async fn run(applier: Arc<Applier>, mut jobs: mpsc::Receiver<Job>) {
         }
         let stop = group.iter().any(|job| matches!(job, Job::Stop));
         apply_batch(&applier, group.drain(..));
+        let took = applier.context.runtime.now().saturating_sub(begun);
+        applier.context.metrics.apply_busy_seconds.inc_by(took.as_secs_f64());
         if stop {
             return;
         }
@@ -242,12 +246,14 @@ fn publish(applier: &Arc<Applier>, ready: Prepared) {
     } else {
         replica.publish(applied, None);
     }
-    for child in children {
+    let skipped = if mutant!(SplitStartsLast) { children.len().saturating_sub(1) } else { 0 };
+    for child in children.into_iter().skip(skipped) {
         let Child { seed, applied, leads_in } = child;
         let leads = leads_in.is_some_and(|term| replica.leader().term == term);
-        let follows = (seed.leader != seed.record.id)
-            .then(|| replica.leader_incarnation(seed.term))
-            .flatten();
+        // Only the parent's leader may lead without an election.
+        let first =
+            seed.record.descriptor.replica(seed.leader).filter(|it| it.id != seed.record.id);
+        let follows = first.and_then(|first| replica.leader_incarnation(seed.term, first.store));
         let begin = match (leads, follows) {
             (true, _) => InitialRole::Lead,
             (false, Some(incarnation)) => InitialRole::Follow(Some(incarnation)),

@@ -2,16 +2,21 @@
 //! (docs/decisions/0033).
 //!
 //! A batch that starts alone pays for its own local fsync, network round trip and follower fsync. Batches that start
-//! together stay together, and share all three. So a batch that becomes due while a group is in flight waits for the
-//! next group. Groups grow with the load, and a lone writer is not delayed.
+//! together stay together, and share all three. So a batch that becomes due while a group is being written waits for
+//! the next group. Groups grow with the load, and a lone writer is not delayed.
 //!
-//! Neither safety nor progress depends on this: a range that is slow or has no quorum delays the others by at most
+//! The next group starts once the local disk has synced the last one, so groups overlap on the network. If the
+//! followers are so near that a round consists of CPU and disk time, overlapping would only make groups smaller. Then
+//! the next group also waits until the last one has committed.
+//!
+//! Neither safety nor progress depends on this: a range that is slow or has no quorum delays one group, by at most
 //! [`WAIT_MAX`].
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cribwork_types::{Runtime, RuntimeExt};
+use cribwork_types::{BoxFuture, Runtime, RuntimeExt};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -23,23 +28,53 @@ const WAIT_MAX: Duration = Duration::from_millis(16);
 const LINGER_DIVISOR: u32 = 3;
 const LINGER_MIN: Duration = Duration::from_micros(1);
 const LINGER_MAX: Duration = Duration::from_millis(2);
+/// A follower that syncs an entry and responds within this time is near.
+const NEAR: Duration = Duration::from_millis(1);
+/// How long one such response counts. Under load most responses are slower, because they wait for a CPU.
+const NEAR_FOR: Duration = Duration::from_secs(2);
 
-/// A batch's ticket for a group. The group ends when all are dropped.
-pub(crate) type Ticket = Arc<oneshot::Sender<()>>;
+/// Returns a future that completes after the next local fsync.
+pub(crate) type NextSync = Box<dyn Fn() -> BoxFuture<()> + Send + Sync>;
+
+/// A batch's ticket for a group. Hold it until the batch is done.
+#[derive(Clone)]
+pub(crate) struct Ticket {
+    _unfinished: Arc<oneshot::Sender<()>>,
+    awaited: Option<Arc<oneshot::Sender<()>>>,
+}
+
+impl Ticket {
+    /// Lets the next group start before this batch has committed.
+    pub(crate) fn excuse(&mut self) {
+        self.awaited = None;
+    }
+}
 
 /// The group commit state of one store.
 pub(crate) struct GroupCommit {
     runtime: Arc<dyn Runtime>,
-    /// The waiters for the next group, one or two per range. `None` while the group task is not running.
+    next_sync: NextSync,
+    /// Until when the followers count as near, in milliseconds of the runtime clock.
+    near_until_ms: AtomicU64,
+    /// The waiters for the next group, at most one per range. `None` while the group task is not running.
     waiting: Mutex<Option<Vec<oneshot::Sender<Ticket>>>>,
 }
 
 impl GroupCommit {
-    pub(crate) fn new(runtime: Arc<dyn Runtime>) -> Arc<Self> {
-        Arc::new(Self { runtime, waiting: Mutex::default() })
+    pub(crate) fn new(runtime: Arc<dyn Runtime>, next_sync: NextSync) -> Arc<Self> {
+        let (near_until_ms, waiting) = Default::default();
+        Arc::new(Self { runtime, next_sync, near_until_ms, waiting })
     }
 
-    /// Waits until the next group starts. Hold the result until the batch is done.
+    /// Records that a follower has just acknowledged entries, `took` after they were sent.
+    pub(crate) fn note_acknowledgement(&self, took: Duration) {
+        if took <= NEAR {
+            let until = self.runtime.now() + NEAR_FOR;
+            self.near_until_ms.store(until.as_millis() as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// Waits until the next group starts.
     pub(crate) async fn join(self: &Arc<Self>) -> Option<Ticket> {
         let (waiter, ticket) = oneshot::channel();
         let is_idle = {
@@ -59,10 +94,19 @@ impl GroupCommit {
     async fn run(self: Arc<Self>) {
         while let Some(waiters) = self.take_waiters() {
             let (is_shared, begun) = (waiters.len() > 1, self.runtime.now());
-            let (ticket, over) = oneshot::channel();
-            let ticket = Arc::new(ticket);
+            let is_near = (begun.as_millis() as u64) < self.near_until_ms.load(Ordering::Relaxed);
+            let ((unfinished, finished), (awaited, committed)) =
+                (oneshot::channel(), oneshot::channel());
+            let awaited = is_near.then_some(Arc::new(awaited));
+            let ticket = Ticket { _unfinished: Arc::new(unfinished), awaited };
+            let synced = (self.next_sync)();
             // A cancelled waiter drops its ticket at once.
             waiters.into_iter().for_each(move |waiter| drop(waiter.send(ticket.clone())));
+            let over = async {
+                // A group that is refused appends nothing, and may see no sync.
+                futures::future::select(finished, synced).await;
+                let _ = committed.await;
+            };
             if self.runtime.timeout(WAIT_MAX, over).await.is_ok() && is_shared {
                 let linger = self.runtime.now().saturating_sub(begun) / LINGER_DIVISOR;
                 self.runtime.sleep(linger.clamp(LINGER_MIN, LINGER_MAX)).await;
@@ -84,13 +128,23 @@ mod tests {
 
     use super::*;
 
-    /// The start times of batches with the given due times and durations, all in milliseconds.
-    async fn beginnings(batches: &[(u64, u64)]) -> Vec<u128> {
+    const SYNC_MS: u64 = 2;
+    const FAR: Duration = Duration::from_millis(2);
+
+    /// The start times of batches with the given due times and durations, all in milliseconds. A follower has last
+    /// responded after `response`. Batches that take over a second are excused if `excuses`.
+    async fn starts(response: Duration, excuses: bool, batches: &[(u64, u64)]) -> Vec<u128> {
         let runtime = TestRuntime::new();
-        let group_commit = GroupCommit::new(runtime.clone());
+        let disk = runtime.clone();
+        let next_sync = Box::new(move || disk.sleep(Duration::from_millis(SYNC_MS)));
+        let group_commit = GroupCommit::new(runtime.clone(), next_sync);
+        group_commit.note_acknowledgement(response);
         let batch = async |(due, takes): &(u64, u64)| {
             runtime.sleep(Duration::from_millis(*due)).await;
-            let (_part, begun) = (group_commit.join().await, runtime.now());
+            let (mut ticket, begun) = (group_commit.join().await.unwrap(), runtime.now());
+            if excuses && *takes > 1000 {
+                ticket.excuse();
+            }
             runtime.sleep(Duration::from_millis(*takes)).await;
             begun.as_millis()
         };
@@ -99,23 +153,42 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_lone_writer_is_not_delayed() {
-        assert_eq!(beginnings(&[(1, 2), (3, 2), (9, 2)]).await, [1, 3, 9]);
+        for response in [NEAR, FAR] {
+            assert_eq!(starts(response, false, &[(1, 2), (3, 2), (9, 2)]).await, [1, 3, 9]);
+        }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn batches_due_during_a_group_start_together() {
-        assert_eq!(beginnings(&[(1, 4), (2, 1), (4, 3), (6, 1)]).await, [1, 5, 5, 9]);
+    async fn with_distant_followers_a_group_waits_only_for_the_local_disk() {
+        assert_eq!(starts(FAR, false, &[(1, 30), (2, 30), (4, 30)]).await, [1, 3, 5]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_group_that_appends_nothing_does_not_wait_for_the_disk() {
+        assert_eq!(starts(FAR, false, &[(1, 0), (2, 1)]).await, [1, 2]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn with_near_followers_batches_due_during_a_round_start_together() {
+        assert_eq!(starts(NEAR, false, &[(1, 4), (2, 1), (4, 3), (6, 1)]).await, [1, 5, 5, 9]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn followers_stop_counting_as_near() {
+        assert_eq!(starts(NEAR, false, &[(2001, 30), (2002, 30)]).await, [2001, 2003]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_range_without_a_quorum_delays_one_group_briefly() {
-        assert_eq!(beginnings(&[(1, 3000), (2, 1), (19, 1)]).await, [1, 17, 19]);
+        let batches = [(1, 3000), (2, 1), (19, 1)];
+        assert_eq!(starts(NEAR, false, &batches).await, [1, 17, 19]);
+        assert_eq!(starts(NEAR, true, &batches).await, [1, 3, 19], "its later batches delay none");
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_linger_grows_with_a_slow_group_up_to_a_limit() {
         for (takes, next) in [(3, 5), (6, 9), (15, 18)] {
-            assert_eq!(beginnings(&[(1, takes), (1, takes), (2, 1)]).await, [1, 1, next]);
+            assert_eq!(starts(NEAR, false, &[(1, takes), (1, takes), (2, 1)]).await, [1, 1, next]);
         }
     }
 }

@@ -83,11 +83,11 @@ pub(crate) struct StoreContext {
 impl StoreContext {
     pub(crate) fn new(options: MultiRaftOptions, parts: NodeParts) -> Arc<Self> {
         let incarnation = parts.runtime.random_u64();
-        let clock = || parts.runtime.clone();
+        let (clock, writer) = (|| parts.runtime.clone(), parts.writer.clone());
         Arc::new(Self {
             liveness: Liveness::new(options.store, incarnation, options.liveness_timeout, clock()),
             support: Support::new(incarnation, options.lease, options.safe_lease(), clock()),
-            group_commit: GroupCommit::new(clock()),
+            group_commit: GroupCommit::new(clock(), Box::new(move || writer.next_sync())),
             elections: ElectionLimiter::new(options.elections_max),
             caches: Arc::new(EntryCaches::new(
                 options.tail_cache_bytes_max,

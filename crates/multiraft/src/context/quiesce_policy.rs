@@ -39,17 +39,23 @@ impl QuiescePolicy {
         let after = Duration::from_millis(self.after_ms.load(Ordering::Relaxed));
         let after = if is_unwritten { after.min(least) } else { after };
         let active = usize::try_from(context.metrics.live_replicas.get()).unwrap_or(0);
-        idle_for(after, least, active > context.options.live_idle_max)
+        idle_for(
+            after,
+            least,
+            active
+                .saturating_sub(1)
+                .checked_div(context.options.live_idle_max)
+                .unwrap_or(usize::MAX),
+        )
     }
 }
 
-/// With too many instances, idle ones close as early as possible, whatever the setting.
-fn idle_for(after: Duration, least: Duration, crowded: bool) -> Option<Duration> {
-    match (crowded, after.is_zero()) {
-        (true, _) => Some(least),
-        (false, true) => None,
-        (false, false) => Some(after.max(least)),
-    }
+/// Whatever the setting, the default delay is halved for each time that the store exceeds its number of instances.
+/// Closing all idle ones at once would rebuild most instances for each write, when writes spread over many ranges.
+fn idle_for(after: Duration, least: Duration, crowding: usize) -> Option<Duration> {
+    let setting = (!after.is_zero()).then_some(after);
+    let limit = (crowding > 0).then(|| QUIESCE_AFTER / (1 << crowding.min(16)));
+    setting.into_iter().chain(limit).min().map(|after| after.max(least))
 }
 
 #[cfg(test)]
@@ -57,13 +63,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn too_many_instances_override_the_configured_delay() {
-        let [least, long] = [1, 30].map(Duration::from_secs);
-        assert_eq!(idle_for(long, least, false), Some(long));
-        assert_eq!(idle_for(Duration::from_millis(1), least, false), Some(least));
-        assert_eq!(idle_for(Duration::ZERO, least, false), None, "never");
+    fn too_many_instances_shorten_the_configured_delay() {
+        let [least, long] = [1, 300].map(Duration::from_secs);
+        assert_eq!(idle_for(long, least, 0), Some(long));
+        assert_eq!(idle_for(Duration::from_millis(1), least, 0), Some(least));
+        assert_eq!(idle_for(Duration::ZERO, least, 0), None, "never");
+        assert_eq!(idle_for(least * 2, least, 1), Some(least * 2), "already shorter");
         for after in [long, Duration::ZERO] {
-            assert_eq!(idle_for(after, least, true), Some(least));
+            let millis = [1, 2, 5, 500].map(|it| idle_for(after, least, it).unwrap().as_millis());
+            assert_eq!(millis, [15_000, 7_500, 1_000, 1_000]);
         }
     }
 }

@@ -2,7 +2,6 @@
 
 /// An append of a pipelined stream: `incarnation u64, stream u64, append`.
 pub(crate) const APPEND: u8 = 2;
-pub(crate) const APPEND_RESULT: u8 = 3;
 /// A single append: a heartbeat.
 pub(crate) const HEARTBEAT: u8 = 4;
 pub(crate) const VOTE: u8 = 6;

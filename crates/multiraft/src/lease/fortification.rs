@@ -5,12 +5,13 @@
 //! lapses, and applies again when support returns. It ends when the leader transfers leadership or is known to be
 //! deposed.
 //!
-//! openraft's own vote lease lasts for one lease after the leader's last message. A fortification lasts as long as the
-//! leader's *store* sends heartbeats, which costs nothing per range.
+//! An acknowledgement also starts a *vote lease*, with or without support: the replica votes for no other store's
+//! candidate for one lease after that request arrived. A fortification lasts as long as the leader's *store* sends
+//! heartbeats, which costs nothing per range.
 //!
 //! Invariant: one lock orders granting a vote and acknowledging a leader. Once a vote in term 7 is about to be sent,
 //! the replica acknowledges no leader of an earlier term, and serves nothing as such a leader. The vote is sent only if
-//! the fortified leader has lost support or has requested the election.
+//! the leader has requested the election, or has lost both its support and the vote lease.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -28,12 +29,20 @@ struct FortifiedLeader {
     incarnation: u64,
 }
 
+/// What a replica has promised to the leader that it acknowledged last.
+#[derive(Default)]
+struct Promises {
+    fortified: Option<FortifiedLeader>,
+    /// The leader's store, and the end of its vote lease by the runtime clock.
+    vote_lease: Option<(StoreId, Duration)>,
+}
+
 /// The fortification state of one replica.
 #[derive(Default)]
 pub(crate) struct Fortification {
     /// The newest term in which the replica has voted or acknowledged a leader. It changes only under the lock.
     term: AtomicU64,
-    to: Mutex<Option<FortifiedLeader>>,
+    to: Mutex<Promises>,
 }
 
 impl Fortification {
@@ -42,9 +51,15 @@ impl Fortification {
         self.term.load(Ordering::SeqCst)
     }
 
-    /// Fortifies the leader of `term` on `store`, before acknowledging it. Returns false if the replica must not
-    /// acknowledge it.
-    pub(crate) fn acknowledge(&self, support: &Support, term: u64, store: StoreId) -> bool {
+    /// Fortifies the leader of `term` on `store`, before acknowledging it, and grants it a vote lease until
+    /// `lease_end`. Returns false if the replica must not acknowledge it.
+    pub(crate) fn acknowledge(
+        &self,
+        support: &Support,
+        term: u64,
+        store: StoreId,
+        lease_end: Duration,
+    ) -> bool {
         let mut to = self.to.lock();
         let known = self.term.load(Ordering::SeqCst);
         if term < known && !mutant!(BondComesLate) {
@@ -53,11 +68,14 @@ impl Fortification {
         self.term.store(term, Ordering::SeqCst);
         // Set this every time: the previous value may name an earlier incarnation. Without support, the leader can rely
         // on nothing.
-        *to =
+        to.fortified =
             support.given_to(store).map(|(incarnation, _)| FortifiedLeader { store, incarnation });
         if mutant!(BondForgotten) {
-            *to = None;
+            to.fortified = None;
         }
+        // Requests may be acknowledged out of order.
+        to.vote_lease =
+            Some((store, to.vote_lease.map_or(lease_end, |(_, end)| end.max(lease_end))));
         true
     }
 
@@ -71,12 +89,16 @@ impl Fortification {
         asked: bool,
     ) -> bool {
         let mut to = self.to.lock();
-        if !asked && Self::held(*to, support, store).is_some() && !mutant!(SupportUnchecked) {
+        let is_leased =
+            to.vote_lease.is_some_and(|(leader, end)| leader != store && support.now() < end);
+        let is_fortified =
+            Self::held(to.fortified, support, store).is_some() && !mutant!(SupportUnchecked);
+        if !asked && (is_leased || is_fortified) {
             return false;
         }
         if term > self.term.load(Ordering::SeqCst) {
             self.term.store(term, Ordering::SeqCst);
-            *to = None;
+            *to = Promises::default();
         }
         true
     }
@@ -85,9 +107,10 @@ impl Fortification {
     /// another replica leads in `term`.
     pub(crate) fn release(&self, term: u64, store: Option<StoreId>) {
         let mut to = self.to.lock();
-        let meant = to.is_some_and(|bound| store.is_none_or(|store| store == bound.store));
+        let meant =
+            to.fortified.is_some_and(|bound| store.is_none_or(|store| store == bound.store));
         if meant && term > self.term.load(Ordering::SeqCst) {
-            *to = None;
+            to.fortified = None;
         }
     }
 
@@ -98,7 +121,7 @@ impl Fortification {
         support: &Support,
         store: StoreId,
     ) -> Option<(StoreId, Duration)> {
-        Self::held(*self.to.lock(), support, store).filter(|_| !mutant!(SupportUnchecked))
+        Self::held(self.to.lock().fortified, support, store).filter(|_| !mutant!(SupportUnchecked))
     }
 
     fn held(

@@ -126,6 +126,11 @@ impl Support {
         Self { incarnation, lease, safe_lease, clock, given, taken }
     }
 
+    /// The runtime clock.
+    pub(crate) fn now(&self) -> Duration {
+        self.clock.now()
+    }
+
     /// The heartbeat for `peer`.
     pub(crate) fn heartbeat(&self, peer: StoreId) -> SupportHeartbeat {
         let given = self.given.lock();

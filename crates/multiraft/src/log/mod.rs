@@ -32,6 +32,10 @@ pub(crate) use entry_cache::EntryCaches;
 const OPENED_TAIL_ENTRIES: usize = 16;
 const OPENED_TAIL_BYTES: usize = 4 << 10;
 
+/// The applied entries that stay cached, for a deferred follower. Keeping more would only spread the cache over memory
+/// that the CPU has not seen lately.
+const APPLIED_ENTRIES_KEPT: u64 = 64;
+
 /// Receives the result of an append once it is durable.
 pub(crate) type Flushed = Box<dyn FnOnce(Result<(), EngineError>) + Send>;
 
@@ -181,6 +185,15 @@ impl RangeLog {
     pub(crate) fn note_snapshot(&self, position: Option<LogId>) {
         let mut inner = self.inner.lock();
         inner.acked = inner.acked.max(position);
+    }
+
+    /// Evicts cached entries that lie well before the `applied` index.
+    pub(crate) fn note_applied(&self, applied: u64) {
+        let mut inner = self.inner.lock();
+        let end = inner.durable.unwrap_or(0).min(applied.saturating_sub(APPLIED_ENTRIES_KEPT));
+        while let Some((_, bytes)) = inner.tail.pop_front_if(|(position, _)| position.index < end) {
+            inner.tail_bytes -= bytes.len();
+        }
     }
 
     /// The last purged log id and the last log id.

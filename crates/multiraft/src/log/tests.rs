@@ -120,3 +120,12 @@ async fn a_snapshot_replaces_a_shorter_log_of_a_later_term() {
     let last = RangeLog::load(RANGE, engine.as_ref()).unwrap().last;
     assert_eq!(last, Some(LogId { term: 4, index: 6 }));
 }
+
+#[tokio::test]
+async fn old_applied_entries_leave_the_cache_and_stay_readable() {
+    let log = grown(&MemoryEngine::new(), 200).await;
+    let before = log.read(0, 200).unwrap();
+    log.note_applied(150);
+    assert_eq!(log.inner.lock().tail.front().unwrap().0, at(150 - APPLIED_ENTRIES_KEPT));
+    assert_eq!(log.read(0, 200).unwrap(), before);
+}

@@ -46,7 +46,7 @@ use crate::offline::compare::{Held, Outcome, Replica, StoreView};
 
 /// How much the term and both parts of the epoch are raised. The lost members may have changed the range and elected
 /// leaders since, and the recovered range must look newer to any node that saw this.
-const SKIPPED: u64 = 1000;
+const SKIPPED: u64 = 100_000;
 
 /// The contents of the surviving stores, and the replica chosen for each range.
 pub struct Recovery<'a> {

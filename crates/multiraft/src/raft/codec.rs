@@ -38,6 +38,33 @@ fn get_vote(reader: &mut Reader) -> Result<types::Vote, CodecError> {
     HardState::decode(reader).map(types::vote)
 }
 
+/// Identifies an append stream among all that one replica has sent. Release 7855a27 needs it to receive appends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct StreamId {
+    /// The incarnation of the sender's process: a random number.
+    pub(super) incarnation: u64,
+    /// Increases within an incarnation.
+    pub(super) number: u64,
+}
+
+impl StreamId {
+    const BYTES: usize = 16;
+
+    /// Prepends the id to an encoded append.
+    pub(super) fn prefix(self, append: &[u8]) -> Bytes {
+        let mut payload = BytesMut::with_capacity(Self::BYTES + append.len());
+        payload.put_u64(self.incarnation);
+        payload.put_u64(self.number);
+        payload.put_slice(append);
+        payload.freeze()
+    }
+}
+
+/// The append in the payload of a stream's message.
+pub(crate) fn stream_append(payload: &Bytes) -> Option<Bytes> {
+    (payload.len() >= StreamId::BYTES).then(|| payload.slice(StreamId::BYTES..))
+}
+
 /// `vote, prev, commit, count, (index, entry as on disk)*`.
 pub(super) fn encode_append<A: AsyncRuntime>(request: &AppendEntriesRequest<Types<A>>) -> Bytes {
     let entries: Vec<(u64, Bytes)> = request

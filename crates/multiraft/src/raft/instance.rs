@@ -18,11 +18,12 @@ use openraft::{
     AsyncRuntime, ChangeMembers, Config, LinearizerOption, Raft, ReadPolicy, SnapshotPolicy,
 };
 
+use super::inbound::{self, InboundAppends};
 use super::log_store::LogStore;
 use super::network::NetworkFactory;
 use super::state_machine::{RaftSnapshot, StateMachine, stored_membership};
-use super::streams::{InboundStreams, acknowledgement};
 use super::types::{Commands, CommittedLeaderId, OnStore, Types};
+use super::vote_lease::{self, OPENRAFT_LEASE};
 use super::{codec, types};
 use crate::error::RaftError;
 use crate::format::kind;
@@ -54,7 +55,7 @@ fn config(options: &MultiRaftOptions, restore: bool) -> Result<Config, String> {
     let config = Config {
         cluster_name: "cribwork".into(),
         election_timeout_min: options.vote_timeout().as_millis() as u64,
-        election_timeout_max: options.lease.as_millis() as u64,
+        election_timeout_max: OPENRAFT_LEASE.max(options.lease).as_millis() as u64,
         heartbeat_interval: options.heartbeat_timeout().as_millis() as u64,
         max_payload_entries: APPEND_ENTRIES_MAX as u64,
         // The ticker decides on snapshots and compaction: it counts bytes, while openraft counts only entries.
@@ -118,7 +119,7 @@ where
                 raft,
                 replica,
                 log,
-                streams: InboundStreams::<A>::new(),
+                appends: InboundAppends::default(),
             });
             instance.watch_votes(restore);
             Ok(instance as Arc<dyn Instance>)
@@ -131,7 +132,7 @@ struct OpenraftInstance<A: AsyncRuntime> {
     raft: RaftOf<A>,
     replica: Arc<Replica>,
     log: Arc<RangeLog>,
-    streams: InboundStreams<A>,
+    appends: InboundAppends,
 }
 
 impl<A> OpenraftInstance<A>
@@ -177,6 +178,15 @@ where
         }));
     }
 
+    fn deliver_append(&self, from: StoreId, message: Message) {
+        let context = self.replica.context();
+        let Some(request) = inbound::decode::<A>(&message) else {
+            context.metrics.malformed_messages.inc();
+            return context.refuse(from, &message);
+        };
+        self.appends.push(&self.replica, &self.raft, (from, message), request);
+    }
+
     fn deliver_vote(&self, from: StoreId, message: Message, pre_vote: bool) {
         let Ok(mut request) = codec::decode_vote_request::<A>(message.payload.clone()) else {
             self.replica.context().metrics.malformed_messages.inc();
@@ -184,9 +194,8 @@ where
         };
         request.leadership_transfer |= mutant!(PromiseBroken);
         let may_grant = self.replica.may_grant(from, message.from, request.leadership_transfer);
-        // The mutant grants the pre-vote here, because openraft would enforce its own vote lease.
-        if !may_grant || (pre_vote && mutant!(PromiseBroken)) {
-            let response = self.vote_response(may_grant);
+        if !may_grant {
+            let response = self.vote_refusal();
             self.replica.context().answer(
                 from,
                 &message,
@@ -200,8 +209,9 @@ where
             // own campaign becomes urgent.
             self.replica.note(Event::LeaderWait);
         }
-        let replica = self.replica.clone();
+        let (replica, log) = (self.replica.clone(), self.log.clone());
         self.respond(from, message, move |raft, _| async move {
+            vote_lease::release(&log, &raft).await;
             match pre_vote {
                 true => raft
                     .pre_vote(request)
@@ -251,10 +261,10 @@ where
         });
     }
 
-    fn vote_response(&self, granted: bool) -> openraft::raft::VoteResponse<Types<A>> {
+    fn vote_refusal(&self) -> openraft::raft::VoteResponse<Types<A>> {
         let vote = types::vote(self.vote());
         let last = self.log.bounds().1.map(types::log_id);
-        openraft::raft::VoteResponse::new(vote, last, granted)
+        openraft::raft::VoteResponse::new(vote, last, false)
     }
 }
 
@@ -301,22 +311,6 @@ async fn install<A: AsyncRuntime>(
     let snapshot = RaftSnapshot { meta, snapshot: Box::new(complete.data) };
     let response = raft.install_full_snapshot(vote, snapshot).await.ok()?;
     Some(codec::encode_vote(&response.vote))
-}
-
-async fn append_one<A: AsyncRuntime>(
-    replica: &Replica,
-    raft: RaftOf<A>,
-    leader: StoreId,
-    payload: Bytes,
-) -> Option<Bytes> {
-    let request: AppendEntriesRequest<Types<A>> = codec::decode_append(payload).ok()?;
-    let (prev, term) = (request.prev_log_id, request.vote.leader_id.term);
-    let last = request.entries.last().map(|entry| entry.log_id).or(prev);
-    let response = raft.append_entries(request).await.ok()?;
-    if response.is_conflict() && prev.is_none() {
-        return None;
-    }
-    acknowledgement::<A>(replica, leader, term, &response.into_stream_result(prev, last))
 }
 
 /// Builds a snapshot at `applied`, and purges the log up to `upto`.
@@ -384,6 +378,9 @@ where
     }
 
     fn write(&self, term: u64, payload: Bytes) -> BoxFuture<Result<(), WriteError>> {
+        if self.replica.has_lost_quorum(term) {
+            return Box::pin(async { Err(WriteError::LeaseExpired) });
+        }
         let raft = self.raft.clone();
         Box::pin(async move {
             let (responder, answer) =
@@ -422,15 +419,7 @@ where
 
     fn deliver(&self, from: StoreId, message: Message) {
         match message.kind {
-            kind::APPEND => {
-                self.streams.push(&self.replica, &self.raft, from, message);
-            }
-            kind::HEARTBEAT => {
-                let replica = self.replica.clone();
-                self.respond(from, message, move |raft, payload| async move {
-                    append_one::<A>(&replica, raft, from, payload).await
-                });
-            }
+            kind::APPEND | kind::HEARTBEAT => self.deliver_append(from, message),
             kind::VOTE => self.deliver_vote(from, message, false),
             kind::PRE_VOTE => self.deliver_vote(from, message, true),
             kind::TRANSFER => {
@@ -448,8 +437,9 @@ where
     }
 
     fn campaign(&self) -> BoxFuture<()> {
-        let raft = self.raft.clone();
+        let (raft, log) = (self.raft.clone(), self.log.clone());
         Box::pin(async move {
+            vote_lease::release(&log, &raft).await;
             let _ = raft.trigger().elect(!mutant!(NoPreVote)).await;
         })
     }
@@ -469,8 +459,11 @@ where
     }
 
     fn change_members(&self, term: u64, change: ConfChange) -> BoxFuture<Result<(), ChangeError>> {
-        let raft = self.raft.clone();
         self.replica.flush_followers();
+        if self.replica.has_lost_quorum(term) {
+            return Box::pin(async { Err(ChangeError::Write(WriteError::LeaseExpired)) });
+        }
+        let raft = self.raft.clone();
         Box::pin(async move {
             let committed_leader_id = CommittedLeaderId::new(term);
             let only_in_term = [Precondition::CommittedLeaderId { committed_leader_id }];
@@ -540,7 +533,6 @@ where
     }
 
     fn shutdown(&self) -> BoxFuture<()> {
-        self.streams.clear();
         let raft = self.raft.clone();
         Box::pin(async move {
             let _ = raft.shutdown().await;

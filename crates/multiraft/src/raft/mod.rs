@@ -4,27 +4,31 @@
 //! * [`instance`]: builds and drives one openraft instance.
 //! * [`types`], [`codec`]: openraft's type parameters, and its messages as bytes.
 //! * [`log_store`], [`state_machine`], [`network`]: openraft's storage and network traits.
-//! * [`outbound`], [`streams`]: the sending and receiving ends of pipelined append streams.
+//! * [`runtime`]: openraft's async runtime.
+//! * [`outbound`], [`inbound`]: the sending and receiving ends of pipelined appends.
+//! * [`vote_lease`]: replaces openraft's lease with our own.
 //! * [`match_probe`]: speeds up a new leader's search for a follower's match index.
 
 mod codec;
+mod inbound;
 mod instance;
 mod log_store;
 mod match_probe;
 mod network;
 mod outbound;
+mod runtime;
 mod state_machine;
-mod streams;
 mod types;
+mod vote_lease;
 
 use std::sync::Arc;
 
 use crate::apply::Applier;
 use crate::snapshot::SnapshotManager;
 
-pub(crate) use codec::{brings_entries, without_log};
+pub(crate) use codec::{brings_entries, stream_append, without_log};
 pub(crate) use instance::OpenraftFactory;
-pub(crate) use streams::stream_append;
+pub(crate) use runtime::RaftRuntime;
 
 /// The store's services that the openraft adapters call.
 #[derive(Clone)]

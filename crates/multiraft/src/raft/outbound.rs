@@ -10,7 +10,7 @@
 //! index is always only a lower bound, so an old one is as harmless as a late message.
 //!
 //! *Deferred append*: a follower that commits do not need ([`crate::replica::deferred_follower`]) gets new entries only
-//! at the next flush, with everything written until then.
+//! when the backlog is flushed or has grown old, with everything written until then.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -25,9 +25,8 @@ use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tokio::sync::oneshot;
 
-use super::codec;
+use super::codec::{self, StreamId};
 use super::network::{Network, unreachable};
-use super::streams::StreamId;
 use super::types::{RaftLogId, RaftPayload, Types};
 use crate::format::kind;
 use crate::lease::quorum::Asked;
@@ -47,6 +46,8 @@ struct Pipeline<'s, A: AsyncRuntime, S> {
     held: Option<Held<A>>,
     /// Deferred entries that wait for the next flush. No further input is read meanwhile.
     parked: Option<Held<A>>,
+    /// The number of backlog flushes that this stream has acted on.
+    flushes: u64,
     announced: AnnouncedCommit,
 }
 
@@ -67,6 +68,7 @@ const UNANNOUNCED_BYTES_MAX: usize = LOG_READ_BYTES_MAX / 4;
 struct Held<A: AsyncRuntime> {
     request: AppendEntriesRequest<Types<A>>,
     until: Duration,
+    /// Ends at `until` or before. A timer is not replaced for each later request.
     pause: BoxFuture<()>,
 }
 
@@ -93,11 +95,6 @@ impl AnnouncedCommit {
         }
     }
 
-    /// When a deferred commit index gets its own message. From `lazy` until then, it may travel with entries.
-    fn announce_by(&self, lazy: Duration) -> Duration {
-        self.last.map_or(Duration::ZERO, |(at, _)| at + lazy * 2)
-    }
-
     /// Records a sent request with this commit index and `bytes` of entries.
     fn note(&mut self, commit: Option<RaftLogId>, bytes: usize, now: Duration) {
         self.bytes += bytes;
@@ -111,12 +108,14 @@ impl AnnouncedCommit {
 struct InFlight {
     answer: oneshot::Receiver<Bytes>,
     asked: Asked,
+    has_entries: bool,
 }
 
 enum Step<A: AsyncRuntime> {
     Answer(Result<Bytes, oneshot::error::RecvError>),
     Request(Option<AppendEntriesRequest<Types<A>>>),
-    HeldLongEnough,
+    HeldPause,
+    ParkedPause,
     Flush,
 }
 
@@ -160,6 +159,7 @@ where
         in_flight: VecDeque::new(),
         held: None,
         parked: None,
+        flushes: 0,
         announced: AnnouncedCommit::default(),
     };
     Box::pin(futures::stream::unfold(pipeline, |mut pipeline| async move {
@@ -199,13 +199,19 @@ where
                         return Some(self.fail(UNSENT));
                     }
                 }
-                Step::Flush => {
+                Step::ParkedPause => {
+                    self.network.replica.backlog().clear();
                     if !self.send_parked() {
                         return Some(self.fail(UNSENT));
                     }
                 }
-                Step::HeldLongEnough => {
-                    if !self.send_held() {
+                Step::Flush => {
+                    if !self.flush() {
+                        return Some(self.fail(UNSENT));
+                    }
+                }
+                Step::HeldPause => {
+                    if !self.send_held_if_due() {
                         return Some(self.fail(FULL));
                     }
                 }
@@ -221,6 +227,7 @@ where
         let head = self.in_flight.front_mut();
         let held = self.held.as_mut();
         let parked = self.parked.as_mut();
+        let backlog = self.network.replica.backlog();
         tokio::select! {
             biased;
             answer = async { (&mut head.expect("guarded by has_answer").answer).await },
@@ -230,11 +237,12 @@ where
             }
             request = self.input.next(), if may_read => Step::Request(request),
             () = async { (&mut held.expect("guarded by has_held").pause).await }, if has_held => {
-                Step::HeldLongEnough
+                Step::HeldPause
             }
             () = async { (&mut parked.expect("guarded by has_parked").pause).await }, if has_parked => {
-                Step::Flush
+                Step::ParkedPause
             }
+            () = backlog.flushed_after(self.flushes), if has_held || has_parked => Step::Flush,
         }
     }
 
@@ -251,18 +259,29 @@ where
         if replica.retention().is_below_floor(from) {
             return false;
         }
+        // Read before the decision to defer, so that no later flush is missed.
+        self.flushes = replica.backlog().flushes();
         let may_park = (1..=PARKED_ENTRIES_MAX).contains(&request.entries.len())
             && entry_bytes(&request) <= PARKED_BYTES_MAX;
         if !self.sent_any || !may_park || !replica.defers(self.network.target) {
             return self.forward(request);
         }
         let context = replica.context();
-        let flush_at = next_flush(context.runtime.now(), context.options.lazy_append);
-        let pause = context.runtime.sleep(flush_at.saturating_sub(context.runtime.now()));
+        let (now, options) = (context.runtime.now(), &context.options);
+        let flush_at = next_flush(now + options.backlog_age_max(), options.lazy_append);
+        let pause = context.runtime.sleep(flush_at - now);
         // This request carries at least the commit index of the held one.
         self.held = None;
         self.parked = Some(Held { request, until: flush_at, pause });
         true
+    }
+
+    /// Acts on a flush of the backlog. A commit index alone is sent only if a caller waits for it.
+    fn flush(&mut self) -> bool {
+        let replica = &self.network.replica;
+        self.flushes = replica.backlog().flushes();
+        let is_awaited = replica.flushes_followers();
+        self.send_parked() && (!is_awaited || self.send_held())
     }
 
     /// Sends the deferred entries, with whatever was written and committed meanwhile.
@@ -284,9 +303,9 @@ where
             true => Duration::ZERO,
             false => options.lazy_apply,
         };
-        let (commit, until) = (request.leader_commit, self.announced.announce_by(lazy));
+        let (commit, until) = (request.leader_commit, now + options.lazy_commit.max(lazy * 2));
         if request.entries.is_empty() && self.sent_any {
-            self.hold(request, until.max(now + options.lazy_commit));
+            self.hold(request, until);
             return true;
         }
         request.leader_commit = self.announced.next(commit, now, lazy);
@@ -310,10 +329,21 @@ where
     fn hold(&mut self, request: AppendEntriesRequest<Types<A>>, until: Duration) {
         let runtime = &self.network.replica.context().runtime;
         let pause = match self.held.take() {
-            Some(held) if held.until == until => held.pause,
+            Some(held) if held.until <= until => held.pause,
             _ => runtime.sleep(until.saturating_sub(runtime.now())),
         };
         self.held = Some(Held { request, until, pause });
+    }
+
+    fn send_held_if_due(&mut self) -> bool {
+        let runtime = &self.network.replica.context().runtime;
+        match (&mut self.held, runtime.now()) {
+            (Some(held), now) if now < held.until => {
+                held.pause = runtime.sleep(held.until - now);
+                true
+            }
+            _ => self.send_held(),
+        }
     }
 
     fn send_held(&mut self) -> bool {
@@ -332,14 +362,20 @@ where
         }
         self.sent_any = true;
         self.announced.note(request.leader_commit, entry_bytes(request), asked.sent);
-        self.in_flight.push_back(InFlight { answer, asked });
+        let has_entries = !request.entries.is_empty();
+        self.in_flight.push_back(InFlight { answer, asked, has_entries });
         true
     }
 
     fn answered(&mut self, asked: Option<InFlight>, bytes: Bytes) -> Answer<A> {
         match codec::decode_append_result(bytes) {
             Ok(answer) => {
-                if let Some(InFlight { asked, .. }) = asked {
+                if let Some(InFlight { asked, has_entries, .. }) = asked {
+                    if has_entries && answer.result.is_ok() {
+                        let context = self.network.replica.context();
+                        let took = context.runtime.now().saturating_sub(asked.sent);
+                        context.group_commit.note_acknowledgement(took);
+                    }
                     self.network.answered(asked, &answer);
                 }
                 Ok(answer.result)
@@ -377,28 +413,11 @@ mod tests {
             assert_eq!(announced.next(at(index), ms(now), LAZY), at(4));
             announced.note(at(4), 9, ms(now));
         }
-        assert_eq!(announced.announce_by(LAZY), ms(140));
         assert_eq!(announced.next(at(8), ms(119), Duration::ZERO), at(8), "a caller waits");
         assert_eq!(announced.next(at(8), ms(120), LAZY), at(8));
         announced.note(at(8), 9, ms(120));
         assert_eq!(announced.next(at(9), ms(121), LAZY), at(8));
-        assert_eq!(announced.announce_by(LAZY), ms(160));
         announced.note(at(8), UNANNOUNCED_BYTES_MAX, ms(122));
         assert_eq!(announced.next(at(9), ms(123), LAZY), at(9), "the step is large enough");
-    }
-
-    /// Each such message would cost as much as one with entries.
-    #[test]
-    fn a_busy_range_sends_no_commit_only_messages() {
-        let (mut announced, mut news) = (AnnouncedCommit::default(), 0);
-        announced.note(at(0), 9, Duration::ZERO);
-        for index in 1..=30 {
-            let now = Duration::from_millis(7 * index);
-            assert!(now < announced.announce_by(LAZY), "entry {index} comes in time");
-            let said = announced.next(at(index), now, LAZY);
-            news += u32::from(said == at(index));
-            announced.note(said, 9, now);
-        }
-        assert_eq!(news, 10, "every third entry");
     }
 }

@@ -112,6 +112,7 @@ impl<A: AsyncRuntime> RaftStateMachine<Types<A>> for StateMachine<A> {
             Err(_) if self.log.is_closed() => return Ok(()),
             applied => applied.map_err(io::Error::other)?,
         }
+        self.log.note_applied(self.replica.applied_index());
         for responder in responders {
             responder.send(Nothing);
         }

@@ -27,7 +27,7 @@ const RETRY_MS: u64 = 150;
 /// The same delay if no quorum of voters appears to be live.
 const NO_QUORUM_RETRY_MS: u64 = 1000;
 
-/// How much later openraft usually sees a message than this crate does, and starts its own vote lease.
+/// How much later a request usually reaches the Raft instance than its store. The vote lease starts only then.
 pub(crate) const VOTE_LEASE_SLACK_MS: u64 = 10;
 
 /// The placement group, without which no range can be found.
@@ -141,7 +141,9 @@ fn rank(replica: &Arc<Replica>) -> Rank {
     let stores = descriptor.voters().map(|voter| voter.store);
     let live_stores = stores.filter(|store| context.liveness.is_live(*store));
     let led_from = replica.leader().leader.map(|leader| leader.store);
-    let is_written = replica.active().is_some() && !replica.activity.is_unwritten();
+    let is_written = replica
+        .active()
+        .is_some_and(|active| !replica.activity.is_unwritten() || replica.has_unapplied(&active));
     match led_from.filter(|store| is_written && !context.liveness.is_live(*store)) {
         Some(dead) => {
             Rank::ByLog(deferred_follower::rank_after(dead, context.options.store, live_stores))

@@ -19,6 +19,8 @@ use crate::replica::state::retention::SnapshotProgress;
 
 /// The minimum log size for compacting replicated entries. Each compaction leaves a range deletion in the engine.
 const COMPACTED_BYTES_MIN: u64 = 512 << 10;
+/// A log of this size is compacted more often, so that most of its entries are deleted before the engine flushes them.
+const LARGE_LOG_BYTES: u64 = 1 << 20;
 
 impl Replica {
     /// The progress of a snapshot to a member for which `is_awaited` holds. Returns `None` if there is none, or if the
@@ -49,6 +51,10 @@ fn is_followed(replica: &Replica, active: &ActiveInstance) -> bool {
 }
 
 impl Replica {
+    pub(crate) fn has_large_log(&self) -> bool {
+        self.active().is_some_and(|active| active.log.unpurged_bytes() >= LARGE_LOG_BYTES)
+    }
+
     /// Compacts the log if it exceeds its limits, or, on a `periodic` check, if all members have a large part of it.
     ///
     /// Both rules share one request, because openraft ignores a second compaction while the first one runs.
@@ -59,16 +65,16 @@ impl Replica {
         self.context.runtime.spawn(Box::pin(async move { active.raft.compact_log(upto).await }));
     }
 
-    /// The index that was applied at the previous periodic check, some seconds ago, if all members were live then and
-    /// are now. A leader also checks that they have that entry. A follower, which may lead next, relies on the delay.
+    /// The index that was applied at the previous periodic check, a second ago or more, if all members were live then
+    /// and are now. A leader lowers it to what they all have. A follower, which may lead next, relies on the delay.
     fn replicated_prefix(&self, active: &ActiveInstance) -> Option<u64> {
         let (liveness, range) = (&self.context.liveness, self.descriptor());
         let all_live = range.replicas.iter().all(|member| liveness.is_live(member.store));
         let upto = active.advance_compactable(if all_live { self.applied_index() } else { 0 });
-        let has_it = |member: &ReplicaDescriptor| active.raft.matched(member.id) >= Some(upto);
-        let is_due = active.log.unpurged_bytes() >= COMPACTED_BYTES_MIN
-            && upto > purged_index(active)
-            && (!self.leadership.is_elected() || range.replicas.iter().all(has_it));
+        let matched = range.replicas.iter().map(|member| active.raft.matched(member.id));
+        let upto = if self.leadership.is_elected() { upto.min(matched.min()??) } else { upto };
+        let is_due =
+            active.log.unpurged_bytes() >= COMPACTED_BYTES_MIN && upto > purged_index(active);
         is_due.then_some(upto)
     }
 

@@ -282,7 +282,7 @@ impl Replica {
     ) -> Result<(), RaftError> {
         match self.read_index(active, left.min(Duration::from_millis(500))).await {
             Ok(_) => Ok(()),
-            Err(_) if !left.is_zero() && self.leader().is_self => Ok(()),
+            Err(WriteError::LeaseExpired) if !left.is_zero() && self.leader().is_self => Ok(()),
             Err(_) => Err(self.not_leader()),
         }
     }

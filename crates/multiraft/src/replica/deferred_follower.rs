@@ -1,14 +1,15 @@
 //! Deferred followers: those that a commit does not need get their entries later, in larger messages.
 //!
 //! An entry is committed once a quorum has synced it. Each further follower costs a message, a log write and a
-//! response. So the leader sends immediately only to as many followers as it needs. The others get what accumulates
-//! within [`lazy_append`](crate::MultiRaftOptions::lazy_append), for all ranges together. This resembles the "thrifty"
-//! mode of Moraru, Andersen and Kaminsky ("There Is More Consensus in Egalitarian Parliaments", SOSP 2013), where the
-//! leader never sends to the skipped replicas.
+//! response. So the leader sends immediately only to as many followers as it needs. The others get the backlog
+//! ([`crate::replica::state::backlog`]) once it is full or old. This resembles the "thrifty" mode of Moraru, Andersen
+//! and Kaminsky ("There Is More Consensus in Egalitarian Parliaments", SOSP 2013), where the leader never sends to the
+//! skipped replicas.
 //!
 //! Safety does not depend on this, because commits are counted as usual. If a needed follower stops responding, one
-//! commit waits for the next flush to the deferred follower, which is then ahead and no longer deferred. A follower is
-//! also not deferred while those ranked before it are slower, or the leader's own disk is behind.
+//! commit waits for [`lazy_append`](crate::MultiRaftOptions::lazy_append). The deferred follower then gets the entry,
+//! is ahead, and is no longer deferred. A follower is also not deferred while those ranked before it are slower, or the
+//! leader's own disk is behind.
 //!
 //! The needed followers are those whose store ids follow the leader's. So the ranges of a group
 //! ([`crate::context::group_commit`]) wait for the same store where possible, and share one frame and one fsync there.

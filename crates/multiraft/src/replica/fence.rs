@@ -52,10 +52,20 @@ impl Replica {
         blocked: Blocked,
     ) -> Result<ProposalOutcome, RaftError> {
         let command = Command { evaluated: token.evaluated(), body };
+        self.propose_all_fenced(token.term(), vec![command], blocked).await.swap_remove(0)
+    }
+
+    /// Like [`Replica::propose_fenced`], for several commands of `term`. Returns the result of each.
+    pub(crate) async fn propose_all_fenced(
+        self: &Arc<Self>,
+        term: u64,
+        commands: Vec<Command>,
+        blocked: Blocked,
+    ) -> Vec<Result<ProposalOutcome, RaftError>> {
         // A merge source may first wait for a conf change, which takes no keys away, so it raises its fence later.
         let at_once = (blocked == Blocked::Reads).then(|| Fence::raise(self));
         let (tell, told) = oneshot::channel();
-        let (replica, term) = (self.clone(), token.term());
+        let (replica, count) = (self.clone(), commands.len());
         self.context.runtime.spawn(Box::pin(async move {
             let _members = match blocked {
                 Blocked::Reads => None,
@@ -67,13 +77,15 @@ impl Replica {
                 Blocked::Both => Some(Fence::raise(&replica)),
                 Blocked::Reads | Blocked::Members => at_once,
             };
-            let outcome = replica.propose_command(command).await;
-            let open = matches!(
-                outcome,
-                Ok(ProposalOutcome::Lost(_)) | Err(RaftError::Undetermined { .. })
-            );
+            let outcomes = replica.propose_commands(commands).await;
+            let open = outcomes.iter().any(|outcome| {
+                matches!(
+                    outcome,
+                    Ok(ProposalOutcome::Lost(_)) | Err(RaftError::Undetermined { .. })
+                )
+            });
             // An error means that the caller was cancelled.
-            let _ = tell.send(outcome);
+            let _ = tell.send(outcomes);
             if open {
                 replica.settle(term).await;
             }
@@ -81,7 +93,7 @@ impl Replica {
         }));
         let range = self.range_id();
         let undetermined = RaftError::Undetermined { range, why: "the node is stopping" };
-        told.await.unwrap_or(Err(undetermined))
+        told.await.unwrap_or_else(|_| vec![Err(undetermined); count])
     }
 
     /// Waits until all earlier proposals of `term` are decided: a later proposal of that term is applied, or the term

@@ -65,9 +65,13 @@ impl Replica {
     }
 
     /// Announces that the caller will wait for this leader's followers. For a while, all of them get new entries and
-    /// commit indexes without delay. Entries that are already deferred leave at their scheduled time.
+    /// commit indexes without delay. What is already deferred leaves now.
     pub fn flush_followers(&self) {
+        let was_flushing = self.flushes_followers();
         self.note(Event::FollowerWait);
+        if !was_flushing {
+            self.backlog.flush();
+        }
     }
 
     pub(crate) fn flushes_followers(&self) -> bool {

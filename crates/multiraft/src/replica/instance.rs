@@ -57,7 +57,8 @@ pub(crate) trait Instance: Send + Sync + 'static {
     /// The newest vote. If it is committed, it names the leader.
     fn vote(&self) -> HardState;
 
-    /// Appends `payload` if this replica leads in `term`; completes once it is applied here.
+    /// Appends `payload` if this replica leads in `term`; completes once it is applied here. The first poll queues the
+    /// entry or refuses it.
     fn write(&self, term: u64, payload: Bytes) -> BoxFuture<Result<(), WriteError>>;
 
     /// ReadIndex: asks a quorum whether this replica leads, and waits until the commit index is applied. Returns the
@@ -134,11 +135,27 @@ pub(crate) struct ActiveInstance {
     pub(crate) log: Arc<RangeLog>,
     /// The index up to which the next periodic check may compact the log; 0 for none.
     compactable: AtomicU64,
+    /// The term in which this instance has last committed a write, unless it has refused one since; otherwise 0.
+    writing_term: AtomicU64,
 }
 
 impl ActiveInstance {
     pub(super) fn new(raft: Arc<dyn Instance>, log: Arc<RangeLog>) -> Arc<Self> {
-        Arc::new(Self { raft, log, compactable: AtomicU64::new(0) })
+        Arc::new(Self {
+            raft,
+            log,
+            compactable: AtomicU64::new(0),
+            writing_term: AtomicU64::new(0),
+        })
+    }
+
+    /// True if the instance is not expected to refuse a write in `term` for lack of a quorum's acknowledgement.
+    pub(super) fn writes_in(&self, term: u64) -> bool {
+        self.writing_term.load(Ordering::Relaxed) == term
+    }
+
+    pub(super) fn note_write(&self, term: u64, is_committed: bool) {
+        self.writing_term.store(if is_committed { term } else { 0 }, Ordering::Relaxed);
     }
 
     /// Proposes `index` for the next periodic compaction. Returns the lower of it and the previous proposal.

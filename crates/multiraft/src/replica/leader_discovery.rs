@@ -57,7 +57,7 @@ impl Replica {
         }
     }
 
-    fn has_unapplied(&self, active: &ActiveInstance) -> bool {
+    pub(super) fn has_unapplied(&self, active: &ActiveInstance) -> bool {
         active.log.bounds().1.is_some_and(|last| last.index > self.applied_index())
     }
 

@@ -41,6 +41,14 @@ impl Replica {
         age.is_some_and(|age| age <= self.context.options.safe_lease()) || self.is_supported(term)
     }
 
+    /// True if this replica leads in `term`, but its lease has expired. It must confirm its leadership before it
+    /// proposes, because an entry that reaches no quorum has an undetermined outcome.
+    pub(crate) fn has_lost_quorum(&self, term: u64) -> bool {
+        !self.is_supported(term)
+            && self.quorum_age(term).is_some_and(|age| age > self.context.options.lease)
+            && self.leadership.is_elected_in(term)
+    }
+
     /// The age of the newest request that a quorum has acknowledged to this leader in `term`, or `None` if there is
     /// none.
     pub(crate) fn quorum_age(&self, term: u64) -> Option<Duration> {

@@ -93,7 +93,6 @@ impl Replica {
             return false;
         }
         let leader = self.leadership.known().leader;
-        // openraft has a vote lease too, but loses it when the instance is rebuilt.
         if leader.is_some_and(|leader| leader != candidate && leader != self.replica_id())
             && self.now_ms() < self.vote_lease_end_ms()
         {
@@ -137,10 +136,17 @@ impl Replica {
         self.context.runtime.spawn(Box::pin(async move { active.raft.heartbeat().await }));
     }
 
-    /// The incarnation of the leader's store, if this replica follows the leader of `term`.
-    pub(crate) fn leader_incarnation(&self, term: u64) -> Option<u64> {
+    /// The incarnation of `store`, if this replica follows the leader of `term` there.
+    pub(crate) fn leader_incarnation(&self, term: u64, store: StoreId) -> Option<u64> {
         let known = self.leadership.known();
-        if known.term != term { None } else { known.incarnation }
+        let leader = known.leader.and_then(|id| self.member(id, known.store))?;
+        known.incarnation.filter(|_| known.term == term && leader.store == store)
+    }
+
+    /// The newest term in which this replica has sent a vote or acknowledged a leader, since the process started. For
+    /// observers.
+    pub fn promised_term(&self) -> u64 {
+        self.leadership.fortification().term()
     }
 
     /// Same as [`LeaderView::is_self`](crate::LeaderView::is_self). Most replicas are followers, and answer without

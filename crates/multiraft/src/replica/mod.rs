@@ -45,6 +45,7 @@ use crate::replica::instance::{ActiveInstance, Host};
 use crate::replica::load::LoadMeter;
 use crate::replica::state::activity::{Activity, Event};
 use crate::replica::state::applied::AppliedState;
+use crate::replica::state::backlog::Backlog;
 use crate::replica::state::leadership::Leadership;
 use crate::replica::state::lifecycle::Lifecycle;
 use crate::replica::state::proposals::Proposals;
@@ -93,6 +94,7 @@ pub struct Replica {
     applied: AppliedState,
     leadership: Leadership,
     proposals: Proposals,
+    backlog: Backlog,
     lifecycle: Lifecycle,
     retention: LogRetention,
     activity: Activity,
@@ -113,6 +115,7 @@ impl Replica {
             leadership: Leadership::new(record.id),
             applied: AppliedState::new(record, applied),
             proposals: Proposals::default(),
+            backlog: Backlog::default(),
             lifecycle: Lifecycle::default(),
             retention: LogRetention::default(),
             activity: Activity::default(),
@@ -133,6 +136,10 @@ impl Replica {
 
     pub(crate) fn proposals(&self) -> &Proposals {
         &self.proposals
+    }
+
+    pub(crate) fn backlog(&self) -> &Backlog {
+        &self.backlog
     }
 
     pub(crate) fn lifecycle(&self) -> &Lifecycle {

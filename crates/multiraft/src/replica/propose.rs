@@ -1,17 +1,22 @@
-//! Proposing commands. Those that queue while a range's previous batch is in flight share one log entry.
+//! Proposing commands. Those that queue until the store's next group starts share one log entry.
 //!
-//! An entry costs about the same for one command as for a hundred, so the batch size determines throughput. A batch
-//! takes what is queued when the store's next group starts ([`crate::context::group_commit`]). A write that no client
-//! waits for is deferred, to share an entry with later ones ([`Replica::propose_deferred`]).
+//! An entry costs about the same for one command as for a hundred, so the batch size determines throughput. Each
+//! group ([`crate::context::group_commit`]) takes one batch from a range, whether or not its earlier ones have
+//! committed. A write that no client waits for is deferred, to share an entry with later ones
+//! ([`Replica::propose_deferred`]).
+//!
+//! Invariant: commands enter the log in queue order, or not at all. Callers rely on that after a write whose outcome
+//! they did not wait for. So a batch keeps the range's *turn* for as long as it may have to be submitted again.
 
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_types::limits::ENTRY_BYTES_MAX;
 use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, strikes};
-use cribwork_types::{RuntimeExt, Timestamp, WriteBatch};
+use cribwork_types::{BoxFuture, RuntimeExt, Timestamp, WriteBatch};
 use tokio::sync::oneshot;
 
 use crate::error::RaftError;
@@ -23,11 +28,14 @@ use crate::replica::instance::{ActiveInstance, WriteError};
 use crate::replica::pending::OutcomeSender;
 use crate::replica::read::WriteToken;
 use crate::replica::state::activity::Event;
-use crate::replica::state::proposals::{Queued, Start};
+use crate::replica::state::proposals::{Batch, Queued, Start};
 
 /// How long a new leader's no-op holds an election slot at most. A leader without a quorum must not block other
 /// elections.
 const NOOP_SLOT_MAX: Duration = Duration::from_millis(500);
+
+/// The shortest interval between two checks of an uncommitted entry: one timer tick.
+const PATIENCE_MIN: Duration = Duration::from_millis(1);
 
 /// Most entries that [`Quirk::EmptyEntries`] appends at once.
 const EMPTY_ENTRIES_MAX: u64 = 20;
@@ -70,7 +78,7 @@ impl Replica {
     /// Proposes all deferred writes now.
     pub fn flush_proposals(self: &Arc<Self>) {
         if self.proposals.batcher().flush() {
-            self.start_batches();
+            self.start_batch();
         }
     }
 
@@ -123,6 +131,21 @@ impl Replica {
         self.learn(outcome).await
     }
 
+    /// Queues `commands` in order, so that they share an entry if they fit. Returns the result of each.
+    pub(crate) async fn propose_commands(
+        self: &Arc<Self>,
+        commands: Vec<Command>,
+    ) -> Vec<Result<ProposalOutcome, RaftError>> {
+        // All are deferred until the last one is queued.
+        let queued: Vec<_> = commands.into_iter().map(|it| self.enqueue(it, true)).collect();
+        self.flush_proposals();
+        let mut results = Vec::with_capacity(queued.len());
+        for outcome in queued {
+            results.push(async { self.learn(outcome?).await }.await);
+        }
+        results
+    }
+
     async fn learn(
         &self,
         outcome: oneshot::Receiver<ProposalOutcome>,
@@ -166,15 +189,15 @@ impl Replica {
         self.activity.note(Event::Write, (since.as_millis() as u64).max(1));
         match start {
             Start::Nothing => {}
-            Start::Batches => self.start_batches(),
+            Start::Batch => self.start_batch(),
             Start::Timer => self.start_timer(),
         }
         Ok(outcome)
     }
 
-    fn start_batches(self: &Arc<Self>) {
+    fn start_batch(self: &Arc<Self>) {
         let replica = self.clone();
-        self.context.runtime.spawn(Box::pin(async move { replica.propose_batches().await }));
+        self.context.runtime.spawn(Box::pin(async move { replica.propose_next().await }));
     }
 
     /// Flushes deferred commands as they time out, until none is left. The sleeping timer holds only a weak reference,
@@ -204,22 +227,55 @@ impl Replica {
         }
     }
 
-    async fn propose_batches(self: &Arc<Self>) {
-        while self.proposals.batcher().has_due() {
-            // Join first, so that commands that arrive before the group starts are included.
-            let _ticket = self.context.group_commit.join().await;
-            let Some((term, batch)) = self.proposals.batcher().next_batch() else { continue };
-            let (commands, callers): (Vec<Bytes>, Vec<OutcomeSender>) =
-                batch.into_iter().map(|queued| (queued.bytes, queued.caller)).unzip();
-            self.context.metrics.rounds.inc();
-            self.context.metrics.commands.inc_by(commands.len() as u64);
-            self.propose_batch(term, &commands, callers).await;
+    async fn propose_next(self: &Arc<Self>) {
+        // Join first, so that commands that arrive before the group starts are included.
+        let mut ticket = self.context.group_commit.join().await;
+        let Some(batch) = self.proposals.batcher().next_batch() else { return self.pass_turn() };
+        let Batch { term, commands, bytes, overlaps } = batch;
+        if overlaps && let Some(ticket) = &mut ticket {
+            // A group has already stopped waiting for this range.
+            ticket.excuse();
+        }
+        let (commands, callers): (Vec<Bytes>, Vec<OutcomeSender>) =
+            commands.into_iter().map(|queued| (queued.bytes, queued.caller)).unzip();
+        self.context.metrics.rounds.inc();
+        self.context.metrics.commands.inc_by(commands.len() as u64);
+        self.backlog.add(bytes);
+        let mut has_turn = true;
+        self.propose_batch(&mut has_turn, term, &commands, callers).await;
+        if has_turn {
+            self.pass_turn();
+        }
+        if self.proposals.batcher().finish(bytes) {
+            self.start_batch();
+        }
+    }
+
+    fn pass_turn(self: &Arc<Self>) {
+        if self.proposals.batcher().pass_turn() {
+            self.start_batch();
+        }
+    }
+
+    /// Waits for `write` until `deadline`. While it is slow, the deferred followers get the backlog, because a needed
+    /// follower may have failed.
+    async fn await_commit<T>(&self, mut write: BoxFuture<T>, deadline: Duration) -> Option<T> {
+        let (runtime, patience) = (&self.context.runtime, self.context.options.lazy_append);
+        loop {
+            let left = deadline.saturating_sub(runtime.now());
+            match runtime.timeout(left.min(patience.max(PATIENCE_MIN)), &mut write).await {
+                Ok(result) => return Some(result),
+                Err(_) if runtime.now() >= deadline => return None,
+                Err(_) => self.backlog.flush(),
+            }
         }
     }
 
     /// Proposes one entry. Returns once it is applied or refused, or its outcome is left to the pending proposals.
+    /// Passes the turn on, and clears `has_turn`, as soon as the entry is unlikely to be refused.
     async fn propose_batch(
         self: &Arc<Self>,
+        has_turn: &mut bool,
         term: u64,
         commands: &[Bytes],
         callers: Vec<OutcomeSender>,
@@ -240,38 +296,53 @@ impl Replica {
                 self.append_empty(&active, term);
             }
             let left = deadline.saturating_sub(context.runtime.now());
-            match context.runtime.timeout(left, active.raft.write(term, payload.clone())).await {
-                Ok(Ok(())) => return,
-                Ok(Err(WriteError::NotLeader)) if mutant!(StaleEvaluation) && !left.is_zero() => {
+            let mut write = active.raft.write(term, payload.clone());
+            let written = match futures::poll!(&mut write) {
+                Poll::Ready(written) => Some(written),
+                Poll::Pending => {
+                    if active.writes_in(term) && std::mem::take(has_turn) {
+                        self.pass_turn();
+                    }
+                    self.await_commit(write, deadline).await
+                }
+            };
+            active.note_write(term, matches!(written, Some(Ok(()))));
+            match written {
+                Some(Ok(())) => return,
+                Some(Err(WriteError::NotLeader)) if mutant!(StaleEvaluation) && !left.is_zero() => {
                     context.runtime.sleep(Duration::from_millis(20)).await;
                 }
-                Ok(Err(WriteError::NotLeader)) => {
+                Some(Err(WriteError::NotLeader)) => {
                     return self
                         .proposals
                         .pending()
                         .decide_all(id.number, ProposalOutcome::NotProposed);
                 }
-                Ok(Err(WriteError::LeaseExpired)) => {
+                Some(Err(WriteError::LeaseExpired)) => {
                     let left = deadline.saturating_sub(context.runtime.now());
                     let limit = left.min(Duration::from_millis(500));
                     let confirmed = Box::pin(self.read_index(&active, limit)).await;
-                    if !matches!(confirmed, Ok(now) if now == term) && !self.still_leads(term, left)
-                    {
+                    let may_retry = match confirmed {
+                        Ok(now) => now == term,
+                        Err(WriteError::LeaseExpired) => self.still_leads(term, left),
+                        Err(_) => false,
+                    };
+                    if !may_retry || !*has_turn {
                         return self
                             .proposals
                             .pending()
                             .decide_all(id.number, ProposalOutcome::NotProposed);
                     }
                 }
-                Ok(Err(WriteError::Discarded)) => {
+                Some(Err(WriteError::Discarded)) => {
                     return self.decide_later(id.number, "the entry was discarded on this replica");
                 }
-                Ok(Err(WriteError::Fatal(why))) => {
+                Some(Err(WriteError::Fatal(why))) => {
                     // This is routine during shutdown. The ticker logs failed instances.
                     tracing::debug!(range = %self.range_id(), why, "a proposal reached a stopped Raft instance");
                     return self.decide_later(id.number, "the replica restarted");
                 }
-                Err(_) => {
+                None => {
                     return self.proposals.pending().decide_all(
                         id.number,
                         ProposalOutcome::Lost("timed out waiting for a quorum"),

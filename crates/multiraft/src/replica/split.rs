@@ -5,14 +5,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cribwork_router::SplitError;
 use cribwork_types::mutant;
+use cribwork_types::quirk::{Quirk, at_work};
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaId, StoreId};
 
 use crate::error::RaftError;
-use crate::format::command::{Body, SplitCommand};
+use crate::format::command::{Body, Command, SplitCommand};
 use crate::machine::outcome::ProposalOutcome;
 use crate::replica::Replica;
 use crate::replica::fence::Blocked;
 use crate::replica::read::WriteToken;
+
+/// The new ranges of this many splits elect their first leaders.
+const ELECTED_SPLITS_MIN: usize = 64;
 
 /// Ids for the right side of a split. The placement driver allocates them and never reuses them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,31 +40,67 @@ impl Replica {
         key: Bytes,
         right: NewRange,
     ) -> Result<(RangeDescriptor, RangeDescriptor), RaftError> {
+        Ok(self.split_many(token, vec![(key, right)]).await?.swap_remove(0))
+    }
+
+    /// Like [`Replica::split`] for several keys, in one log entry if they fit. The keys must descend, so that each
+    /// splits the left side of the one before. Returns both sides of each split that was made. If another command
+    /// changes the range meanwhile, those may not be the first ones.
+    ///
+    /// The new ranges of a few splits are led from this store at once. Those of many splits elect their leaders, which
+    /// spreads them over the stores without a Raft instance or a leadership transfer for each.
+    ///
+    /// # Errors
+    /// As [`Replica::split`], if no split was made. An invalid key fails all of them.
+    pub async fn split_many(
+        self: &Arc<Self>,
+        token: &WriteToken,
+        splits: Vec<(Bytes, NewRange)>,
+    ) -> Result<Vec<(RangeDescriptor, RangeDescriptor)>, RaftError> {
         let range = self.range_id();
         if self.is_merging() && !mutant!(SplitWhilePinned) {
             return Err(RaftError::ChangeFailed { range, why: "it is about to be merged" });
         }
         let now = self.descriptor();
-        cribwork_router::split(&now, &key, right.id, &right.replicas).map_err(|error| {
-            match error {
+        let leader = self.first_leader(&now, splits.len());
+        let (mut left, mut evaluated) = (now.as_ref().clone(), token.evaluated());
+        let mut commands = Vec::with_capacity(splits.len());
+        for (key, NewRange { id, replicas }) in splits {
+            left = match cribwork_router::split(&left, &key, id, &replicas) {
+                Ok((left, _)) => left,
                 // Another split came first, so the caller's route is stale.
-                SplitError::Outside { .. } => RaftError::EpochChanged {
-                    range,
-                    epoch: now.epoch,
-                    current: vec![now.as_ref().clone()],
-                },
-                error => RaftError::Refused { range, why: error.to_string() },
-            }
-        })?;
-        let body = Body::Split(SplitCommand {
-            key,
-            right: right.id,
-            replicas: right.replicas,
-            leader: self.context.options.store,
-        });
-        match self.propose_fenced(token, body, Blocked::Reads).await? {
-            ProposalOutcome::Split(both) => Ok(*both),
-            outcome => Err(self.failure(outcome)),
+                Err(SplitError::Outside { .. }) => {
+                    let current = vec![now.as_ref().clone()];
+                    return Err(RaftError::EpochChanged { range, epoch: now.epoch, current });
+                }
+                Err(error) => return Err(RaftError::Refused { range, why: error.to_string() }),
+            };
+            let body = Body::Split(SplitCommand { key, right: id, replicas, leader });
+            commands.push(Command { evaluated, body });
+            evaluated.epoch = left.epoch;
         }
+        let (mut made, mut errors) = (Vec::new(), Vec::new());
+        for outcome in self.propose_all_fenced(token.term(), commands, Blocked::Reads).await {
+            match outcome {
+                Ok(ProposalOutcome::Split(both)) => made.push(*both),
+                Ok(outcome) => errors.push(self.failure(outcome)),
+                Err(error) => errors.push(error),
+            }
+        }
+        // Any other error would claim that no split was made.
+        let open = errors.iter().position(|error| matches!(error, RaftError::Undetermined { .. }));
+        match errors.into_iter().nth(open.unwrap_or(0)) {
+            Some(error) if made.is_empty() => Err(error),
+            _ => Ok(made),
+        }
+    }
+
+    /// The store that `count` new ranges name as that of their first leader. A replica never leads its first term
+    /// unless it leads the parent, so naming any other store causes an election.
+    fn first_leader(&self, parent: &RangeDescriptor, count: usize) -> StoreId {
+        let home = self.context.options.store;
+        let is_many = count >= ELECTED_SPLITS_MIN || (count > 1 && at_work(Quirk::ElectedSplits));
+        let other = parent.voters().map(|voter| voter.store).find(|store| *store != home);
+        other.filter(|_| is_many).unwrap_or(home)
     }
 }

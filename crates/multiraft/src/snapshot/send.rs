@@ -258,7 +258,7 @@ fn read_chunk(
     from: &Bytes,
 ) -> Result<Chunk, RaftError> {
     let span = KeyRange { start: from.clone(), end: span.end.clone() };
-    let mut cursor = snapshot.cursor(cf, &span);
+    let mut cursor = snapshot.uncached_cursor(cf, &span);
     let (mut batch, mut bytes) = (WriteBatch::new(), 0);
     let mut found = cursor.seek_to_first()?;
     while found {

@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use cribwork_engine::Engine;
+use cribwork_engine::{Engine, LogWriter};
 use cribwork_types::codec::{Reader, put_bytes};
 use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, hold_up};
@@ -66,7 +66,8 @@ impl Staging {
     pub(crate) fn begin(context: &Arc<StoreContext>) -> Self {
         let (work, jobs) = mpsc::channel(SNAPSHOT_BODIES_QUEUED_MAX);
         let (id, is_taken) = (context.next_number(), Arc::new(AtomicBool::new(false)));
-        let writing = write_out(context.engine.clone(), id, jobs, is_taken.clone());
+        let writing =
+            write_out(context.engine.clone(), context.writer.clone(), id, jobs, is_taken.clone());
         context.runtime.spawn(Box::pin(writing));
         Self { id, work, is_taken }
     }
@@ -97,6 +98,7 @@ impl Staging {
 
 async fn write_out(
     engine: Arc<dyn Engine>,
+    writer: LogWriter,
     id: u64,
     mut jobs: mpsc::Receiver<Work>,
     is_taken: Arc<AtomicBool>,
@@ -108,6 +110,7 @@ async fn write_out(
                 let _ = tell.send(());
             }
             Work::Body(body) => {
+                writer.wait_for_compaction().await;
                 let mut batch = WriteBatch::new();
                 batch.put(Cf::Raft, keys::staged(id, number), body);
                 number += 1;
@@ -221,6 +224,7 @@ pub(crate) async fn move_all(
     let mut left = Some(keys::staged_rows(installation.staged));
     while let Some(span) = left {
         wait_for_space(context, installation, || context.disks.own() < DiskUsage::Spent).await;
+        context.writer.wait_for_compaction().await;
         if context.is_stopping() {
             // The next process start resumes from here.
             return Err(RaftError::Shutdown);

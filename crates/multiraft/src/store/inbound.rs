@@ -61,17 +61,15 @@ impl MessageHandler for Inbound {
 
     fn on_disconnected(&self, peer: StoreId) {
         self.node.context.rpcs.fail_all(peer);
-        let known = self
-            .node
-            .registry
-            .active_replicas()
-            .into_iter()
-            .map(|replica| replica.leadership().known());
+        let active = self.node.registry.active_replicas();
+        let known = active.iter().map(|replica| replica.leadership().known());
         let led_ms = known
             .filter(|known| known.store == Some(peer))
             .map(|known| known.last_message_ms)
             .max();
         self.node.context.liveness.reset(peer, Duration::from_millis(led_ms.unwrap_or(0)));
+        // The peer may have held the only other copy of a backlog.
+        active.iter().for_each(|replica| replica.backlog().flush());
     }
 }
 

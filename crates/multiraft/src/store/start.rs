@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use cribwork_types::{Cf, RangeDescriptor, RangeId, ReplicaDescriptor, Timestamp, WriteBatch};
-use openraft_rt_tokio::TokioRuntime;
 
 use crate::apply::{Applier, task};
 use crate::context::StoreContext;
@@ -13,7 +12,7 @@ use crate::format::initial_state::{InitialRole, InitialState};
 use crate::format::records::{AppliedRecord, ReplicaRecord, decode_vote};
 use crate::format::{keys, tombstone};
 use crate::options::MultiRaftOptions;
-use crate::raft::{OpenraftFactory, Services};
+use crate::raft::{OpenraftFactory, RaftRuntime, Services};
 use crate::registry::Registry;
 use crate::replica::Replica;
 use crate::snapshot::{SnapshotManager, staging};
@@ -72,7 +71,7 @@ impl MultiRaft {
         let snapshots = SnapshotManager::new(&context.options, registry.clone());
         let (applier, jobs) = Applier::new(context.clone(), registry.clone());
         let services = Services { applier: applier.clone(), snapshots: snapshots.clone() };
-        let factory = Box::new(OpenraftFactory::<TokioRuntime>::new(services));
+        let factory = Box::new(OpenraftFactory::<RaftRuntime>::new(services));
         let node = Arc::new(Node { context, registry, snapshots, applier, factory });
         let removed = load(&node)?;
         // The apply task runs on the node's runtime: passing work to another thread costs more than applying it

@@ -241,7 +241,7 @@ async fn a_response_to_an_earlier_incarnation_is_dropped() {
         (0..1000).map(|_| multi.node.context.rpcs.open(StoreId(2), Duration::ZERO)).collect();
     let (range, payload) = (RangeId::PLACEMENT, Bytes::from_static(b"late"));
     let (from, to) = (ReplicaId(0), ReplicaId(0));
-    let late = Message { range, from, to, kind: kind::APPEND_RESULT, call: asked, payload };
+    let late = Message { range, from, to, kind: kind::APPEND + 1, call: asked, payload };
     Inbound { node: multi.node.clone() }.on_message(StoreId(2), late);
     for (_, answer) in &mut asked_now {
         assert_eq!(answer.try_recv(), Err(oneshot::error::TryRecvError::Empty));

@@ -29,6 +29,9 @@ const MAINTENANCE_TICKS: u64 = 5;
 /// Each idle replica is checked once in this many maintenance ticks.
 const IDLE_TURNS: u64 = 10;
 
+/// A large log is checked for replicated entries once in this many maintenance ticks.
+const LARGE_LOG_TURNS: u64 = 2;
+
 /// The most quiesced leaders that one maintenance tick wakes for returning members. A returning node may have
 /// thousands.
 const WOKEN_MAX: usize = 64;
@@ -124,10 +127,11 @@ fn tick(node: &Arc<Node>, number: u64) {
     node.snapshots.expire(&node.context);
     let turn = number / MAINTENANCE_TICKS % IDLE_TURNS;
     for replica in node.registry.active_replicas() {
-        let has_turn = replica.range_id().get() % IDLE_TURNS == turn || at_work(Quirk::EagerCold);
-
+        let has_turn_in = |turns| replica.range_id().get() % turns == turn % turns;
+        let has_turn = has_turn_in(IDLE_TURNS) || at_work(Quirk::EagerCold);
         if has_turn || replica.retention().has_advanced(replica.applied_index()) {
-            maintain(node, &replica, has_turn);
+            let periodic = has_turn || (has_turn_in(LARGE_LOG_TURNS) && replica.has_large_log());
+            maintain(node, &replica, periodic);
         } else if let Some(active) = replica.active() {
             replica.quiesce_if_idle(&active);
         }

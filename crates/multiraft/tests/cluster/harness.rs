@@ -17,17 +17,23 @@ use cribwork_types::{
 };
 use prometheus_client::registry::Registry;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 pub const RANGE: RangeId = RangeId(1);
+
+/// Takes messages with the time at which they arrive.
+type Lane = mpsc::UnboundedSender<(Instant, Message)>;
 
 /// Delivers messages in order per pair of stores, unless the pair is cut.
 #[derive(Default)]
 pub struct Wire {
-    lanes: Mutex<HashMap<(StoreId, StoreId), mpsc::UnboundedSender<Message>>>,
+    lanes: Mutex<HashMap<(StoreId, StoreId), Lane>>,
     handlers: Mutex<HashMap<StoreId, Arc<dyn MessageHandler>>>,
     cut: Mutex<HashSet<StoreId>>,
     /// Pairs that do not reach each other, both ways round.
     parted: Mutex<HashSet<(StoreId, StoreId)>>,
+    /// How long each message takes.
+    delay: Mutex<Duration>,
     /// Messages handed over so far, by sender and receiver.
     delivered: Mutex<HashMap<(StoreId, StoreId), u64>>,
     /// Bytes of payload in all of them.
@@ -35,13 +41,16 @@ pub struct Wire {
 }
 
 impl Wire {
-    fn lane(self: &Arc<Self>, from: StoreId, to: StoreId) -> mpsc::UnboundedSender<Message> {
+    fn lane(self: &Arc<Self>, from: StoreId, to: StoreId) -> Lane {
         let mut lanes = self.lanes.lock().unwrap();
         let lane = lanes.entry((from, to)).or_insert_with(|| {
-            let (sender, mut messages) = mpsc::unbounded_channel::<Message>();
+            let (sender, mut messages) = mpsc::unbounded_channel::<(Instant, Message)>();
             let wire = self.clone();
             tokio::spawn(async move {
-                while let Some(message) = messages.recv().await {
+                while let Some((due, message)) = messages.recv().await {
+                    if due > Instant::now() {
+                        tokio::time::sleep_until(due).await;
+                    }
                     let cut = {
                         let cut = wire.cut.lock().unwrap();
                         cut.contains(&from) || cut.contains(&to)
@@ -66,6 +75,11 @@ impl Wire {
 
     pub fn delivered_bytes(&self) -> usize {
         *self.delivered_bytes.lock().unwrap()
+    }
+
+    /// Delays every later message by half of `round_trip`.
+    pub fn set_round_trip(&self, round_trip: Duration) {
+        *self.delay.lock().unwrap() = round_trip / 2;
     }
 
     /// Nothing reaches or leaves `store` any more.
@@ -93,7 +107,8 @@ struct Port {
 impl Sender for Port {
     fn send(&self, to: StoreId, _: Class, message: Message) -> Result<(), SendError> {
         if !self.runtime.is_stopped() {
-            let _ = self.wire.lane(self.from, to).send(message);
+            let due = Instant::now() + *self.wire.delay.lock().unwrap();
+            let _ = self.wire.lane(self.from, to).send((due, message));
         }
         Ok(())
     }

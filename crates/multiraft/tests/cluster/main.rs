@@ -17,6 +17,7 @@ mod quiesce;
 mod quiesced_elections;
 mod quorum_loss;
 mod recovery;
+mod rounds;
 mod safe_points;
 mod splits;
 mod writes;

@@ -2,7 +2,7 @@
 
 use cribwork_multiraft::{NewRange, RaftError};
 use cribwork_testkit::wait_until;
-use cribwork_types::{Cf, KeyRange, RangeId, ReplicaId};
+use cribwork_types::{Cf, KeyRange, RangeId, ReplicaId, StoreId};
 
 use crate::harness::{Cluster, RANGE, bound, descriptor, one_put, put, stores};
 
@@ -274,4 +274,44 @@ async fn a_member_without_data_votes_when_the_leader_is_gone() {
     cluster.settle(RIGHT).await;
     let late = cluster.replica(behind, RIGHT).unwrap();
     assert!(late.applied_index() > 0);
+}
+
+/// Splits at `count` keys in one call, and returns the stores that come to lead the new ranges.
+async fn split_many(cluster: &Cluster, count: u64) -> Vec<StoreId> {
+    cluster.put(RANGE, "a", "1").await;
+    let leader = cluster.leader(RANGE).await;
+    let (token, before) = (leader.token().await.unwrap(), leader.applied_index());
+    let split = |number: u64| {
+        let replicas = stores().map(|store| (store, ReplicaId(1000 * number + store.get())));
+        let right = NewRange { id: RangeId(10 + number), replicas: replicas.to_vec() };
+        (bound(&format!("k{number:04}")), right)
+    };
+    let made = leader.split_many(&token, (1..=count).rev().map(split).collect()).await.unwrap();
+    assert_eq!((made.len() as u64, leader.applied_index()), (count, before + 1), "one entry");
+    let mut leaders = Vec::new();
+    for number in 1..=count {
+        let (range, key) = (RangeId(10 + number), format!("k{number:04}"));
+        leaders.push(cluster.leader(range).await.leader().leader.unwrap().store);
+        let owner = cluster.nodes[&stores()[0]].multi.replica_for_key(&bound(&key));
+        assert_eq!(owner.unwrap().range_id(), range);
+    }
+    leaders
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_ranges_of_a_few_splits_keep_the_leader() {
+    assert_eq!(split_many(&Cluster::start().await, 5).await, [stores()[0]; 5]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_ranges_of_many_splits_elect_leaders_on_all_stores_without_instances() {
+    let cluster = Cluster::start().await;
+    // No store votes during its first lease.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    let leaders = split_many(&cluster, 90).await;
+    let led = stores().map(|store| leaders.iter().filter(|leader| **leader == store).count());
+    assert_eq!(led, [30; 3]);
+    assert_eq!(cluster.counted("cribwork_raft_elected_cold_total"), 90);
+    cluster.put(RangeId(50), "k0040x", "1").await;
+    assert_eq!(cluster.get(RangeId(50), "k0040x").await.as_deref(), Some(&b"1"[..]));
 }

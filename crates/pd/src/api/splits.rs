@@ -17,7 +17,7 @@ use crate::leader::PlacementDriver;
 const TIME_LIMIT: Duration = Duration::from_secs(2);
 /// Maximum number of keys per request to a leader. If the time limit expires during a request, none of its keys counts
 /// as done.
-const KEYS_AT_ONCE: usize = 64;
+const KEYS_AT_ONCE: usize = 512;
 /// Pause before a range is looked up again, so that the placement leader has learned of the last split.
 const PAUSE: Duration = Duration::from_millis(25);
 

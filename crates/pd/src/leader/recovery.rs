@@ -16,8 +16,10 @@ use cribwork_types::{
 
 use super::meta_storage::{self, Stored};
 
-/// How many ids of each kind are skipped.
-const IDS_SKIPPED: u64 = 1000;
+/// How many store ids are skipped.
+const STORE_IDS_SKIPPED: u64 = 1000;
+/// How many range and replica ids are skipped. One split request may use over 10,000.
+const IDS_SKIPPED: u64 = 100_000;
 /// How far a lost node's clock may have been ahead of this node's, in milliseconds. Timestamps resume that far ahead.
 const CLOCK_SKEW_MAX_MS: u64 = 10_000;
 
@@ -77,7 +79,9 @@ impl MetaRecovery {
             (IdKind::Replica, highest.replica.get()),
         ] {
             let next = ids.reserve(kind, 0)?;
-            ids.reserve(kind, (highest + 1).saturating_sub(next) + IDS_SKIPPED)?;
+            let skipped =
+                if matches!(kind, IdKind::Store) { STORE_IDS_SKIPPED } else { IDS_SKIPPED };
+            ids.reserve(kind, (highest + 1).saturating_sub(next) + skipped)?;
         }
         let (range, replica) = (ids.reserve(IdKind::Range, 0)?, ids.reserve(IdKind::Replica, 0)?);
         Ok(FreeIds { range: RangeId(range), replica: ReplicaId(replica) })
@@ -196,14 +200,14 @@ mod tests {
         assert_eq!(tables.lost_stores(&survivors), [StoreId(1), StoreId(6)]);
         let highest = HighestIds { store: StoreId(2), range: RangeId(4), replica: ReplicaId(90) };
         let free = tables.skip_ids(highest).unwrap();
-        assert_eq!((free.range, free.replica), (RangeId(1021), ReplicaId(1091)));
+        assert_eq!((free.range, free.replica), (RangeId(100_021), ReplicaId(100_091)));
         let ranges = [range(0, Continuation::Alone), range(9, Continuation::Empty)];
         let stored = reloaded(tables, &recovered(&survivors, &ranges, 40_000));
         assert_eq!((stored.cluster, stored.window_ms), (Some(8), Some(60_000)));
         assert_eq!(stored.features, FeatureLevel(2));
         let mut ids = stored.ids.unwrap();
         assert_eq!(ids.reserve(IdKind::Store, 0), Ok(1007), "above every known id");
-        assert_eq!(ids.reserve(IdKind::Range, 0), Ok(1022), "one was taken");
+        assert_eq!(ids.reserve(IdKind::Range, 0), Ok(100_022), "one was taken");
         let states: Vec<_> = stored.stores.iter().map(|it| (it.id.get(), it.state)).collect();
         let gone = StoreState::Decommissioned;
         assert_eq!(states, [(1, gone), (2, StoreState::Up), (3, gone), (6, gone)]);

@@ -25,6 +25,8 @@ use tonic::transport::Channel;
 use super::async_commit_recovery::AsyncCommitRecovery;
 use super::destroy_range::destroy;
 
+/// The most splits in one step. Applying them delays the store's other ranges by some tens of milliseconds.
+const SPLITS_AT_ONCE_MAX: usize = 1024;
 /// Attempts at a split while the range keeps changing.
 const SPLIT_ATTEMPTS: u32 = 5;
 /// Backoff between those attempts.
@@ -148,16 +150,21 @@ impl LocalRanges {
     async fn try_split(
         &self,
         replica: &Arc<Replica>,
-        bound: Bytes,
-    ) -> Result<(RangeDescriptor, RangeDescriptor), ServerError> {
+        bounds: &[Bytes],
+    ) -> Result<Vec<(RangeDescriptor, RangeDescriptor)>, ServerError> {
         // Check leadership first, so that a follower allocates no ids.
         let token = replica.token().await?;
         let stores: Vec<StoreId> =
             replica.descriptor().replicas.iter().map(|replica| replica.store).collect();
-        let id = RangeId(self.pd.alloc_ids(IdKind::Range, 1).await?);
-        let first = self.pd.alloc_ids(IdKind::Replica, stores.len() as u32).await?;
-        let replicas = stores.into_iter().zip((first..).map(ReplicaId)).collect();
-        Ok(replica.split(&token, bound, NewRange { id, replicas }).await?)
+        let count = bounds.len() as u32;
+        let ranges = (self.pd.alloc_ids(IdKind::Range, count).await?..).map(RangeId);
+        let first = self.pd.alloc_ids(IdKind::Replica, count * stores.len() as u32).await?;
+        let mut replicas = (first..).map(ReplicaId);
+        let splits = bounds.iter().zip(ranges).map(|(bound, id)| {
+            let replicas = stores.iter().copied().zip(&mut replicas).collect();
+            (bound.clone(), NewRange { id, replicas })
+        });
+        Ok(replica.split_many(&token, splits.collect()).await?)
     }
 }
 
@@ -168,13 +175,23 @@ impl RangeOps for LocalRanges {
         range: RangeId,
         bound: Bytes,
     ) -> Result<(RangeDescriptor, RangeDescriptor), ServerError> {
+        Ok(self.split_many_here(range, &[bound]).await?.swap_remove(0))
+    }
+
+    async fn split_many_here(
+        &self,
+        range: RangeId,
+        bounds: &[Bytes],
+    ) -> Result<Vec<(RangeDescriptor, RangeDescriptor)>, ServerError> {
         let replica = self.replica(range)?;
+        let bounds = &bounds[..bounds.len().min(SPLITS_AT_ONCE_MAX)];
+        let is_inside = || bounds.iter().all(|bound| replica.descriptor().span.contains(bound));
         let mut attempt = 1;
         loop {
-            match self.try_split(&replica, bound.clone()).await {
+            match self.try_split(&replica, bounds).await {
                 // Another split or a new term intervened. The retry allocates new ids.
                 Err(ServerError::Raft(RaftError::EpochChanged { .. } | RaftError::Busy { .. }))
-                    if attempt < SPLIT_ATTEMPTS && replica.descriptor().span.contains(&bound) =>
+                    if attempt < SPLIT_ATTEMPTS && is_inside() =>
                 {
                     attempt += 1;
                     self.runtime.sleep(SPLIT_PAUSE).await;

@@ -32,6 +32,8 @@ struct ReplicaState {
     /// Whether its range has a single voter.
     sole_voter: bool,
     term: u64,
+    /// The newest term in which it has sent a vote or an acknowledgement.
+    promised_term: u64,
     /// The last durable vote, in any incarnation.
     vote: Option<SavedVote>,
     /// The term and index up to which it has acknowledged its log to the leader as durable.
@@ -311,6 +313,7 @@ impl InvariantChecker {
             joint: replica.descriptor().is_joint(),
             sole_voter: replica.descriptor().voters().count() == 1,
             term: replica.leader().term,
+            promised_term: replica.promised_term(),
             vote: replica.saved_vote().or(before.and_then(|before| before.vote)),
             acknowledged: replica.acknowledged_log().or(before
                 .filter(|before| before.incarnation == incarnation)
@@ -337,6 +340,7 @@ impl InvariantChecker {
         let falls = [
             ("applied index", next.applied < before.applied),
             ("term", next.term < before.term),
+            ("promised term", next.promised_term < before.promised_term),
             ("version", next.epoch.version < before.epoch.version),
         ];
         for (what, _) in falls.into_iter().filter(|(_, falls)| *falls) {

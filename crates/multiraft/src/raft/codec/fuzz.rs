@@ -4,7 +4,6 @@ use cribwork_fuzz::{Shape, target};
 use openraft::OptionalSend;
 use openraft_rt_tokio::TokioRuntime;
 
-use super::super::streams::{StreamId, stream_append};
 use super::*;
 use crate::format::fuzz;
 use crate::format::records::Payload;

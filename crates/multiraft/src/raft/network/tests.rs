@@ -33,7 +33,8 @@ async fn a_candidate_with_a_fortified_leader_requests_no_votes() {
     assert!(replica.leadership().fortification().acknowledge(
         &replica.context().support,
         5,
-        StoreId(1)
+        StoreId(1),
+        Duration::ZERO
     ));
     assert!(ask(&multi, false).contains("bound to a leader"));
     assert_eq!(replica.leadership().fortification().term(), 5);
