@@ -199,7 +199,8 @@ impl Client {
         Ok(ask.await?.cluster)
     }
 
-    /// Returns the first `limit` ranges (0: all) that overlap `span` (encoded bounds), in key order.
+    /// Returns the first `limit` ranges (0: all) that overlap `span` (encoded bounds), in key order. The client
+    /// caches their routes, so later requests to them need no lookup.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -209,12 +210,13 @@ impl Client {
         limit: u32,
     ) -> Result<Vec<RangeLocation>, ClientError> {
         let mut call = self.core.call("ranges", Effect::Read);
-        self.core
-            .call_pd(&mut call, move |pd| {
-                let span = span.clone();
-                async move { pd.scan_regions(span, limit).await }
-            })
-            .await
+        let scan = self.core.call_pd(&mut call, move |pd| {
+            let span = span.clone();
+            async move { pd.scan_regions(span, limit).await }
+        });
+        let ranges = scan.await?;
+        ranges.iter().for_each(|range| drop(self.core.cache_route(range.clone())));
+        Ok(ranges)
     }
 
     /// Splits ranges at the given user keys; keys that already are range bounds are skipped. Returns the ranges that

@@ -1,7 +1,7 @@
 //! Setup before the load: splits the workload's keys into ranges and waits for their leaders to be balanced across the
 //! nodes.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,31 +59,21 @@ pub(crate) async fn run_number(
 }
 
 async fn split_missing(client: &Client, space: &KeySpace) -> Result<(), ClientError> {
-    let ranges = client.ranges(space.span(), 0).await?;
-    let admin = client.admin();
-    for (bound, key) in space.bounds().iter().zip(space.split_keys()) {
-        if begins_at(&ranges, bound) {
-            continue;
-        }
-        let mut rejections = 0;
-        while let Err(error) = admin.split(key.clone()).await {
-            // An earlier request whose response was lost may have made the split.
-            if begins_at(&client.ranges(space.span(), 0).await?, bound) {
-                break;
-            }
-            // Another client may have split the same range concurrently. The node then returns a non-retryable error,
-            // although a new request would succeed.
-            rejections += 1;
-            if rejections == SPLIT_ATTEMPTS || !matches!(error, ClientError::Refused { .. }) {
-                return Err(error);
-            }
+    let mut attempts = 0;
+    loop {
+        let ranges = client.ranges(space.span(), 0).await?;
+        let starts: HashSet<&Bytes> =
+            ranges.iter().map(|placed| &placed.range.span.start).collect();
+        let keys = space.bounds().into_iter().zip(space.split_keys());
+        let missing: Vec<Bytes> =
+            keys.filter(|(bound, _)| !starts.contains(bound)).map(|(_, key)| key).collect();
+        attempts += 1;
+        match client.split(missing).await {
+            // A merge or another client's split may be changing the range, and a new request would succeed.
+            Err(ClientError::Refused { .. }) if attempts < SPLIT_ATTEMPTS => {}
+            result => return result.map(drop),
         }
     }
-    Ok(())
-}
-
-fn begins_at(ranges: &[RangeLocation], bound: &Bytes) -> bool {
-    ranges.iter().any(|placed| placed.range.span.start == *bound)
 }
 
 async fn wait_for_balance(client: &Client, runtime: &Arc<dyn Runtime>, space: &KeySpace) {
@@ -107,11 +97,11 @@ async fn imbalance(client: &Client, space: &KeySpace) -> Result<Option<String>, 
     Ok(describe_imbalance(&ranges, &space.bounds(), up))
 }
 
-/// Describes any leader imbalance among the ranges that start at `bounds`. With N ranges, no store may lead more than
-/// `ceil(N / nodes) + 1`.
+/// Describes any leader imbalance among the ranges that start at `bounds`, which ascend. With N ranges, no store may
+/// lead more than `ceil(N / nodes) + 1`.
 fn describe_imbalance(ranges: &[RangeLocation], bounds: &[Bytes], nodes: usize) -> Option<String> {
-    let own: Vec<_> =
-        ranges.iter().filter(|placed| bounds.contains(&placed.range.span.start)).collect();
+    let is_own = |placed: &&RangeLocation| bounds.binary_search(&placed.range.span.start).is_ok();
+    let own: Vec<_> = ranges.iter().filter(is_own).collect();
     if own.len() < bounds.len() {
         return Some(format!("{} of {} ranges are known", own.len(), bounds.len()));
     }

@@ -1,9 +1,14 @@
 //! Timestamp batching: all callers that arrive while a TSO request is in flight share the next request.
+//!
+//! Waiting for that request costs half a round trip on average. So if the placement driver is distant, several requests
+//! are in flight.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_types::{Runtime, RuntimeExt, Timestamp};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::channel::{ChannelError, PdChannel};
@@ -11,6 +16,10 @@ use crate::routing::backoff::Backoff;
 
 /// Most timestamps in one request; far below the 2^18 that fit into a millisecond.
 const BATCH_MAX: usize = 4096;
+/// From this round trip on, requests overlap. Below it, fewer requests save more than the wait costs.
+const DISTANT: Duration = Duration::from_millis(1);
+/// Most requests in flight. Each uses a stream of its own.
+const TSO_IN_FLIGHT_MAX: usize = 4;
 /// Most callers queued for the batching task.
 const QUEUE_MAX: usize = 8192;
 
@@ -52,8 +61,24 @@ struct Task {
 
 impl Task {
     async fn run(self, mut waiters: mpsc::Receiver<Waiter>) {
-        let mut batch = Vec::new();
-        while waiters.recv_many(&mut batch, BATCH_MAX).await > 0 {
+        let (mut batch, mut in_flight) = (Vec::new(), FuturesUnordered::new());
+        // The shortest recent response time. Slower responses raise it only gradually, so it excludes queueing.
+        let mut round_trip = Duration::ZERO;
+        loop {
+            let limit = if round_trip >= DISTANT { TSO_IN_FLIGHT_MAX } else { 1 };
+            let has_room = in_flight.len() < limit;
+            tokio::select! {
+                biased;
+                Some(took) = in_flight.next() => {
+                    round_trip = Duration::min(took, round_trip + round_trip / 64 + DISTANT / 64);
+                    continue;
+                }
+                count = waiters.recv_many(&mut batch, BATCH_MAX), if has_room => {
+                    if count == 0 {
+                        return;
+                    }
+                }
+            }
             // Let other ready tasks join the batch.
             tokio::task::yield_now().await;
             while batch.len() < BATCH_MAX
@@ -63,13 +88,14 @@ impl Task {
             }
             batch.retain(|waiter| !waiter.is_closed());
             if !batch.is_empty() {
-                self.serve(std::mem::take(&mut batch)).await;
+                in_flight.push(self.serve(std::mem::take(&mut batch)));
             }
         }
     }
 
-    async fn serve(&self, batch: Vec<Waiter>) {
-        let count = batch.len() as u64;
+    /// Responds to the waiters of one request. Returns how long that took.
+    async fn serve(&self, batch: Vec<Waiter>) -> Duration {
+        let (count, begun) = (batch.len() as u64, self.runtime.now());
         // The timestamp of a caller that has gone away is left unused.
         match self.ask(count as u32).await {
             Ok(last) => {
@@ -84,6 +110,7 @@ impl Task {
                 }
             }
         }
+        self.runtime.now().saturating_sub(begun)
     }
 
     async fn ask(&self, count: u32) -> Result<Timestamp, ChannelError> {

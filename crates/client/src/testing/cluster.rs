@@ -58,6 +58,8 @@ pub(crate) struct Cluster {
     pub(crate) silent: Mutex<Vec<u64>>,
     pub(crate) tso: AtomicU64,
     pub(crate) tso_requests: AtomicU64,
+    /// The round trip of a timestamp request, in milliseconds.
+    pub(crate) tso_delay_ms: AtomicU64,
     pub(crate) lookups: AtomicU64,
     pub(crate) safe_point: AtomicU64,
     /// Most splits that a store performs for one request.
@@ -105,6 +107,7 @@ impl Cluster {
             silent: Mutex::default(),
             tso: AtomicU64::new(Timestamp::new(1_700_000_000_000, 0).get()),
             tso_requests: AtomicU64::new(0),
+            tso_delay_ms: AtomicU64::new(0),
             lookups: AtomicU64::new(0),
             safe_point: AtomicU64::new(0),
             splits_max: AtomicUsize::new(usize::MAX),
@@ -398,6 +401,9 @@ impl PdChannel for Link {
         self.cluster.tso_requests.fetch_add(1, Ordering::Relaxed);
         // Yield like a real round trip, so that callers arriving meanwhile join the next batch.
         tokio::task::yield_now().await;
+        if let delay_ms @ 1.. = self.cluster.tso_delay_ms.load(Ordering::Relaxed) {
+            self.cluster.runtime.sleep(Duration::from_millis(delay_ms)).await;
+        }
         if let Some(Fault::Unsent) = self.cluster.take_fault("Tso") {
             return Err(ChannelError::Unsent("scripted".into()));
         }

@@ -24,7 +24,7 @@ use crate::channel::endpoints::Survey;
 use crate::channel::health_probe::await_with_probe;
 use crate::channel::{ChannelError, Members, PdChannel, RangeLocation, StoreAddress};
 
-/// Most timestamp requests in flight on one stream. The client's batcher sends one at a time.
+/// Most timestamp requests in flight on one stream. The client sends one at a time.
 const TSO_QUEUE_MAX: usize = 4;
 /// How long the client tries to reach the leader after it has reached another node.
 const LEADER_HOP: Duration = Duration::from_millis(600);
@@ -35,9 +35,9 @@ type Client = PdClient<Channel>;
 struct Link {
     address: String,
     client: Client,
-    /// Taken out for the duration of a request, so that a cancelled request does not leave a stream with an unread
-    /// response.
-    tso: Mutex<Option<TsoStream>>,
+    /// The idle timestamp streams, at most as many as the client has had requests in flight. A request takes one out,
+    /// so that a cancelled request does not leave a stream with an unread response.
+    tso: parking_lot::Mutex<Vec<TsoStream>>,
 }
 
 struct TsoStream {
@@ -108,7 +108,7 @@ impl GrpcPd {
             return Err(ChannelError::refused(why));
         }
         let address = address.to_owned();
-        Ok((Arc::new(Link { address, client, tso: Mutex::default() }), members))
+        Ok((Arc::new(Link { address, client, tso: parking_lot::Mutex::default() }), members))
     }
 
     /// Finds a responsive node, preferably the leader. Starts with the members that `survey` found.
@@ -218,10 +218,10 @@ impl Link {
     }
 
     async fn tso(&self, request: pdpb::TsoRequest) -> Result<Timestamp, ChannelError> {
-        let mut slot = self.tso.lock().await;
+        let idle = self.tso.lock().pop();
         let count = request.count;
         let ended = || ChannelError::Unknown("the timestamp stream has ended".to_owned());
-        let mut stream = match slot.take() {
+        let mut stream = match idle {
             Some(stream) => {
                 stream.requests.send(request).await.map_err(|_| ended())?;
                 stream
@@ -238,7 +238,7 @@ impl Link {
                 "the response has the wrong number of timestamps".to_owned(),
             ));
         }
-        *slot = Some(stream);
+        self.tso.lock().push(stream);
         Ok(last)
     }
 }
