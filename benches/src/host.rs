@@ -10,10 +10,10 @@ use cribwork_types::Runtime;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-/// Threads of a node's runtime by default.
+/// Threads of a node's runtime on a small machine.
 const WORKERS: usize = 1;
 
-/// One thread with the tokio runtime that a node has by default. It runs between measurements too, so
+/// One thread with the tokio runtime of such a node. It runs between measurements too, so
 /// that no lease or connection dies of the benchmark's own pauses. Ends when dropped.
 pub struct Host {
     handle: Handle,

@@ -21,7 +21,9 @@ pub struct Turn {
 impl Turn {
     /// Waits until one of the turns is free.
     pub fn take() -> Self {
-        let turns = std::thread::available_parallelism().map_or(1, NonZero::get);
+        // From four cores on, a node uses several of them.
+        let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+        let turns = cores.min(3).max(cores / 4);
         wait_until("a turn to run a cluster", WAIT_MAX, || {
             (0..turns).find_map(Self::try_take).ok_or_else(|| format!("all {turns} are taken"))
         })

@@ -96,11 +96,14 @@ fn the_error_that_ends_a_node_is_json_too() {
 fn printed_settings_make_a_configuration_file() {
     let directory = TempDir::new().unwrap();
     let file = directory.path().join("node.toml");
-    let printed = run(&["start", "--print-config", "--zone", "a \"b\"", "--memory", "448M"], LIMIT);
+    let printed = run(
+        &["start", "--print-config", "--zone", "a \"b\"", "--memory", "448M", "--workers", "5"],
+        LIMIT,
+    );
     std::fs::write(&file, printed.ok()).unwrap();
     let args = ["start", "--print-config", "--config", file.to_str().unwrap(), "--output", "json"];
     let settings = run(&args, LIMIT).json();
     assert_eq!(settings["zone"], "a \"b\"");
     assert_eq!(settings["engine.block-cache"], "16MiB");
-    assert_eq!(settings["workers"], 1);
+    assert_eq!(settings["workers"], 5);
 }

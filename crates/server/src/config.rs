@@ -42,7 +42,8 @@ const CONNECTIONS_MIN: usize = 64;
 /// Allowed values of the message size limits: at least what every node accepts, at most what protobuf allows.
 const LARGE_MESSAGE_BYTES: std::ops::RangeInclusive<u64> = 16 << 20..=2 << 30;
 
-/// All settings of a node. The defaults do not depend on the machine; [`Config::load`] sizes them for its memory.
+/// All settings of a node. The defaults do not depend on the machine; [`Config::load`] sizes them for its memory
+/// and cores.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Config {

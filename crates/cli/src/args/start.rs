@@ -53,7 +53,7 @@ pub(crate) struct NodeFlags {
     /// Configuration file, in TOML
     #[arg(long, env = variable("CRIBWORK_CONFIG"), value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Number of threads that serve requests [default: 1]
+    /// Number of threads that serve requests [default: 1 below 4 cores, else three quarters of the cores, up to 16]
     #[arg(long, env = variable("CRIBWORK_WORKERS"))]
     pub(crate) workers: Option<String>,
     /// Amount of memory to size caches and budgets for, such as 2GiB [default: the machine's memory or the cgroup

@@ -15,6 +15,8 @@ use crate::output::{print, table};
 
 /// Number of ranges checked concurrently.
 const CONCURRENCY: usize = 4;
+/// Their total size, in MiB. Each replica has only a few seconds for its checksums.
+const CONCURRENT_MIB_MAX: u32 = 384;
 /// Maximum attempts to get a checksum from every replica of a range. A replica may be moving to another store, or may
 /// have been restored from a snapshot.
 const ATTEMPTS: u32 = 5;
@@ -94,8 +96,7 @@ impl Verdict {
 pub(crate) async fn verify(context: &Context, only: Option<u64>) -> Result<(), Failure> {
     let admin = &context.admin().with_timeout(context.global.move_timeout());
     let all = admin.ranges().await?;
-    let wanted = all.iter().map(|range| range.id).filter(|id| only.is_none_or(|only| only == *id));
-    let wanted: Vec<RangeId> = wanted.map(RangeId).collect();
+    let wanted: Vec<_> = all.iter().filter(|range| only.is_none_or(|id| id == range.id)).collect();
     if wanted.is_empty() {
         let message = format!("range {} does not exist", only.unwrap_or_default());
         let hint = "list the ranges with `cribwork ranges`";
@@ -105,8 +106,12 @@ pub(crate) async fn verify(context: &Context, only: Option<u64>) -> Result<(), F
         ProgressStyle::with_template("{wide_bar} {pos}/{len} ranges compared, {eta} left")
             .unwrap_or_else(|_| ProgressStyle::default_bar()),
     );
-    let compared =
-        wanted.into_iter().map(|id| async move { (id, verify_range(context, admin, id).await) });
+    let budget = &tokio::sync::Semaphore::new(CONCURRENT_MIB_MAX as usize);
+    let compared = wanted.into_iter().map(|range| async move {
+        let mib = (range.size_bytes >> 20).min(CONCURRENT_MIB_MAX.into());
+        let (_share, id) = (budget.acquire_many(mib as u32).await, RangeId(range.id));
+        (id, verify_range(context, admin, id).await)
+    });
     let mut compared = futures::stream::iter(compared).buffer_unordered(CONCURRENCY);
     let mut verdict = Verdict::default();
     while let Some((id, found)) = compared.next().await {

@@ -26,7 +26,7 @@ const SPLIT_SIZE_MIN: u64 = 1 << 20;
 const SPLIT_SIZE_MAX: u64 = 256 << 20;
 
 /// The default of `split_size`: a larger range is split.
-pub const SPLIT_SIZE_BYTES: u64 = 96 << 20;
+pub const SPLIT_SIZE_BYTES: u64 = 256 << 20;
 /// The default of `split_load`: a range with more requests per second is split. Every 4 KiB of data count as one more
 /// request.
 ///
@@ -374,7 +374,7 @@ mod tests {
         let settings = Settings::default();
         assert_eq!(settings.policy(), PlacementPolicy::default());
         let values: Vec<_> = settings.list("").unwrap().into_iter().map(|it| it.value).collect();
-        let defaults = "3 300s 96MiB 20000 on 20MiB 60m 30s 10m auto off 100ms off";
+        let defaults = "3 300s 256MiB 20000 on 20MiB 60m 30s 10m auto off 100ms off";
         assert_eq!(values.join(" "), defaults);
         assert!(!settings.replaces_inconsistent());
         assert!(settings.with(REPLACE_DIFFERING, "on").unwrap().replaces_inconsistent());

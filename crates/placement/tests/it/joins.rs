@@ -79,7 +79,10 @@ fn numbers_are_even_where_sizes_cannot_be() {
 fn a_few_large_ranges_cause_few_detours() {
     let sizes = [15, 0, 0, 0, 87, 10, 0, 1, 0, 15, 60, 0, 8, 70, 1, 0, 69].map(|mib| mib << 20);
     let Joined { carried, mean, detours } = join(&sizes, 2, DEADLINE_MS);
-    assert!(carried.iter().all(|bytes| is_near(*bytes, mean, f64::from(87 << 19))), "bytes: {carried:?}");
+    assert!(
+        carried.iter().all(|bytes| is_near(*bytes, mean, f64::from(87 << 19))),
+        "bytes: {carried:?}"
+    );
     assert!(detours <= 12, "{detours} moves more than needed");
 }
 

@@ -1,4 +1,4 @@
-//! Sizes caches and budgets for the memory that a node may use.
+//! Sizes caches and budgets for the memory that a node may use, and its threads for its cores.
 
 use cribwork_rpc::ServerError;
 use cribwork_rpc::units::format_size;
@@ -14,6 +14,15 @@ const GROWTH_FROM: u64 = 4096 * MIB;
 /// The block cache gets the memory over [`GROWTH_FROM`] divided by this. The rest is left to the page cache, which
 /// holds the same blocks compressed, and to other nodes on the machine.
 const BLOCK_CACHE_DIVISOR: u64 = 8;
+
+/// Below this many cores a node has one worker. Several cost a fifth more CPU per operation, and the log writer and
+/// compactions need cores too.
+const WORKER_POOL_CORES_MIN: usize = 4;
+/// The most workers by default. Beyond that, the apply task limits the write rate (docs/sizing.md).
+const DEFAULT_WORKERS_MAX: usize = 16;
+/// One core in this many is left to flushes and compactions.
+const CORES_PER_BACKGROUND_JOB: usize = 4;
+const DEFAULT_BACKGROUND_JOBS_MAX: usize = 8;
 
 impl Config {
     /// The bytes that all configurable caches and budgets take if they are full at the same time.
@@ -68,6 +77,18 @@ pub(super) fn fit(config: &mut Config, memory: u64, file: &toml::Table) -> Resul
     }
 }
 
+/// Sizes the thread counts that `file` omits.
+pub(super) fn fit_threads(config: &mut Config, cores: usize, file: &toml::Table) {
+    let background = cores / CORES_PER_BACKGROUND_JOB;
+    if !file.contains_key("workers") && cores >= WORKER_POOL_CORES_MIN {
+        config.workers = (cores - background).min(DEFAULT_WORKERS_MAX);
+    }
+    if file.get("engine").is_none_or(|engine| engine.get("background-jobs").is_none()) {
+        let jobs = &mut config.engine.background_jobs;
+        *jobs = (*jobs).max(background.min(DEFAULT_BACKGROUND_JOBS_MAX) as _);
+    }
+}
+
 /// Caches fill up in normal use, so they must fit. The budgets in `limits` are ceilings that a load may never reach.
 fn check_caches(config: &Config, memory: u64) -> Result<(), ServerError> {
     let engine = &config.engine;
@@ -105,6 +126,18 @@ mod tests {
         let mut expected = Config::default();
         expected.engine.block_cache = 128 * MIB + 4 * GIB;
         assert_eq!(sized("", 36 * GIB).unwrap(), expected);
+    }
+
+    #[test]
+    fn threads_follow_the_cores_unless_they_are_given() {
+        let threads = |text: &str, cores| {
+            let mut config = Config::from_toml(text).unwrap();
+            fit_threads(&mut config, cores, &toml::from_str(text).unwrap());
+            (config.workers, config.engine.background_jobs)
+        };
+        let by_cores = [1, 3, 4, 16, 192].map(|cores| threads("", cores));
+        assert_eq!(by_cores, [(1, 2), (1, 2), (3, 2), (12, 4), (16, 8)]);
+        assert_eq!(threads("workers = 1\nengine.background-jobs = 2", 16), (1, 2));
     }
 
     #[test]

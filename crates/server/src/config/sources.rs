@@ -28,7 +28,8 @@ impl Config {
     }
 
     /// Reads settings from a file, if there is one, and sizes the caches and budgets that it does not set for `memory`
-    /// bytes, usually [`Config::available_memory`]. Without `memory` they keep their defaults.
+    /// bytes, usually [`Config::available_memory`]. It also sizes the threads for the available cores. Without
+    /// `memory`, all of these keep their defaults.
     ///
     /// # Errors
     /// As [`Config::from_file`], and [`ServerError::Config`] if the file's caches cannot fit into `memory`.
@@ -43,7 +44,11 @@ impl Config {
         };
         let mut config: Self = toml::from_str(&text).map_err(in_file)?;
         if let Some(memory) = memory {
-            sizing::fit(&mut config, memory, &toml::from_str(&text).map_err(in_file)?)?;
+            let file = toml::from_str(&text).map_err(in_file)?;
+            sizing::fit(&mut config, memory, &file)?;
+            // This respects the process's CPU affinity and the quota of its cgroup.
+            let cores = std::thread::available_parallelism().map_or(1, usize::from);
+            sizing::fit_threads(&mut config, cores, &file);
         }
         Ok(config)
     }

@@ -40,7 +40,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 /// Maximum interval between two ranges of the background check.
 const PERIOD_MAX: Duration = Duration::from_secs(60);
-/// Minimum interval. Checking a 96 MiB range costs each of its stores a third of a second of CPU, and reads the whole
+/// Minimum interval. Checking a 256 MiB range costs each of its stores nearly a second of CPU, and reads the whole
 /// range from disk.
 const PERIOD_MIN: Duration = Duration::from_secs(5);
 /// The interval under [`Quirk::EagerVerify`].

@@ -221,7 +221,7 @@ fn settings_hold_over_restarts() {
     let kept = [
         ("replication_factor", "3"),
         ("repair_after", "10s"),
-        ("split_size", "96MiB"),
+        ("split_size", "256MiB"),
         ("split_load", "20000"),
         ("merge", "on"),
         ("merge_below", "20MiB"),
