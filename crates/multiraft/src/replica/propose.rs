@@ -285,12 +285,11 @@ impl Replica {
         let payload = encode_payload(id, commands);
         self.proposals.pending().register(id.number, term, callers);
         let deadline = context.runtime.now() + context.options.fate_timeout;
+        let not_proposed =
+            || self.proposals.pending().decide_all(id.number, ProposalOutcome::NotProposed);
         loop {
             let Ok(active) = self.instance().await else {
-                return self
-                    .proposals
-                    .pending()
-                    .decide_all(id.number, ProposalOutcome::NotProposed);
+                return not_proposed();
             };
             if strikes(Quirk::EmptyEntries) {
                 self.append_empty(&active, term);
@@ -313,25 +312,12 @@ impl Replica {
                     context.runtime.sleep(Duration::from_millis(20)).await;
                 }
                 Some(Err(WriteError::NotLeader)) => {
-                    return self
-                        .proposals
-                        .pending()
-                        .decide_all(id.number, ProposalOutcome::NotProposed);
+                    return not_proposed();
                 }
                 Some(Err(WriteError::LeaseExpired)) => {
-                    let left = deadline.saturating_sub(context.runtime.now());
-                    let limit = left.min(Duration::from_millis(500));
-                    let confirmed = Box::pin(self.read_index(&active, limit)).await;
-                    let may_retry = match confirmed {
-                        Ok(now) => now == term,
-                        Err(WriteError::LeaseExpired) => self.still_leads(term, left),
-                        Err(_) => false,
-                    };
+                    let may_retry = Box::pin(self.confirm_term(&active, term, deadline)).await;
                     if !may_retry || !*has_turn {
-                        return self
-                            .proposals
-                            .pending()
-                            .decide_all(id.number, ProposalOutcome::NotProposed);
+                        return not_proposed();
                     }
                 }
                 Some(Err(WriteError::Discarded)) => {
@@ -349,6 +335,22 @@ impl Replica {
                     );
                 }
             }
+        }
+    }
+
+    /// Tries to renew the lease after a write was refused for lack of one. Returns true if a retry may succeed.
+    async fn confirm_term(
+        self: &Arc<Self>,
+        active: &ActiveInstance,
+        term: u64,
+        deadline: Duration,
+    ) -> bool {
+        let left = deadline.saturating_sub(self.context.runtime.now());
+        match self.read_index(active, left.min(Duration::from_millis(500))).await {
+            Ok(now) => now == term,
+            Err(WriteError::LeaseExpired) => self.still_leads(term, left),
+            // A stopped instance fails at once, so retrying would never yield.
+            Err(_) => false,
         }
     }
 

@@ -49,7 +49,7 @@ impl Wire {
             tokio::spawn(async move {
                 while let Some((due, message)) = messages.recv().await {
                     if due > Instant::now() {
-                        tokio::time::sleep_until(due).await;
+                        pass(due - Instant::now()).await;
                     }
                     let cut = {
                         let cut = wire.cut.lock().unwrap();
@@ -125,6 +125,11 @@ pub struct Cluster {
     pub wire: Arc<Wire>,
     pub nodes: HashMap<StoreId, Node>,
     tune: fn(&mut MultiRaftOptions),
+}
+
+/// Lets `duration` pass on the paused clock, for a delay or an idle period that is part of the scenario.
+pub async fn pass(duration: Duration) {
+    cribwork_types::Runtime::sleep(&*TestRuntime::new(), duration).await;
 }
 
 pub fn stores() -> [StoreId; 3] {

@@ -6,9 +6,9 @@ use cribwork_multiraft::RaftError;
 use cribwork_testkit::wait_until;
 use cribwork_types::StoreId;
 use futures::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use crate::harness::{Cluster, RANGE, put, stores};
+use crate::harness::{Cluster, RANGE, pass, put, stores};
 
 const ROUND_TRIP: Duration = Duration::from_millis(30);
 
@@ -18,7 +18,7 @@ async fn idle_cluster(round_trip: Duration) -> Cluster {
     cluster.wire.set_round_trip(round_trip);
     for _ in 0..2 {
         cluster.put(RANGE, "first", "1").await;
-        sleep(Duration::from_secs(3)).await;
+        pass(Duration::from_secs(3)).await;
     }
     cluster
 }
@@ -40,7 +40,7 @@ async fn writes_to_one_range_do_not_wait_for_each_other() {
     let cluster = idle_cluster(ROUND_TRIP).await;
     let leader = cluster.leader(RANGE).await;
     let write = async |due_ms| {
-        sleep(Duration::from_millis(due_ms)).await;
+        pass(Duration::from_millis(due_ms)).await;
         let begun = Instant::now();
         let index = put(&leader, "k", "1").await.unwrap().index;
         (index, begun.elapsed())
@@ -69,11 +69,11 @@ async fn the_deferred_follower_gets_sparse_writes_in_batches_and_in_time() {
     let before = leader.applied_index();
     for _ in 0..4 {
         put(&leader, "k", "1").await.unwrap();
-        sleep(Duration::from_millis(100)).await;
+        pass(Duration::from_millis(100)).await;
     }
     let held = || [needed, deferred].map(|store| last_acknowledged(&cluster, store) - before);
     assert_eq!(held(), [4, 0]);
-    sleep(Duration::from_millis(121)).await;
+    pass(Duration::from_millis(121)).await;
     assert_eq!(held(), [4, 4]);
 }
 
@@ -83,9 +83,9 @@ async fn a_caller_that_waits_for_followers_gets_the_backlog_applied_at_once() {
     let leader = cluster.leader(RANGE).await;
     let index = put(&leader, "k", "1").await.unwrap().index;
     let applied = || stores().map(|store| cluster.replica(store, RANGE).unwrap().applied_index());
-    sleep(Duration::from_millis(10)).await;
+    pass(Duration::from_millis(10)).await;
     assert_eq!(applied(), [index, index - 1, index - 1]);
     leader.flush_followers();
-    sleep(Duration::from_millis(1)).await;
+    pass(Duration::from_millis(1)).await;
     assert_eq!(applied(), [index; 3]);
 }

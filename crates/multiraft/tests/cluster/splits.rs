@@ -4,7 +4,7 @@ use cribwork_multiraft::{NewRange, RaftError};
 use cribwork_testkit::wait_until;
 use cribwork_types::{Cf, KeyRange, RangeId, ReplicaId, StoreId};
 
-use crate::harness::{Cluster, RANGE, bound, descriptor, one_put, put, stores};
+use crate::harness::{Cluster, RANGE, bound, descriptor, one_put, pass, put, stores};
 
 pub const RIGHT: RangeId = RangeId(2);
 
@@ -307,7 +307,7 @@ async fn the_ranges_of_a_few_splits_keep_the_leader() {
 async fn the_ranges_of_many_splits_elect_leaders_on_all_stores_without_instances() {
     let cluster = Cluster::start().await;
     // No store votes during its first lease.
-    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    pass(std::time::Duration::from_secs(1)).await;
     let leaders = split_many(&cluster, 90).await;
     let led = stores().map(|store| leaders.iter().filter(|leader| **leader == store).count());
     assert_eq!(led, [30; 3]);
