@@ -18,7 +18,7 @@ const BLOCK_CACHE_DIVISOR: u64 = 8;
 /// Below this many cores a node has one worker. Several cost a fifth more CPU per operation, and the log writer and
 /// compactions need cores too.
 const WORKER_POOL_CORES_MIN: usize = 4;
-/// The most workers by default. Beyond that, the apply task limits the write rate (docs/sizing.md).
+/// The most workers by default. The apply task limits the write rate before that (docs/sizing.md).
 const DEFAULT_WORKERS_MAX: usize = 16;
 /// One core in this many is left to flushes and compactions.
 const CORES_PER_BACKGROUND_JOB: usize = 4;
