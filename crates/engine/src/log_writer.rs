@@ -33,8 +33,10 @@ use std::time::Duration;
 use cribwork_types::quirk::{Quirk, strikes};
 use cribwork_types::{BoxFuture, Runtime, WriteBatch, mutant};
 use crossbeam::queue::ArrayQueue;
+use prometheus_client::registry::Registry;
 use tokio::sync::{Notify, mpsc, oneshot};
 
+use crate::metrics::LogWriterTimes;
 use crate::{Engine, EngineError, LogWriterMetrics, mutants};
 use sync_times::SyncTimes;
 use throttle::{PressureGauge, SAMPLE_PERIOD, Throttle};
@@ -110,6 +112,7 @@ struct Shared {
     syncs: SyncTimes,
     runtime: Arc<dyn Runtime>,
     pressure: PressureGauge,
+    times: LogWriterTimes,
     /// The number of the last batch that the worker has begun.
     begun: AtomicU64,
     /// The number of the last batch that was synced and has had its callbacks.
@@ -147,6 +150,7 @@ impl LogWriter {
             syncs: SyncTimes::default(),
             runtime: Arc::clone(&runtime),
             pressure: PressureGauge::new(&engine),
+            times: LogWriterTimes::default(),
             begun: AtomicU64::new(0),
             synced: AtomicU64::new(0),
             sync_ended: Notify::new(),
@@ -222,6 +226,11 @@ impl LogWriter {
         while shared.pressure.read(&*shared.runtime) >= 1.0 && shared.check_open().is_ok() {
             shared.runtime.sleep(SAMPLE_PERIOD / 4).await;
         }
+    }
+
+    /// Adds the counters of the time spent writing and throttled to `registry`.
+    pub fn register_times(&self, registry: &mut Registry) {
+        self.handle.shared.times.register(registry);
     }
 
     /// Checks that the writer accepts appends.
@@ -456,7 +465,7 @@ impl Worker {
                 return unsent.0.run_callbacks(&self.guard.0);
             }
             if let Some(pause) = throttle.pause(bytes, shared.pressure.read(&*self.runtime)) {
-                self.metrics.throttled_seconds.inc_by(pause.as_secs_f64());
+                shared.times.throttled.inc_by(pause.as_secs_f64());
                 self.runtime.sleep(pause).await;
             }
         }
@@ -507,9 +516,8 @@ impl Worker {
         if !batch.is_empty() {
             let start = self.runtime.now();
             self.engine.write(batch)?;
-            self.metrics
-                .write_seconds
-                .inc_by(self.runtime.now().saturating_sub(start).as_secs_f64());
+            let elapsed = self.runtime.now().saturating_sub(start);
+            self.guard.0.shared.times.writing.inc_by(elapsed.as_secs_f64());
             self.metrics.batches.inc();
         }
         if sync && !mutant!(AckBeforeFsync) {

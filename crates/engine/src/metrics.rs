@@ -23,10 +23,6 @@ pub struct LogWriterMetrics {
     pub fsync_seconds: Histogram,
     /// Queue length at the start of the last batch (`cribwork_log_queue_depth`).
     pub queue_depth: Gauge,
-    /// Time spent writing batches, without their syncs (`cribwork_log_write_seconds_total`).
-    pub write_seconds: Counter<f64, AtomicU64>,
-    /// Time spent pausing for flushes and compactions (`cribwork_log_throttled_seconds_total`).
-    pub throttled_seconds: Counter<f64, AtomicU64>,
 }
 
 impl LogWriterMetrics {
@@ -40,8 +36,6 @@ impl LogWriterMetrics {
             // From 50 us (a disk with a non-volatile write cache) to 1.6 s (a failing disk).
             fsync_seconds: Histogram::new(exponential_buckets(50e-6, 2.0, 16)),
             queue_depth: Gauge::default(),
-            write_seconds: Counter::default(),
-            throttled_seconds: Counter::default(),
         };
         let all = metrics.clone();
         registry.register("cribwork_log_appends", "Log appends by all Raft groups", all.appends);
@@ -50,10 +44,25 @@ impl LogWriterMetrics {
         registry.register("cribwork_log_bytes", "Bytes of keys and values appended", all.bytes);
         registry.register("cribwork_log_fsync_seconds", "Duration of an fsync", all.fsync_seconds);
         registry.register("cribwork_log_queue_depth", "Queued log appends", all.queue_depth);
-        let help = "Time that the log writer has spent writing batches, without their fsyncs";
-        registry.register("cribwork_log_write_seconds", help, all.write_seconds);
-        let help = "Time that the log writer has paused because compaction was behind";
-        registry.register("cribwork_log_throttled_seconds", help, all.throttled_seconds);
         metrics
+    }
+}
+
+/// Where the log writer's time goes. These counters are not in [`LogWriterMetrics`], because a new field there would
+/// break programs that build it with a struct literal.
+#[derive(Debug, Default)]
+pub(crate) struct LogWriterTimes {
+    /// Seconds spent writing batches, without their syncs (`cribwork_log_write_seconds_total`).
+    pub(crate) writing: Counter<f64, AtomicU64>,
+    /// Seconds spent pausing for flushes and compactions (`cribwork_log_throttled_seconds_total`).
+    pub(crate) throttled: Counter<f64, AtomicU64>,
+}
+
+impl LogWriterTimes {
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        let help = "Time that the log writer has spent writing batches, without their fsyncs";
+        registry.register("cribwork_log_write_seconds", help, self.writing.clone());
+        let help = "Time that the log writer has paused because compaction was behind";
+        registry.register("cribwork_log_throttled_seconds", help, self.throttled.clone());
     }
 }

@@ -266,7 +266,7 @@ async fn under_full_pressure_appends_are_slowed_and_direct_writers_wait() {
     let mut batch = WriteBatch::new();
     batch.put(Cf::Raft, "key", vec![0; 64 << 10]);
     fixture.writer.write_durable(batch).await.unwrap();
-    wait_until("a pause", || fixture.metrics.throttled_seconds.get() > 0.0).await;
+    wait_until("a pause", || fixture.writer.handle.shared.times.throttled.get() > 0.0).await;
     fixture.engine.set_write_pressure(0.0);
     waiting.await;
 }

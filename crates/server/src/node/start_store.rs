@@ -327,6 +327,7 @@ fn open_groups(
         LogWriterMetrics::register(&mut node.registry.lock()),
         node.on_fatal.clone(),
     );
+    writer.register_times(&mut node.registry.lock());
     let parts = NodeParts {
         engine: node.engine.clone(),
         writer: writer.clone(),
