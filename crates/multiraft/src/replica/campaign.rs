@@ -54,7 +54,8 @@ pub(crate) enum CampaignTime {
 pub(crate) fn campaign_time(replica: &Arc<Replica>) -> Option<CampaignTime> {
     let context = replica.context();
     let mut timer = replica.leadership.campaign_timer();
-    if strikes(Quirk::Campaign) && votes(replica) {
+    // A candidate votes for itself, which the vote leases of an earlier process may forbid.
+    if strikes(Quirk::Campaign) && votes(replica) && !context.within_first_lease() {
         return Some(CampaignTime::Now(UNUSED, replica.now_ms()));
     }
     if !is_leaderless(replica) || context.within_first_lease() {

@@ -7,6 +7,8 @@
 //!
 //! Invariant: commands enter the log in queue order, or not at all. Callers rely on that after a write whose outcome
 //! they did not wait for. So a batch keeps the range's *turn* for as long as it may have to be submitted again.
+//! The exception is a batch that waits for room in the instance's queue: a later batch may overtake it, but only while
+//! its callers still wait for its outcome.
 
 use std::sync::Arc;
 use std::task::Poll;

@@ -45,7 +45,7 @@ impl Replica {
 
     /// Like [`Replica::split`] for several keys, in one log entry if they fit. The keys must descend, so that each
     /// splits the left side of the one before. Returns both sides of each split that was made. If another command
-    /// changes the range meanwhile, those may not be the first ones.
+    /// changes the range meanwhile, those may not be the first ones. A split that is not returned may still take effect.
     ///
     /// The new ranges of a few splits are led from this store at once. Those of many splits elect their leaders, which
     /// spreads them over the stores without a Raft instance or a leadership transfer for each.
