@@ -14,7 +14,7 @@
 //! prefix of the writes that includes everything synced.
 //!
 //! Modules, lowest first:
-//! - `error`, `options`, `metrics`, `api`, `identity`, `mutants`: the traits and shared types;
+//! - `error`, `options`, `metrics`, `api`, `cache_only`, `identity`, `mutants`: the traits and shared types;
 //! - `data_dir/`: the directory's lock, format version and corruption marker;
 //! - `memory/` and `rocks/`: the two engines;
 //! - `watched`, `log_writer` and [`testing`]: layers over any engine.
@@ -23,6 +23,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests unwrap and run on real time"))]
 
 mod api;
+mod cache_only;
 mod data_dir;
 mod error;
 #[cfg(test)]
@@ -38,6 +39,7 @@ pub mod testing;
 mod watched;
 
 pub use api::{Cursor, DiskSpace, Engine, EngineSnapshot, KEY_STORED_BYTES_MAX, check_keys};
+pub use cache_only::{cache_only, check_disk_read, has_missed_cache};
 pub use data_dir::damage::{finish_set_aside, has_database, note_damage, noted_damage, set_aside};
 pub use data_dir::format::FORMAT_VERSION;
 pub use error::EngineError;

@@ -2,12 +2,13 @@
 
 use cribwork_types::mutant;
 
-use crate::{Engine, EngineError};
+use crate::{Engine, EngineError, cache_only};
 
-/// `DamageAsAbsence`: turns corruption into an empty result.
-pub(crate) fn hide_corruption<T: Default>(read: Result<T, EngineError>) -> Result<T, EngineError> {
+/// `DamageAsAbsence`, `MissAsAbsence`: turn corruption or a cache miss into an empty result.
+pub(crate) fn hide_error<T: Default>(read: Result<T, EngineError>) -> Result<T, EngineError> {
     match read {
         Err(EngineError::Corruption { .. }) if mutant!(DamageAsAbsence) => Ok(T::default()),
+        Err(error) if mutant!(MissAsAbsence) && cache_only::is_miss(&error) => Ok(T::default()),
         read => read,
     }
 }

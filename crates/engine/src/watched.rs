@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange, WriteBatch, mutant};
 
-use crate::mutants::hide_corruption;
-use crate::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot};
+use crate::mutants::hide_error;
+use crate::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot, cache_only};
 
 /// Receives the first failure.
 type Hook = Arc<dyn Fn(EngineError) + Send + Sync>;
@@ -29,6 +29,7 @@ impl FailureReporter {
             | EngineError::Io { .. }
             | EngineError::DiskFull { .. }),
         ) = &result
+            && !cache_only::is_miss(error)
             && !self.reported.swap(true, Ordering::AcqRel)
         {
             (self.hook)(error.clone());
@@ -68,7 +69,7 @@ impl Engine for Watched {
     }
 
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.reporter.check(hide_corruption(self.engine.get(cf, key)))
+        self.reporter.check(hide_error(self.engine.get(cf, key)))
     }
 
     fn snapshot(&self) -> Arc<dyn EngineSnapshot> {
@@ -116,7 +117,7 @@ struct WatchedSnapshot {
 
 impl EngineSnapshot for WatchedSnapshot {
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.reporter.check(hide_corruption(self.snapshot.get(cf, key)))
+        self.reporter.check(hide_error(self.snapshot.get(cf, key)))
     }
 
     fn cursor(&self, cf: Cf, range: &KeyRange) -> Box<dyn Cursor + Send + '_> {
@@ -139,27 +140,27 @@ struct WatchedCursor<'a> {
 
 impl Cursor for WatchedCursor<'_> {
     fn seek_to_first(&mut self) -> Result<bool, EngineError> {
-        self.reporter.check(hide_corruption(self.cursor.seek_to_first()))
+        self.reporter.check(hide_error(self.cursor.seek_to_first()))
     }
 
     fn seek_to_last(&mut self) -> Result<bool, EngineError> {
-        self.reporter.check(hide_corruption(self.cursor.seek_to_last()))
+        self.reporter.check(hide_error(self.cursor.seek_to_last()))
     }
 
     fn seek(&mut self, key: &[u8]) -> Result<bool, EngineError> {
-        self.reporter.check(hide_corruption(self.cursor.seek(key)))
+        self.reporter.check(hide_error(self.cursor.seek(key)))
     }
 
     fn seek_for_prev(&mut self, key: &[u8]) -> Result<bool, EngineError> {
-        self.reporter.check(hide_corruption(self.cursor.seek_for_prev(key)))
+        self.reporter.check(hide_error(self.cursor.seek_for_prev(key)))
     }
 
     fn next(&mut self) -> Result<bool, EngineError> {
-        self.reporter.check(hide_corruption(self.cursor.next()))
+        self.reporter.check(hide_error(self.cursor.next()))
     }
 
     fn prev(&mut self) -> Result<bool, EngineError> {
-        self.reporter.check(hide_corruption(self.cursor.prev()))
+        self.reporter.check(hide_error(self.cursor.prev()))
     }
 
     fn key(&self) -> &[u8] {

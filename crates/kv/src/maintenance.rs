@@ -99,7 +99,8 @@ impl Maintenance {
         keys: &[Bytes],
         batch: WriteBatch,
     ) -> Result<(), MaintenanceError> {
-        let write = self.scheduler.write(Some(context), txn_keys(keys.iter()), |_| Ok((batch, ())));
+        let write =
+            self.scheduler.write(Some(context), txn_keys(keys.iter()), |_| Ok((batch.clone(), ())));
         write.await.map_err(MaintenanceError)
     }
 
@@ -110,7 +111,7 @@ impl Maintenance {
     }
 
     /// Number of raw values with a TTL that were written through this store since the process started. A value is
-    /// counted before it is applied.
+    /// counted before it is applied, and may be counted twice.
     pub fn ttl_values_written(&self) -> u64 {
         self.scheduler.ttl_values_written()
     }

@@ -45,6 +45,7 @@ pub struct KvMetrics {
     refresh_conflicts: Counter,
     pub(crate) contention: Arc<Contention>,
     pub(crate) inline_reads: Counter,
+    pub(crate) offloaded_reads: Counter,
     pub(crate) follower_reads: Counter,
     pub(crate) index_questions: Counter,
     pub(crate) answer_bytes: Gauge,
@@ -83,6 +84,7 @@ impl KvMetrics {
             refresh_conflicts: Counter::default(),
             contention: Arc::default(),
             inline_reads: Counter::default(),
+            offloaded_reads: Counter::default(),
             follower_reads: Counter::default(),
             index_questions: Counter::default(),
             answer_bytes: Gauge::default(),
@@ -132,6 +134,11 @@ impl KvMetrics {
             &self.refresh_conflicts,
         );
         counter("inline_reads", "Point reads served inline, without a task", &self.inline_reads);
+        counter(
+            "offloaded_reads",
+            "Reads that missed the block cache and moved to another thread",
+            &self.offloaded_reads,
+        );
         counter("follower_reads", "Reads served by a follower", &self.follower_reads);
         counter("index_questions", "ReadIndex requests sent to leaders", &self.index_questions);
         counter(

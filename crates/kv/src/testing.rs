@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use cribwork_engine::testing::HookedEngine;
 use cribwork_engine::{LogWriter, LogWriterMetrics, LogWriterOptions, MemoryEngine};
 use cribwork_multiraft::{
     MultiRaft, MultiRaftMetrics, MultiRaftOptions, NewRange, NodeParts, Sender,
@@ -194,6 +195,7 @@ impl RangeOps for TestRangeOps {
 pub(crate) struct Node {
     pub(crate) store: StoreId,
     pub(crate) multi: MultiRaft,
+    pub(crate) engine: Arc<HookedEngine>,
     pub(crate) clock: Arc<HybridClock>,
     pub(crate) service: KvService,
 }
@@ -245,7 +247,7 @@ impl Node {
         network: &Arc<Network>,
     ) -> Self {
         let runtime: Arc<dyn Runtime> = Arc::new(TokioRuntime::new(Handle::current()));
-        let engine = MemoryEngine::new();
+        let engine = HookedEngine::new(MemoryEngine::new());
         let mut registry = Registry::default();
         let writer = LogWriter::start(
             engine.clone(),
@@ -256,7 +258,7 @@ impl Node {
         );
         let lock_waits = Arc::new(LockWaits::default());
         let parts = NodeParts {
-            engine,
+            engine: engine.clone(),
             writer,
             runtime: runtime.clone(),
             observer: lock_waits.clone(),
@@ -293,7 +295,7 @@ impl Node {
             metrics: KvMetrics::register(&mut registry),
         });
         network.services.lock().insert(store, service.clone());
-        Self { store, multi, clock, service }
+        Self { store, multi, engine, clock, service }
     }
 
     /// A context that matches the current descriptor of a local range.

@@ -7,10 +7,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use cribwork_types::{BoxFuture, Runtime};
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle};
+use tokio::sync::Semaphore;
+use tokio::task::JoinError;
 use tokio::time::Instant;
 
 /// Polling interval while waiting for worker threads to exit.
 const JOIN_POLL: Duration = Duration::from_millis(2);
+/// Blocking jobs that run at once, and so the reads that a node has in flight on its disk. tokio's pool is larger,
+/// because DNS lookups use it too and must not wait for the disk.
+const BLOCKING_JOBS_MAX: usize = 32;
 
 /// The [`Runtime`] of a real node: clocks, timers, tasks, threads and random numbers.
 #[derive(Clone, Debug)]
@@ -18,12 +23,14 @@ pub struct TokioRuntime {
     handle: Handle,
     start: Instant,
     workers: Arc<Mutex<Vec<JoinHandle<()>>>>,
+    blocking_jobs: Arc<Semaphore>,
 }
 
 impl TokioRuntime {
     /// Creates a runtime that spawns its tasks on `handle`.
     pub fn new(handle: Handle) -> Self {
-        Self { handle, start: Instant::now(), workers: Arc::default() }
+        let blocking_jobs = Arc::new(Semaphore::new(BLOCKING_JOBS_MAX));
+        Self { handle, start: Instant::now(), workers: Arc::default(), blocking_jobs }
     }
 
     /// Waits for all worker threads, which exit once their node has stopped. Returns false if one is still running
@@ -84,6 +91,21 @@ impl Runtime for TokioRuntime {
         // The timer is created inside the block, so it belongs to the runtime that polls it, not the caller's.
         Box::pin(async move { tokio::time::sleep(duration).await })
     }
+
+    fn run_blocking(&self, job: Box<dyn FnOnce() + Send>) -> BoxFuture<()> {
+        let (handle, permit) = (self.handle.clone(), self.blocking_jobs.clone().acquire_owned());
+        Box::pin(async move {
+            let permit = permit.await;
+            let done = handle.spawn_blocking(move || {
+                job();
+                drop(permit);
+            });
+            // Any other error means that the runtime is shutting down.
+            if let Err(Ok(panic)) = done.await.map_err(JoinError::try_into_panic) {
+                std::panic::resume_unwind(panic);
+            }
+        })
+    }
 }
 
 /// Builds a tokio runtime for a node. With one worker, everything runs on the calling thread, which is cheapest because
@@ -108,6 +130,16 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
+
+    #[test]
+    fn a_blocking_job_does_not_stop_the_tasks() {
+        let tokio = tokio_runtime(1).unwrap();
+        let runtime = TokioRuntime::new(tokio.handle().clone());
+        let (sender, receiver) = oneshot::channel();
+        runtime.spawn(Box::pin(async move { sender.send(7).unwrap() }));
+        let job = async { runtime.blocking(move || receiver.blocking_recv()).await };
+        assert_eq!(tokio.block_on(job), Ok(7));
+    }
 
     #[test]
     fn workers_have_threads_and_timers_of_their_own() {

@@ -59,6 +59,10 @@ impl<R: Runtime> Runtime for ClockOverride<R> {
         self.inner.spawn_worker(name, worker);
     }
 
+    fn run_blocking(&self, job: Box<dyn FnOnce() + Send>) -> BoxFuture<()> {
+        self.inner.run_blocking(job)
+    }
+
     fn sleep(&self, duration: Duration) -> BoxFuture<()> {
         let (timer, mut wake_ups) = (self.inner.sleep(duration), self.wake_ups.subscribe());
         let ended_early = async move {

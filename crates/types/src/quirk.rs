@@ -104,6 +104,10 @@ quirks! {
     ElectedSplits = "elected-splits", 1 in 1,
     /// The engine reports that compaction has fallen behind, so writes are slowed down.
     CompactionBehind = "compaction-behind", 1 in 60,
+    /// A read misses the block cache.
+    CacheMiss = "cache-miss", 1 in 20,
+    /// A read that has missed the block cache moves to another thread, where it may be delayed.
+    SlowDisk = "slow-disk", 1 in 4,
 }
 
 /// Longest injected delay, in milliseconds: two leases.

@@ -29,6 +29,13 @@ pub trait Runtime: Send + Sync + 'static {
 
     /// Completes after `duration`.
     fn sleep(&self, duration: Duration) -> BoxFuture<()>;
+
+    /// Runs a short `job` that may wait for a disk, and completes when it has returned. In production it runs on a pool
+    /// of threads that serve no tasks. By default it runs at once, on the calling thread.
+    fn run_blocking(&self, job: Box<dyn FnOnce() + Send>) -> BoxFuture<()> {
+        job();
+        Box::pin(std::future::ready(()))
+    }
 }
 
 /// A future did not complete in time.
@@ -54,6 +61,22 @@ pub trait RuntimeExt: Runtime {
                 deadline.as_mut().poll(context).map(|()| Err(TimedOut))
             })
             .await
+        }
+    }
+
+    /// As [`Runtime::run_blocking`], for a job with a result. Never completes if the runtime shuts down first.
+    fn blocking<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> + Send {
+        let (sender, result) = std::sync::mpsc::sync_channel(1);
+        let done = self.run_blocking(Box::new(move || drop(sender.send(job()))));
+        async move {
+            done.await;
+            match result.try_recv() {
+                Ok(result) => result,
+                Err(_) => std::future::pending().await,
+            }
         }
     }
 }

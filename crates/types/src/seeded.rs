@@ -82,6 +82,8 @@ bugs! {
     FailedSyncIgnored = "failed-sync-ignored",
     /// A corrupt block is treated as empty.
     DamageAsAbsence = "damage-as-absence",
+    /// A row that is not in the block cache is treated as absent.
+    MissAsAbsence = "miss-as-absence",
     /// A restarted leader resumes leadership in its old term.
     SameTermRestore = "same-term-restore",
     /// A failed leadership transfer leaves a leader that rejects every request.

@@ -1,17 +1,29 @@
 //! RocksDB snapshots that keep their database open, and cursors over them.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange};
-use rocksdb::{DB, DBRawIterator, ReadOptions, Snapshot};
+use rocksdb::{DB, DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
 
 use super::database::Database;
-use crate::{Cursor, EngineError, EngineSnapshot};
+use crate::{Cursor, EngineError, EngineSnapshot, cache_only};
 
 /// Converts a range's end to RocksDB's form: `None` if unbounded.
 pub(crate) fn bound(end: &Bytes) -> Option<&[u8]> {
     (!end.is_empty()).then_some(&end[..])
+}
+
+/// Where the calling thread may read from.
+fn read_tier() -> ReadTier {
+    if cache_only::is_active() { ReadTier::BlockCache } else { ReadTier::All }
+}
+
+fn read_error(error: rocksdb::Error) -> EngineError {
+    match error.kind() {
+        ErrorKind::Incomplete if cache_only::is_active() => cache_only::miss(),
+        _ => EngineError::from_rocks("read", error),
+    }
 }
 
 /// A snapshot and its database.
@@ -20,8 +32,8 @@ pub(crate) fn bound(end: &Bytes) -> Option<&[u8]> {
 /// declaration order, so the snapshot is released before the database. `snapshot` must stay private, because its
 /// `'static` lifetime is not valid outside this type.
 pub(crate) struct RocksSnapshot {
-    /// Options for point reads; they hold `snapshot`'s address.
-    read_options: ReadOptions,
+    /// Options for point reads that may block, and for cache-only ones. They hold `snapshot`'s address.
+    read_options: [OnceLock<ReadOptions>; 2],
     snapshot: Snapshot<'static>,
     database: Arc<Database>,
 }
@@ -34,10 +46,16 @@ impl RocksSnapshot {
         // outlives `snapshot` (see the invariant above); nothing ever borrows it mutably.
         #[expect(unsafe_code, reason = "the binding's snapshots can only borrow their database")]
         let db: &'static DB = unsafe { &*db };
-        let snapshot = db.snapshot();
-        let mut read_options = ReadOptions::default();
-        read_options.set_snapshot(&snapshot);
-        RocksSnapshot { read_options, snapshot, database }
+        RocksSnapshot { read_options: Default::default(), snapshot: db.snapshot(), database }
+    }
+
+    fn read_options(&self) -> &ReadOptions {
+        self.read_options[usize::from(cache_only::is_active())].get_or_init(|| {
+            let mut options = ReadOptions::default();
+            options.set_snapshot(&self.snapshot);
+            options.set_read_tier(read_tier());
+            options
+        })
     }
 
     fn cursor_with(
@@ -46,6 +64,7 @@ impl RocksSnapshot {
         range: &KeyRange,
         mut options: ReadOptions,
     ) -> Box<dyn Cursor + Send + '_> {
+        options.set_read_tier(read_tier());
         options.set_iterate_lower_bound(&range.start[..]);
         if let Some(end) = bound(&range.end) {
             // An inverted range is an empty one.
@@ -59,8 +78,8 @@ impl RocksSnapshot {
 impl EngineSnapshot for RocksSnapshot {
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let family = self.database.family(cf);
-        let value = self.database.db.get_pinned_cf_opt(&family, key, &self.read_options);
-        let value = value.map_err(|error| EngineError::from_rocks("read", error))?;
+        let value = self.database.db.get_pinned_cf_opt(&family, key, self.read_options());
+        let value = value.map_err(read_error)?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
@@ -85,7 +104,7 @@ impl RocksCursor<'_> {
             return Ok(true);
         }
         // An invalid iterator means either the end of the bounds or an error.
-        self.rows.status().map_err(|error| EngineError::from_rocks("read", error))?;
+        self.rows.status().map_err(read_error)?;
         Ok(false)
     }
 }
@@ -136,6 +155,56 @@ mod tests {
 
     use super::*;
     use crate::{Engine, EngineOptions, RocksEngine, Watched};
+
+    /// The files overlap, and outnumber those that stay open. A read that skipped one would return an older value.
+    #[test]
+    fn a_cache_only_read_returns_the_right_value_or_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let options = EngineOptions {
+            block_cache_bytes: 1 << 20,
+            open_files_max: 20,
+            data_memtable_bytes: 64 << 10,
+            ..EngineOptions::small()
+        };
+        let engine = RocksEngine::open(directory.path(), options).unwrap();
+        let key = |number: u32| Bytes::copy_from_slice(&number.to_be_bytes());
+        let mut model = std::collections::BTreeMap::new();
+        for round in 1..=5_u32 {
+            let mut batch = WriteBatch::new();
+            for number in (0..4000).step_by(round as usize) {
+                let mut random = cribwork_types::SplitMix64::new((number * round).into());
+                let value: Bytes = (0..100).flat_map(|_| random.next_u64().to_be_bytes()).collect();
+                if round == 4 {
+                    batch.delete(Cf::Raw, key(number));
+                    model.remove(&key(number));
+                } else {
+                    batch.put(Cf::Raw, key(number), value.clone());
+                    model.insert(key(number), value);
+                }
+            }
+            engine.write(&batch).unwrap();
+            engine.flush().unwrap();
+            if round == 2 {
+                engine.compact(Cf::Raw, &KeyRange::all()).unwrap();
+            }
+        }
+        let failed = Arc::new(|error| panic!("a miss is not a failure: {error}"));
+        let snapshot = Watched::new(engine, failed).snapshot();
+        let (mut hits, mut misses) = (0, 0);
+        for number in (0..8000).map(|turn| turn / 2 * 1237 % 4000) {
+            let read = || {
+                let value = snapshot.get(Cf::Raw, &key(number))?;
+                let mut cursor = snapshot.cursor(Cf::Raw, &KeyRange::all());
+                let found = cursor.seek(&key(number))? && cursor.next()?;
+                Ok::<_, EngineError>((value, found.then(|| Bytes::copy_from_slice(cursor.value()))))
+            };
+            let next = model.range(key(number)..).nth(1).map(|(_, value)| value.clone());
+            let cached = cache_only(read);
+            *(if cached.is_some() { &mut hits } else { &mut misses }) += 1;
+            assert_eq!(cached.unwrap_or_else(read), Ok((model.get(&key(number)).cloned(), next)));
+        }
+        assert!(hits > 1000 && misses > 1000, "{hits} hits, {misses} misses");
+    }
 
     #[test]
     fn an_uncached_cursor_leaves_the_block_cache_alone() {

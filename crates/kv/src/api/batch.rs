@@ -29,6 +29,7 @@ use crate::request::failure::Failure;
 use crate::request::response::{KvResponse, failed_in_batch, memory};
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::{Command, PointRead};
+use crate::scheduler::disk_reads::StepKind;
 
 /// Bytes that one message may read inline. Further reads run as ordinary commands, which yield to other tasks.
 const INLINE_BYTES_MAX: usize = 1 << 20;
@@ -171,10 +172,15 @@ impl<'c> Dispatcher<'c> {
         let outcome = match target {
             Ok(target) => {
                 let handle = snapshots.handle(target.replica.range_id())?;
-                let step = scheduler
-                    .check_ts(request.ts())
-                    .and_then(|()| scheduler.open(&target, handle))
-                    .and_then(|snapshot| request.read(scheduler, &snapshot, 0));
+                let snapshot =
+                    scheduler.check_ts(request.ts()).and_then(|()| scheduler.open(&target, handle));
+                let now_ms = scheduler.clock.now_ms();
+                let step = match snapshot {
+                    Ok(snapshot) => scheduler
+                        .disk
+                        .try_step(StepKind::Get, || request.read(&snapshot, now_ms, 0))?,
+                    Err(failure) => Err(failure),
+                };
                 if let Ok(step) = &step {
                     let bytes = step.response.weight();
                     self.inline_bytes += bytes;

@@ -175,16 +175,20 @@ async fn try_lock(
     context: Option<&Context>,
     params: &PessimisticLockParams,
     dialect: Dialect,
-    wake_up: Option<WakeUp>,
+    mut wake_up: Option<WakeUp>,
 ) -> Result<Attempt, Failure> {
     let locking = txn_keys(params.keys.iter().map(|(key, _)| key));
-    let evaluate = |snapshot: &RangeSnapshot<'_>| {
+    let evaluate = move |snapshot: &RangeSnapshot<'_>| {
         params.keys.iter().try_for_each(|(key, _)| txn_key(snapshot.range, key))?;
         snapshot.check_lock(params.start_ts)?;
         let outcome = match params.with_conflict && dialect.is_tikv() {
             true => force_as_tikv(&snapshot.view, params),
             false => pessimistic_lock(&snapshot.view, params),
         };
+        // The evaluation runs again after a cache miss, and still needs `wake_up` then.
+        if let Err(error @ MvccError::View(_)) = outcome {
+            return Err(error.into());
+        }
         // A request that writes no new lock overtakes no waiter.
         if outcome.as_ref().is_ok_and(|outcome| !outcome.batch.is_empty()) {
             let locks = params.keys.iter().map(|(key, _)| params.wanted(key));
@@ -194,7 +198,7 @@ async fn try_lock(
                 return Ok((WriteBatch::new(), Attempt::Yielded(Box::new(lock), waiter)));
             }
         }
-        drop(wake_up);
+        drop(wake_up.take());
         match outcome {
             Ok(outcome) => Ok((outcome.batch, Attempt::Taken(outcome.keys))),
             Err(MvccError::Key(error)) => match *error {

@@ -25,6 +25,7 @@ use crate::request::response::pairs_bytes;
 use crate::scheduler::Scheduler;
 use crate::scheduler::budget::Allowance;
 use crate::scheduler::command::{Command, PointRead, Step};
+use crate::scheduler::disk_reads::StepKind;
 use crate::scheduler::paged_scan::{PagedScan, STEP_BYTES};
 use crate::scheduler::snapshot::RangeSnapshot;
 
@@ -38,14 +39,14 @@ impl PointRead for RawGetRequest {
 
     fn read(
         &self,
-        scheduler: &Scheduler,
         snapshot: &RangeSnapshot<'_>,
+        now_ms: u64,
         _: usize,
     ) -> Result<Step<RawGetResponse>, Failure> {
         checks::key(&self.key)?;
         let cf = checks::cf(&self.cf)?;
         raw_key(snapshot.range, &self.key)?;
-        let value = raw_get(&snapshot.view, cf, &self.key, scheduler.clock.now_ms())?;
+        let value = raw_get(&snapshot.view, cf, &self.key, now_ms)?;
         let not_found = value.is_none();
         let value = value.unwrap_or_default();
         Ok(Step::all(RawGetResponse { value, not_found, ..Default::default() }))
@@ -63,15 +64,15 @@ impl PointRead for RawBatchGetRequest {
 
     fn read(
         &self,
-        scheduler: &Scheduler,
         snapshot: &RangeSnapshot<'_>,
+        now_ms: u64,
         from: usize,
     ) -> Result<Step<RawBatchGetResponse>, Failure> {
         if from == 0 {
             checks::keys(&self.keys)?;
             self.keys.iter().try_for_each(|key| raw_key(snapshot.range, key))?;
         }
-        let (cf, now_ms) = (checks::cf(&self.cf)?, scheduler.clock.now_ms());
+        let cf = checks::cf(&self.cf)?;
         let (mut pairs, mut bytes, mut next) = (Vec::new(), 0, from);
         while next < self.keys.len().min(from + SMALL_BATCH_KEYS) && bytes < STEP_BYTES {
             let key = &self.keys[next];
@@ -93,14 +94,14 @@ impl PointRead for RawGetKeyTtlRequest {
 
     fn read(
         &self,
-        scheduler: &Scheduler,
         snapshot: &RangeSnapshot<'_>,
+        now_ms: u64,
         _: usize,
     ) -> Result<Step<RawGetKeyTtlResponse>, Failure> {
         checks::key(&self.key)?;
         let cf = checks::cf(&self.cf)?;
         raw_key(snapshot.range, &self.key)?;
-        let left = raw_ttl_left_s(&snapshot.view, cf, &self.key, scheduler.clock.now_ms())?;
+        let left = raw_ttl_left_s(&snapshot.view, cf, &self.key, now_ms)?;
         let not_found = left.is_none();
         let ttl = left.unwrap_or_default();
         Ok(Step::all(RawGetKeyTtlResponse { ttl, not_found, ..Default::default() }))
@@ -142,6 +143,7 @@ impl Scan {
     /// Appends up to `limit` rows of `keys`, clipped to the range.
     async fn run(
         &self,
+        scheduler: &Scheduler,
         snapshot: &RangeSnapshot<'_>,
         keys: &KeyRange,
         limit: usize,
@@ -150,7 +152,8 @@ impl Scan {
     ) -> Result<(), Failure> {
         let mut pages = PagedScan::new(raw_span(snapshot.range, keys), self.reverse, limit);
         while let Some((rest, count)) = pages.step() {
-            let rows = self.rows(snapshot, rest, count)?;
+            let rows =
+                scheduler.disk.step(StepKind::Scan, || self.rows(snapshot, rest, count)).await?;
             allowance.take(pairs_bytes(&rows), rows.len())?;
             pages.advance(&rows);
             found.extend(rows);
@@ -178,7 +181,7 @@ impl Read for RawScanRequest {
         let scan = Scan { cf, key_only, reverse, with_ttl, now_ms: scheduler.clock.now_ms() };
         let keys = scanned(self.start_key.clone(), self.end_key.clone(), reverse);
         let mut kvs = Vec::new();
-        scan.run(&snapshot, &keys, limit, allowance, &mut kvs).await?;
+        scan.run(scheduler, &snapshot, &keys, limit, allowance, &mut kvs).await?;
         target.replica.load().count(pairs_bytes(&kvs), || load::raw(kvs.iter().map(|kv| &kv.key)));
         Ok(RawScanResponse { kvs, ..Default::default() })
     }
@@ -208,7 +211,7 @@ impl Read for RawBatchScanRequest {
             });
             let end = next.map_or(&range.end_key, |next| &next.start_key);
             let keys = scanned(range.start_key.clone(), end.clone(), reverse);
-            scan.run(&snapshot, &keys, limit, allowance, &mut kvs).await?;
+            scan.run(scheduler, &snapshot, &keys, limit, allowance, &mut kvs).await?;
             yield_now().await;
         }
         target.replica.load().count(pairs_bytes(&kvs), || load::raw(kvs.iter().map(|kv| &kv.key)));
@@ -235,7 +238,10 @@ impl Command for RawChecksumRequest {
             let keys = KeyRange { start: range.start_key, end: range.end_key };
             let mut pages = PagedScan::new(raw_span(snapshot.range, &keys), false, usize::MAX);
             while let Some((rest, count)) = pages.step() {
-                let rows = scan.rows(&snapshot, rest, count)?;
+                let rows = scheduler
+                    .disk
+                    .step(StepKind::Scan, || scan.rows(&snapshot, rest, count))
+                    .await?;
                 pages.advance(&rows);
                 rows.iter().for_each(|row| sum.add(&row.key, &row.value));
                 yield_now().await;

@@ -200,9 +200,9 @@ impl Command for RawCasRequest {
             let now_ms = scheduler.clock.now_ms();
             let params = CasParams {
                 cf,
-                key,
-                expected: (!previous_not_exist).then_some(previous_value),
-                value: (!delete).then_some(value),
+                key: key.clone(),
+                expected: (!previous_not_exist).then(|| previous_value.clone()),
+                value: (!delete).then(|| value.clone()),
                 expires_at_ms: scheduler.expiry_ms(ttl),
                 now_ms,
             };

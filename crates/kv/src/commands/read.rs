@@ -13,6 +13,7 @@ use crate::request::response::KvResponse;
 use crate::scheduler::Scheduler;
 use crate::scheduler::budget::Allowance;
 use crate::scheduler::command::{Command, PointRead};
+use crate::scheduler::disk_reads::StepKind;
 
 /// A request whose response may be large.
 pub(crate) trait Read: Call {
@@ -73,9 +74,12 @@ async fn read_keys<R: PointRead>(
 ) -> Result<R::Response, Failure> {
     let handle = scheduler.read_at(target, ReadSet::Keys(request.keys()), request.ts()).await?;
     let snapshot = scheduler.open(target, &handle)?;
+    let now_ms = scheduler.clock.now_ms();
+    let kind = if request.is_small() { StepKind::Get } else { StepKind::Scan };
     let (mut rows, mut from) = (Vec::new(), 0);
     loop {
-        let mut step = request.read(scheduler, &snapshot, from)?;
+        let read = || request.read(&snapshot, now_ms, from);
+        let mut step = scheduler.disk.step(kind, read).await?;
         allowance
             .take(step.response.weight(), step.response.rows().map_or(0, |rows| rows.len()))?;
         if let Some(found) = step.response.rows() {

@@ -40,6 +40,7 @@ use crate::request::response::{ErrorField, KvResponse};
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
 use crate::scheduler::commit_wait::locked_keys;
+use crate::scheduler::disk_reads::StepKind;
 
 /// Keys that are checked before the task yields.
 const STEP_KEYS: usize = 256;
@@ -122,7 +123,8 @@ async fn check_spans(
     target.replica.load().count(0, keys);
     let mut response = RefreshResponse::default();
     loop {
-        let outcome = refresh(&snapshot.view, &params).inspect_err(|error| {
+        let step = scheduler.disk.step(StepKind::Scan, || refresh(&snapshot.view, &params));
+        let outcome = step.await.inspect_err(|error| {
             if has_conflict(error) {
                 scheduler.metrics.conflict(snapshot.range.id, ConflictKind::Refresh);
             }

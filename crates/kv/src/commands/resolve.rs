@@ -18,6 +18,7 @@ use crate::request::context::{all_inside, txn_span};
 use crate::request::failure::Failure;
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
+use crate::scheduler::disk_reads::StepKind;
 use crate::scheduler::latching::txn_keys;
 
 /// Locks that one proposal resolves. Even with the longest keys they fit into a log entry.
@@ -118,7 +119,8 @@ impl<'r> LockedKeys<'r> {
             let span = txn_span(snapshot.range, &KeyRange::all());
             let (txns, locks_max, resume) = (self.txns, LOCKS_PER_PROPOSAL, self.resume.take());
             let params = ResolveParams { span: &span, txns, keys: None, locks_max, resume };
-            let found = resolve_locks(&snapshot.view, &params)?;
+            let read = || resolve_locks(&snapshot.view, &params);
+            let found = self.scheduler.disk.step(StepKind::Scan, read).await?;
             (self.done, self.resume) = (found.resume.is_none(), found.resume);
             if found.resolved > 0 {
                 return keys_of(&found.batch).map(Some);

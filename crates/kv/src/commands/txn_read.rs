@@ -1,7 +1,7 @@
 //! Snapshot reads of transactions.
 
 use bytes::Bytes;
-use cribwork_mvcc::{KeySpan, MvccError, ReadItem, ReadOptions, Reader, ScanOptions, scan_locks};
+use cribwork_mvcc::{KeySpan, ReadItem, ReadOptions, Reader, ScanOptions, scan_locks};
 use cribwork_proto::kvrpcpb::{
     BatchGetRequest, BatchGetResponse, Context, GetRequest, GetResponse, IsolationLevel, KeyError,
     KvPair, ScanLockRequest, ScanLockResponse, ScanRequest, ScanResponse,
@@ -24,6 +24,7 @@ use crate::scheduler::Scheduler;
 use crate::scheduler::budget::Allowance;
 use crate::scheduler::command::{PointRead, Step};
 use crate::scheduler::commit_wait::{locked_keys, locked_pairs};
+use crate::scheduler::disk_reads::StepKind;
 use crate::scheduler::paged_scan::{PagedScan, STEP_BYTES};
 use crate::scheduler::snapshot::RangeSnapshot;
 
@@ -119,8 +120,8 @@ impl PointRead for GetRequest {
 
     fn read(
         &self,
-        _: &Scheduler,
         snapshot: &RangeSnapshot<'_>,
+        _: u64,
         _: usize,
     ) -> Result<Step<GetResponse>, Failure> {
         checks::key(&self.key)?;
@@ -159,8 +160,8 @@ impl PointRead for BatchGetRequest {
 
     fn read(
         &self,
-        _: &Scheduler,
         snapshot: &RangeSnapshot<'_>,
+        _: u64,
         from: usize,
     ) -> Result<Step<BatchGetResponse>, Failure> {
         if from == 0 {
@@ -210,10 +211,12 @@ async fn scan(
         steps += 1;
         // Each step seeks the next lock, past all deleted ones. If there is none, one such search is enough.
         if steps == 2 && view.sees_locks {
-            view.sees_locks = !scan_locks(&snapshot.view, &span, Timestamp::MAX, 1)?.is_empty();
+            let first = || scan_locks(&snapshot.view, &span, Timestamp::MAX, 1);
+            view.sees_locks = !scheduler.disk.step(StepKind::Scan, first).await?.is_empty();
         }
         let scan = ScanOptions { ts, limit, key_only, reverse };
-        let items = Reader::new(&view).scan_within(&span, &scan, &options, STEP_BYTES)?;
+        let read = || Reader::new(&view).scan_within(&span, &scan, &options, STEP_BYTES);
+        let items = scheduler.disk.step(StepKind::Scan, read).await?;
         let mut rows: Vec<KvPair> = items.into_iter().map(pair).collect();
         pages.advance(&rows);
         rows.retain(|row| {
@@ -267,8 +270,8 @@ impl Read for ScanLockRequest {
             scheduler.read_at(&target, ReadSet::Spans(&[KeySpan::of(&keys)]), max_ts).await?;
         let snapshot = scheduler.open(&target, &handle)?;
         let span = txn_span(snapshot.range, &keys);
-        let locks = scan_locks(&snapshot.view, &span, max_ts, limit)
-            .map_err(|error: MvccError| Failure::from(error))?;
+        let read = || scan_locks(&snapshot.view, &span, max_ts, limit);
+        let locks = scheduler.disk.step(StepKind::Scan, read).await?;
         if locks.len() > LOCKS_MAX {
             return too_many_locks();
         }

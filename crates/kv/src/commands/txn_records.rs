@@ -22,6 +22,7 @@ use crate::request::kind::Kind;
 use crate::request::response::{ErrorField, KvResponse};
 use crate::scheduler::Scheduler;
 use crate::scheduler::command::Command;
+use crate::scheduler::disk_reads::StepKind;
 
 /// Rows that are scanned before the task yields.
 const STEP_ROWS: usize = 1024;
@@ -73,7 +74,8 @@ impl Command for TracesRequest {
         for step in 1.. {
             let (rows_max, bytes_max) = (STEP_ROWS, FOUND_BYTES);
             let params = TxnRecordsParams { start_ts, stored: &stored, rows_max, bytes_max };
-            let outcome = txn_records(&snapshot.view, &params)?;
+            let read = || txn_records(&snapshot.view, &params);
+            let outcome = scheduler.disk.step(StepKind::Scan, read).await?;
             response.locks.extend(outcome.locks.into_iter().map(lock_info));
             response.records.extend(outcome.records.into_iter().map(trace));
             let Some(next) = outcome.next else { break };

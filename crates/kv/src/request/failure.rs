@@ -1,5 +1,6 @@
 //! Why a request failed, independent of how its response type encodes that.
 
+use cribwork_engine::has_missed_cache;
 use cribwork_multiraft::RaftError;
 use cribwork_mvcc::MvccError;
 use cribwork_proto::{errorpb, kvrpcpb};
@@ -239,7 +240,9 @@ impl From<MvccError> for Failure {
             MvccError::Key(error) => Failure::Key(Box::new(key_error(*error))),
             MvccError::TooLarge { .. } => response_too_large(MESSAGE_BYTES_MAX, None),
             error => {
-                tracing::error!(%error, code = error.code(), "cannot evaluate a command");
+                if !has_missed_cache() {
+                    tracing::error!(%error, code = error.code(), "cannot evaluate a command");
+                }
                 Failure::Internal(format!("{}: {error}", error.code()))
             }
         }
@@ -274,5 +277,25 @@ mod tests {
             assert!(failure.into_key_error().abort.starts_with(UNDETERMINED));
         }
         assert!(matches!(Failure::from(RaftError::Shutdown), Failure::Region(_)));
+    }
+
+    #[test]
+    fn a_failed_read_is_logged_unless_it_only_missed_the_cache() {
+        let lines = std::sync::Arc::new(parking_lot::Mutex::new(0));
+        let counted = lines.clone();
+        let logs = tracing_subscriber::fmt().with_writer(move || {
+            *counted.lock() += 1;
+            std::io::sink()
+        });
+        let read = || {
+            let why = format!("{:?}", cribwork_engine::check_disk_read());
+            Failure::from(MvccError::View(cribwork_mvcc::ViewError(why)))
+        };
+        tracing::subscriber::with_default(logs.finish(), || {
+            assert!(cribwork_engine::cache_only(read).is_none());
+            assert_eq!(*lines.lock(), 0);
+            read();
+            assert_eq!(*lines.lock(), 1);
+        });
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use cribwork_rpc::dialect::Dialect;
+use cribwork_types::BoxFuture;
 use cribwork_types::quirk::{Quirk, strikes};
 use tokio::sync::oneshot;
 
@@ -58,10 +59,14 @@ impl Scheduler {
         let outcome = match self.check_in_flight() {
             Ok(()) => {
                 let _permit = AdmissionPermit::take(&self.in_flight, command.weight());
-                match self.ignored_leader(command.context(), dialect) {
-                    Some(leader) => Box::pin(self.serve_for(leader, command)).await,
-                    None => command.run(self, dialect).await,
-                }
+                let scheduler = self.clone();
+                let run: BoxFuture<_> = match self.ignored_leader(command.context(), dialect) {
+                    Some(leader) => {
+                        Box::pin(async move { scheduler.serve_for(leader, command).await })
+                    }
+                    None => Box::pin(async move { command.run(&scheduler, dialect).await }),
+                };
+                self.disk.host(run).await
             }
             Err(failure) => Err(failure),
         };

@@ -259,8 +259,8 @@ impl Allowance<'_> {
         Ok(())
     }
 
-    /// Lets other tasks run between two steps of a read. Long reads take turns, so that a point read waits for one step
-    /// however many of them there are.
+    /// Lets other tasks run between two steps of a read. Long reads take turns, so that a point read of cached data
+    /// waits for one step however many of them there are.
     pub(crate) async fn next_step(&self) {
         let _turn = self.budget.turn.lock().await;
         tokio::task::yield_now().await;

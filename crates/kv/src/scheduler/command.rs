@@ -54,10 +54,11 @@ pub(crate) trait PointRead: Call {
     }
 
     /// Reads one step: the keys from index `from` on, until all are read or they amount to a few hundred kilobytes.
+    /// `now_ms` is the time of the snapshot. A later one could expire a value that has since been renewed.
     fn read(
         &self,
-        scheduler: &Scheduler,
         snapshot: &RangeSnapshot<'_>,
+        now_ms: u64,
         from: usize,
     ) -> Result<Step<Self::Response>, Failure>;
 }

@@ -9,7 +9,7 @@
 //! * `admission`: the entry point, and the limits on commands in flight. `budget`: the limit on response memory.
 //! * `relay`: serves client-go at a follower when it ignores the leader hint.
 //! * `timestamps`: validates timestamps, and raises and syncs `max_ts`. `safe_point`: checks against the GC safe point.
-//! * `snapshot`: snapshots for reads. `paged_scan`: long scans in steps.
+//! * `snapshot`: snapshots for reads. `paged_scan`: long scans in steps. `disk_reads`: steps that wait for the disk.
 //! * `read_index`: follower reads. `closed_ts`: stale reads at a closed timestamp.
 //! * `commit_wait`: lets a read wait for the in-flight commit that removes a lock.
 //! * `latching`: acquires what a write holds. `write`: evaluates and proposes it.
@@ -19,6 +19,7 @@ pub(crate) mod budget;
 mod closed_ts;
 pub(crate) mod command;
 pub(crate) mod commit_wait;
+pub(crate) mod disk_reads;
 pub(crate) mod latching;
 pub(crate) mod paged_scan;
 mod read_index;
@@ -42,6 +43,7 @@ use parking_lot::Mutex;
 
 use self::admission::InFlight;
 use self::budget::ResponseBudget;
+use self::disk_reads::DiskReads;
 use self::read_index::ReadIndexBatcher;
 use crate::concurrency::latches::Latches;
 use crate::concurrency::lock_waits::LockWaits;
@@ -68,6 +70,7 @@ pub(crate) struct Scheduler {
     spans: SpanLocks,
     pub(crate) in_flight: InFlight,
     pub(crate) responses: Arc<ResponseBudget>,
+    pub(crate) disk: DiskReads,
     ttl_values_written: AtomicU64,
     rows_written: AtomicU64,
     pub(crate) max_ts: Arc<MaxTs>,
@@ -85,6 +88,7 @@ impl Scheduler {
                 runtime.clone(),
                 parts.metrics.clone(),
             ),
+            disk: DiskReads::new(runtime.clone(), parts.metrics.offloaded_reads.clone()),
             read_indexes: ReadIndexBatcher::new(
                 ranges,
                 runtime,

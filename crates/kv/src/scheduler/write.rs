@@ -16,6 +16,7 @@ use crate::request::failure::{self, Failure};
 use crate::request::load;
 use crate::scheduler::Scheduler;
 use crate::scheduler::admission::AdmissionPermit;
+use crate::scheduler::disk_reads::StepKind;
 use crate::scheduler::latching::{LatchGuard, Locking};
 use crate::scheduler::snapshot::RangeSnapshot;
 
@@ -44,22 +45,24 @@ struct Evaluated<A> {
 impl Scheduler {
     /// Evaluates a write against a snapshot and proposes the result. A response that needs no write (already done, a
     /// conflict, a failed comparison) is a read, so leadership is confirmed before it is returned.
-    pub(crate) async fn write<A>(
+    ///
+    /// `evaluate` runs again after a cache miss, so it must return a read error at once, and be safe to repeat then.
+    pub(crate) async fn write<A: Send>(
         self: &Arc<Self>,
         context: Option<&Context>,
         locking: Locking,
-        evaluate: impl FnOnce(&RangeSnapshot<'_>) -> Result<(WriteBatch, A), Failure> + Send,
+        evaluate: impl FnMut(&RangeSnapshot<'_>) -> Result<(WriteBatch, A), Failure> + Send,
     ) -> Result<A, Failure> {
         let evaluated = self.evaluate(context, locking, evaluate).await?;
         self.complete(evaluated, Urgency::Immediate).await
     }
 
     /// As [`Scheduler::write`], where `evaluate` also decides whether the proposal may be deferred.
-    pub(crate) async fn write_with_urgency<A>(
+    pub(crate) async fn write_with_urgency<A: Send>(
         self: &Arc<Self>,
         context: Option<&Context>,
         locking: Locking,
-        evaluate: impl FnOnce(&RangeSnapshot<'_>) -> Result<(WriteBatch, (A, Urgency)), Failure> + Send,
+        evaluate: impl FnMut(&RangeSnapshot<'_>) -> Result<(WriteBatch, (A, Urgency)), Failure> + Send,
     ) -> Result<A, Failure> {
         let evaluated = self.evaluate(context, locking, evaluate).await?;
         let urgency =
@@ -69,11 +72,11 @@ impl Scheduler {
 
     /// As [`Scheduler::write`], but returns before the write is replicated, so the write may still be lost. Only for
     /// writes that their transaction checks before it depends on them: pipelined pessimistic locks.
-    pub(crate) async fn write_pipelined<A>(
+    pub(crate) async fn write_pipelined<A: Send>(
         self: &Arc<Self>,
         context: Option<&Context>,
         locking: Locking,
-        evaluate: impl FnOnce(&RangeSnapshot<'_>) -> Result<(WriteBatch, A), Failure> + Send,
+        evaluate: impl FnMut(&RangeSnapshot<'_>) -> Result<(WriteBatch, A), Failure> + Send,
     ) -> Result<A, Failure> {
         let Evaluated { target, token, guard, outcome } =
             self.evaluate(context, locking, evaluate).await?;
@@ -126,21 +129,25 @@ impl Scheduler {
     }
 
     /// Acquires the latches, takes a snapshot and runs `evaluate` on it.
-    async fn evaluate<A>(
+    async fn evaluate<A: Send>(
         &self,
         context: Option<&Context>,
         locking: Locking,
-        evaluate: impl FnOnce(&RangeSnapshot<'_>) -> Result<(WriteBatch, A), Failure> + Send,
+        mut evaluate: impl FnMut(&RangeSnapshot<'_>) -> Result<(WriteBatch, A), Failure> + Send,
     ) -> Result<Evaluated<A>, Failure> {
         let target = self.target(context)?;
         let guard = self.acquire(target.replica.range_id(), locking).await?;
         let handle = target.replica.evaluate().await?;
         let token = handle.token;
-        let outcome =
+        let snapshot =
             self.open(&target, &handle).and_then(|snapshot| match guard.commit_ts(token) {
-                Some(commit_ts) => evaluate(&RangeSnapshot { commit_ts, ..snapshot }),
+                Some(commit_ts) => Ok(RangeSnapshot { commit_ts, ..snapshot }),
                 None => Err(failure::not_leader(target.replica.range_id(), None)),
             });
+        let outcome = match snapshot {
+            Ok(snapshot) => self.disk.step(StepKind::Write, move || evaluate(&snapshot)).await,
+            Err(failure) => Err(failure),
+        };
         // A snapshot holds back compaction, so it is not kept during replication.
         drop(handle);
         Ok(Evaluated { target, token, guard, outcome })

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use cribwork_engine::check_disk_read;
+use cribwork_engine::testing::Operation;
 use cribwork_proto::kvrpcpb::*;
 use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
 use cribwork_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
@@ -10,6 +12,7 @@ use cribwork_proto::tikvpb::{
 };
 use cribwork_rpc::dialect::Dialect;
 use cribwork_testkit::wait_for;
+use cribwork_types::Cf;
 use cribwork_types::limits::VALUE_BYTES_MAX;
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -300,5 +303,57 @@ async fn large_scans_take_turns_within_the_response_budget() {
     assert!(
         refusal.starts_with("refused: the answer would exceed "),
         "our client pages: {refusal}"
+    );
+}
+
+/// The test has one thread, which a read that waited on it would block for good.
+#[tokio::test]
+async fn commands_that_wait_for_the_disk_do_not_delay_the_others() {
+    let node = Node::single().await;
+    let mut client = Client::connect(&node);
+    client.send(vec![(1, put(&node, "cold", false))]).await;
+    client.collect(1).await;
+    let (open, gate) = std::sync::mpsc::channel::<()>();
+    let gate = parking_lot::Mutex::new(gate);
+    node.engine.set_hook(move |operation| {
+        if let Operation::Get(Cf::Raw, b"cold")
+        | Operation::Get(Cf::Lock, _)
+        | Operation::CursorMove(Cf::Raw) = operation
+        {
+            check_disk_read()?;
+            let ended = gate.lock().recv_timeout(Duration::from_secs(60));
+            assert_eq!(ended, Err(std::sync::mpsc::RecvTimeoutError::Disconnected));
+        }
+        Ok(())
+    });
+    let context = || node.context(LOW);
+    let scan = RawScanRequest { context: context(), limit: 1, ..Default::default() };
+    let prewrite = PrewriteRequest {
+        context: context(),
+        primary_lock: "k".into(),
+        mutations: vec![Mutation { key: "k".into(), ..Default::default() }],
+        start_version: 10 << 18,
+        ..Default::default()
+    };
+    let waiting = [get(&node, "cold"), Some(Cmd::RawScan(scan)), Some(Cmd::Prewrite(prewrite))];
+    client.send((2..).zip(waiting).collect()).await;
+    let offloaded = &node.service.scheduler.metrics.offloaded_reads;
+    wait_for("three reads from disk", async || (offloaded.get() == 3).then_some(())).await;
+
+    client.send(vec![(5, put(&node, "hot", false))]).await;
+    assert_eq!(client.next().await, [(5, Some(Reply::RawPut(RawPutResponse::default())))]);
+    let value = |value: &'static str| {
+        Some(Reply::RawGet(RawGetResponse { value: value.into(), ..Default::default() }))
+    };
+    client.send(vec![(6, get(&node, "hot"))]).await;
+    assert_eq!(client.next().await, [(6, value("hot"))]);
+
+    drop(open);
+    let kvs = vec![KvPair { key: "cold".into(), value: "cold".into(), ..Default::default() }];
+    let scanned = Reply::RawScan(RawScanResponse { kvs, ..Default::default() });
+    let locked = Reply::Prewrite(PrewriteResponse::default());
+    assert_eq!(
+        client.collect(3).await,
+        [(2, value("cold")), (3, Some(scanned)), (4, Some(locked))]
     );
 }

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::apply::Applier;
+use crate::context::StoreContext;
 use crate::error::RaftError;
 use crate::format::keys::data_spans;
 use crate::machine::checksum::RowChecksum;
@@ -121,21 +122,41 @@ impl Applier {
             let why = "too many consistency checks are running".to_owned();
             return self.checker.settle(range, index, Slot::Failed(why));
         }
-        let (applier, snapshot) = (self.clone(), self.context.engine.snapshot());
-        let (descriptor, id) = (replica.descriptor(), replica.replica_id());
-        self.context.runtime.spawn(Box::pin(async move {
-            let slot = match sums(&*snapshot, &descriptor).await {
+        let mut running = Running { applier: self.clone(), range, index, result: None };
+        let (snapshot, descriptor) = (self.context.engine.snapshot(), replica.descriptor());
+        let id = replica.replica_id();
+        let compute = async move {
+            let sums = sums(&running.applier.context, &*snapshot, &descriptor).await;
+            drop(snapshot);
+            running.result = Some(match sums {
                 Ok(sums) => Slot::Done(CfChecksums { replica: id, sums }),
                 Err(error) => Slot::Failed(error.to_string()),
-            };
-            drop(snapshot);
-            applier.checker.running.fetch_sub(1, Ordering::AcqRel);
-            applier.checker.settle(range, index, slot);
-        }));
+            });
+            drop(running);
+        };
+        // The checksum reads the whole range from disk, so it gets a thread.
+        self.context.runtime.spawn_worker("checksum", Box::pin(compute));
+    }
+}
+
+/// Counts a checksum as running, and publishes its result when dropped: a failure, if its thread never ran.
+struct Running {
+    applier: Arc<Applier>,
+    range: RangeId,
+    index: u64,
+    result: Option<Slot>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let slot = self.result.take().unwrap_or_else(|| Slot::Failed("it did not run".to_owned()));
+        self.applier.checker.running.fetch_sub(1, Ordering::AcqRel);
+        self.applier.checker.settle(self.range, self.index, slot);
     }
 }
 
 async fn sums(
+    context: &StoreContext,
     snapshot: &dyn EngineSnapshot,
     descriptor: &RangeDescriptor,
 ) -> Result<Vec<(Cf, u64)>, RaftError> {
@@ -150,6 +171,9 @@ async fn sums(
             if rows >= ROWS_AT_ONCE || bytes >= BYTES_AT_ONCE {
                 (rows, bytes) = (0, 0);
                 tokio::task::yield_now().await;
+                if context.is_stopping() {
+                    return Err(RaftError::Shutdown);
+                }
             }
             found = cursor.next()?;
         }

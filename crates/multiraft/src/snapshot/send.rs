@@ -90,7 +90,7 @@ pub(crate) async fn send(
     }
     outbox.call = call;
     replica.retention().note_snapshot_size(target, total_bytes);
-    outbox.send_data(engine_snapshot.as_ref(), &snapshot.descriptor).await?;
+    outbox.send_data(&engine_snapshot, &snapshot.descriptor).await?;
     outbox.send_part(LAST, &[]).await?;
     context.metrics.snapshots_sent.inc();
     let installs = Duration::from_secs(outbox.bytes / SNAPSHOT_INSTALLED_BYTES_MIN);
@@ -149,7 +149,7 @@ struct Outbox<'a> {
 impl Outbox<'_> {
     async fn send_data(
         &mut self,
-        snapshot: &dyn EngineSnapshot,
+        snapshot: &Arc<dyn EngineSnapshot>,
         descriptor: &RangeDescriptor,
     ) -> Result<(), RaftError> {
         for (cf, span) in data_spans(descriptor) {
@@ -160,7 +160,9 @@ impl Outbox<'_> {
             }
             let mut next = Some(span.start.clone());
             while let Some(from) = next {
-                let (chunk, resume) = read_chunk(snapshot, &span, cf, &from)?;
+                let (snapshot, span) = (snapshot.clone(), span.clone());
+                let read = move || read_chunk(&*snapshot, &span, cf, &from);
+                let (chunk, resume) = self.replica.context().runtime.blocking(read).await?;
                 next = resume;
                 if !chunk.is_empty() {
                     let mut body = BytesMut::new();

@@ -19,7 +19,7 @@ use cribwork_pd::SPLIT_SIZE_BYTES;
 use cribwork_router::SplitSampler;
 use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, at_work};
-use cribwork_types::{Cf, KeyRange, RangeId, Runtime};
+use cribwork_types::{Cf, KeyRange, RangeId, Runtime, RuntimeExt};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
@@ -36,10 +36,10 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// Backoff after a failed split of a range.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(10);
 /// A scan pauses after this many rows or bytes.
-const SCAN_ROWS: usize = 2048;
-const SCAN_BYTES: usize = 256 << 10;
-/// Length of that pause. Merely yielding would run a part of the scan between any two steps of a write.
-const SCAN_PAUSE: Duration = Duration::from_millis(1);
+const SCAN_ROWS: usize = 16 << 10;
+const SCAN_BYTES: usize = 2 << 20;
+/// Length of that pause, which leaves the disk and the cores to requests.
+const SCAN_PAUSE: Duration = Duration::from_millis(10);
 
 /// Counters of splits by size.
 #[derive(Clone, Debug, Default)]
@@ -243,18 +243,14 @@ impl SplitChecker {
         let mut sampler = SplitSampler::new(size_bytes);
         let snapshot = self.engine.snapshot();
         for cf in Cf::DATA {
-            let mut cursor = snapshot.uncached_cursor(cf, span);
-            let mut found = cursor.seek_to_first()?;
-            let (mut rows, mut bytes) = (0, 0);
-            while found {
-                let (key, value) = (cursor.key(), cursor.value().len());
-                sampler.row(key, key_form(cf), value);
-                (rows, bytes) = (rows + 1, bytes + key.len() + value);
-                if rows >= SCAN_ROWS || bytes >= SCAN_BYTES {
-                    (rows, bytes) = (0, 0);
+            let mut rest = Some(span.clone());
+            while let Some(keys) = rest {
+                let snapshot = snapshot.clone();
+                let step = move || sample(&*snapshot, cf, keys, sampler);
+                (sampler, rest) = self.runtime.blocking(step).await?;
+                if rest.is_some() {
                     self.runtime.sleep(SCAN_PAUSE).await;
                 }
-                found = cursor.next()?;
             }
             sampler.end_of_family();
         }
@@ -270,6 +266,25 @@ impl SplitChecker {
         }
         Ok(SplitScan { bound, live_bytes })
     }
+}
+
+/// One step of a scan for a split key: passes the first rows of `keys` to `sampler`. Also returns the remaining keys.
+fn sample(
+    snapshot: &dyn EngineSnapshot,
+    cf: Cf,
+    keys: KeyRange,
+    mut sampler: SplitSampler,
+) -> Result<(SplitSampler, Option<KeyRange>), EngineError> {
+    let mut cursor = snapshot.uncached_cursor(cf, &keys);
+    let (mut found, mut rows, mut bytes) = (cursor.seek_to_first()?, 0, 0);
+    while found && rows < SCAN_ROWS && bytes < SCAN_BYTES {
+        let (key, value) = (cursor.key(), cursor.value().len());
+        sampler.row(key, key_form(cf), value);
+        (rows, bytes) = (rows + 1, bytes + key.len() + value);
+        found = cursor.next()?;
+    }
+    let rest = found.then(|| KeyRange { start: Bytes::copy_from_slice(cursor.key()), ..keys });
+    Ok((sampler, rest))
 }
 
 /// True if `span` has rows on both sides of `bound`.

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use cribwork_engine::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot};
+use cribwork_types::quirk::{Quirk, strikes};
 use cribwork_types::{Cf, KeyRange, SplitMix64, WriteBatch};
 use parking_lot::Mutex;
 
@@ -240,6 +241,11 @@ impl Engine for DiskEngine {
     }
 }
 
+/// Fails some cache-only reads, as if their block had been evicted.
+fn check_cache() -> Result<(), EngineError> {
+    if strikes(Quirk::CacheMiss) { cribwork_engine::check_disk_read() } else { Ok(()) }
+}
+
 /// A snapshot whose reads detect corrupt blocks.
 struct DiskSnapshot {
     disk: Arc<SimDisk>,
@@ -248,6 +254,7 @@ struct DiskSnapshot {
 
 impl EngineSnapshot for DiskSnapshot {
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        check_cache()?;
         self.disk.check_block(cf, key)?;
         self.snapshot.get(cf, key)
     }
@@ -267,6 +274,7 @@ struct DiskCursor<'a> {
 impl DiskCursor<'_> {
     fn read(&self, valid: Result<bool, EngineError>) -> Result<bool, EngineError> {
         let valid = valid?;
+        check_cache()?;
         if valid {
             self.disk.check_block(self.cf, self.cursor.key())?;
         }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use cribwork_kv::maintenance::{MaintenanceError, View, txn_span};
 use cribwork_multiraft::Replica;
 use cribwork_mvcc::{LockInfo, scan_locks};
-use cribwork_types::Timestamp;
 use cribwork_types::mutant;
+use cribwork_types::{RuntimeExt, Timestamp};
 
 use super::Collector;
 use crate::workers::txn_status::{TxnStatus, check_txn_status};
@@ -31,7 +31,9 @@ impl Collector {
         let handle = replica.read().await?;
         let (range, version) = (&handle.descriptor, handle.descriptor.epoch.version);
         let span = txn_span(range);
-        let locks = scan_locks(&View(&*handle.snapshot), &span, ts, LOCKS_MAX)?;
+        let snapshot = handle.snapshot.clone();
+        let scan = move || scan_locks(&View(&*snapshot), &span, ts, LOCKS_MAX);
+        let locks = self.parts.runtime.blocking(scan).await?;
         if locks.is_empty() || mutant!(LocksLeftBehind) {
             return Ok(Some(version));
         }

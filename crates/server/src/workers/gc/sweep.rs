@@ -8,7 +8,7 @@ use cribwork_multiraft::{ConditionalDelete, ReadHandle, Replica};
 use cribwork_mvcc::raw::expired_rows;
 use cribwork_mvcc::{CollectParams, collect};
 use cribwork_types::quirk::{Quirk, at_work};
-use cribwork_types::{Cf, KeyRange, Timestamp};
+use cribwork_types::{Cf, KeyRange, RuntimeExt, Timestamp};
 
 use super::Collector;
 
@@ -168,10 +168,14 @@ impl Collector {
             let begun = self.parts.runtime.now();
             let handle = self.view(replica, &start).await?;
             let span = txn_span(&handle.descriptor);
-            let (records_max, batch_bytes) = (STEP_ROWS, STEP_BYTES);
-            let params =
-                CollectParams { span: &span, safe_point: to, resume, records_max, batch_bytes };
-            let found = collect(&UncachedView(&*handle.snapshot), &params)?;
+            let snapshot = handle.snapshot.clone();
+            let step = move || {
+                let (records_max, batch_bytes) = (STEP_ROWS, STEP_BYTES);
+                let params =
+                    CollectParams { span: &span, safe_point: to, resume, records_max, batch_bytes };
+                collect(&UncachedView(&*snapshot), &params)
+            };
+            let found = self.parts.runtime.blocking(step).await?;
             result.more_later |= found.more_later;
             if found.records > 0 {
                 if handle.safe_point < to {
@@ -212,13 +216,11 @@ impl Collector {
             while let Some(span) = rest {
                 let begun = self.parts.runtime.now();
                 let handle = self.view(replica, &start).await?;
-                let found = expired_rows(
-                    &UncachedView(&*handle.snapshot),
-                    cf,
-                    &span,
-                    now_ms,
-                    STEP_RAW_ROWS,
-                )?;
+                let (snapshot, keys) = (handle.snapshot.clone(), span.clone());
+                let step = move || {
+                    expired_rows(&UncachedView(&*snapshot), cf, &keys, now_ms, STEP_RAW_ROWS)
+                };
+                let found = self.parts.runtime.blocking(step).await?;
                 let ends = [result.next_end_ms, found.next_end_ms];
                 result.next_end_ms = ends.into_iter().flatten().min();
                 let stale = found.rows.into_iter();
