@@ -76,7 +76,7 @@ mutants: setup ## check that the simulator finds every mutant, and update docs/m
 		$(or $(ARGS),--table docs/mutants.md --max-seeds 300 --duration 30s --jobs 2)
 
 nightly: setup ## thousands of seeds and every mutant: hours; exit code 2 if anything is wrong (ARGS="--jobs 8")
-	cargo run --profile sim -p cribwork-sim -- nightly $(ARGS)
+	cargo run --profile sim -p cribwork-sim -- nightly --table docs/mutants.md $(ARGS)
 
 chaos: setup ## faults on real processes under load, as root (ARGS="--duration 3m --kinds ..."; docs/reference/chaos.md)
 	@deploy/setup.sh chaos

@@ -13,7 +13,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use cribwork_sim::{
-    FaultKind, Found, Mutant, Plan, Report, ScoreTable, StoreKind, minimize, mutants, run,
+    FIRST_SCENARIO_SEED, FaultKind, Found, Mutant, Plan, Report, ScoreTable, StoreKind, minimize,
+    mutants, run,
 };
 use cribwork_types::seeded::Bug;
 
@@ -129,9 +130,15 @@ struct NightlyArgs {
     /// Run the seeds from A (inclusive) to B (exclusive) without a mutant.
     #[arg(long, value_name = "A..B", value_parser = span, default_value = "1..3001")]
     seeds: (u64, u64),
+    /// Also run this many seeds of the scenarios without a mutant.
+    #[arg(long, default_value_t = 320)]
+    scenarios: u64,
     /// Seeds to try before a mutant counts as not caught.
     #[arg(long, default_value_t = 200)]
     max_seeds: u64,
+    /// A page like docs/mutants.md, as for `mutants`. Some mutants are rarely found without it.
+    #[arg(long, value_name = "FILE")]
+    table: Option<PathBuf>,
     /// Number of parallel processes.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
@@ -438,8 +445,8 @@ fn nightly_command(args: &NightlyArgs) -> anyhow::Result<bool> {
         store: StoreArg::Memory,
         output: Output::Human,
     };
-    let (total, ran) = (args.seeds.1 - args.seeds.0, AtomicU64::new(0));
-    let clean = for_each_seed(args.seeds, args.jobs, &common, |report| {
+    let (total, ran) = (args.seeds.1 - args.seeds.0 + args.scenarios, AtomicU64::new(0));
+    let done = |report: &Report| {
         if let Some(worst) = report.worst() {
             println!("{}  # {worst}", replay(report.seed, &common)?);
         }
@@ -448,10 +455,12 @@ fn nightly_command(args: &NightlyArgs) -> anyhow::Result<bool> {
             println!("{ran} of {total} seeds");
         }
         Ok(())
-    });
-    let (first_seed, bugs) = (args.seeds.0, Vec::new());
+    };
+    let scenarios = (FIRST_SCENARIO_SEED, FIRST_SCENARIO_SEED + args.scenarios);
+    let clean = [args.seeds, scenarios].map(|seeds| for_each_seed(seeds, args.jobs, &common, done));
+    let (first_seed, bugs, table) = (args.seeds.0, Vec::new(), args.table.clone());
     let NightlyArgs { max_seeds, jobs, .. } = *args;
-    let mutants = MutantsArgs { max_seeds, first_seed, bugs, table: None, jobs, common };
+    let mutants = MutantsArgs { max_seeds, first_seed, bugs, table, jobs, common };
     let scored = AtomicU64::new(0);
     let all = score(Bug::ALL, &mutants, |mutant| {
         let scored = scored.fetch_add(1, Ordering::Relaxed) + 1;
@@ -464,7 +473,7 @@ fn nightly_command(args: &NightlyArgs) -> anyhow::Result<bool> {
     })?;
     let caught = all.iter().filter(|mutant| mutant.caught).count();
     println!("{} of {} mutants caught", caught, all.len());
-    Ok(clean && caught == all.len())
+    Ok(clean == [true; 2] && caught == all.len())
 }
 
 fn bugs_command() -> anyhow::Result<bool> {

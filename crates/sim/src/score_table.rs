@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Context;
 use cribwork_types::seeded::Bug;
 
+use crate::plan::FIRST_SCENARIO_SEED;
+
 const HEADER: &str = "| mutant | what it does | seed | found by |\n| --- | --- | --- | --- |\n";
-/// Seeds that are this far apart have the same [`Theme`](crate::Theme).
+/// Seeds that are this far apart have the same [`Theme`](crate::Theme) or scenario.
 const THEME_PERIOD: u64 = 16;
 
 /// A Markdown page with the table in it.
@@ -43,10 +45,17 @@ impl ScoreTable {
         Ok(Self { before: before.to_owned(), rows, after: rest.to_owned() })
     }
 
-    /// The `count` seeds from `first` on, the most promising for `bug` first.
+    /// The `count` seeds from `first` on, the most promising for `bug` first. If a scenario found it, as many seeds of
+    /// that scenario come before them.
     pub fn search_order(&self, bug: Bug, first: u64, count: u64) -> Vec<u64> {
         let all = first..first.saturating_add(count);
         let Some(&(known, _)) = self.rows.get(bug.name()) else { return all.collect() };
+        if known >= FIRST_SCENARIO_SEED && !all.contains(&known) {
+            let alike =
+                (FIRST_SCENARIO_SEED + known % THEME_PERIOD..).step_by(THEME_PERIOD as usize);
+            let alike = std::iter::once(known).chain(alike.filter(|seed| *seed != known));
+            return alike.take(all.clone().count()).chain(all).collect();
+        }
         let mut themed = all.clone().filter(|seed| seed % THEME_PERIOD == known % THEME_PERIOD);
         let in_turn = all.clone().flat_map(|seed| [themed.next(), Some(seed)]).flatten();
         let mut tried = BTreeSet::new();
@@ -88,6 +97,12 @@ mod tests {
         assert_eq!(table.search_order(Bug::SkipApply, 1, 3), [1, 2, 3]);
         assert_eq!(table.search_order(Bug::NoLatches, 5, 3), [5, 6, 7]);
         assert!((0..64).all(|seed| Theme::of(seed) == Theme::of(seed + THEME_PERIOD)));
+    }
+
+    #[test]
+    fn a_mutant_that_a_scenario_found_is_sought_there_first() {
+        let table = table("| `skip-apply` | Text. | 10018 | replay |\n");
+        assert_eq!(table.search_order(Bug::SkipApply, 1, 3), [10_018, 10_002, 10_034, 1, 2, 3]);
     }
 
     #[test]

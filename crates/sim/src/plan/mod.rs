@@ -3,12 +3,16 @@
 //! Each run enables only a subset of the faults, because some bugs stay hidden while other faults keep the system busy.
 //! This is swarm testing (Groce and others, ISSTA 2012).
 
+mod scenario;
+
 use std::time::Duration;
 
 use cribwork_types::quirk::Quirk;
 use cribwork_types::seeded::Bug;
 use serde::{Deserialize, Serialize};
 
+pub use self::scenario::FIRST_SCENARIO_SEED;
+use self::scenario::Scenario;
 use crate::env::store::StoreKind;
 use crate::random::Random;
 
@@ -106,6 +110,9 @@ const RARE: [FaultKind; 9] = [
     FaultKind::BootWrongClock,
 ];
 
+/// Buggify sites that are left out of the main draw. `Plan::add_rare` enables them together.
+const COLD_CACHE: [Quirk; 2] = [Quirk::CacheMiss, Quirk::SlowDisk];
+
 impl FaultKind {
     /// All fault kinds.
     pub const ALL: [FaultKind; 37] = [
@@ -161,7 +168,7 @@ const OTHERS_WEIGHT_MAX: u64 = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Theme {
-    /// No focus: seeds 8n.
+    /// No focus: seeds 8n, and those that run a scenario instead.
     Everything,
     /// Conf changes and partitions on five nodes: seeds 8n + 1.
     Members,
@@ -191,6 +198,7 @@ impl Theme {
     /// The theme of `seed`.
     pub fn of(seed: u64) -> Self {
         match seed % 8 {
+            _ if seed >= FIRST_SCENARIO_SEED => Theme::Everything,
             1 => Theme::Members,
             2 if seed % 16 == 2 => Theme::Coordinators,
             2 => Theme::Garbage,
@@ -400,9 +408,10 @@ impl Plan {
     /// The plan of `seed`.
     pub fn new(seed: u64, duration: Duration) -> Self {
         let mut random = Random::new(seed, 1);
-        let theme = Theme::of(seed);
-        let nodes = match theme {
-            Theme::Members => 5,
+        let (theme, scenario) = (Theme::of(seed), Scenario::of(seed));
+        let nodes = match (theme, scenario) {
+            (_, Some(scenario)) => scenario.nodes(),
+            (Theme::Members, _) => 5,
             _ => *random.pick(&[3, 3, 4, 5]),
         };
         let mut faults = Vec::new();
@@ -423,6 +432,7 @@ impl Plan {
             (0..nodes).map(|_| random.below(2 * DRIFT_MAX) as i64 - DRIFT_MAX as i64).collect();
         let off = if random.chance(50) { WALL_OFF_MAX_MS } else { 1 };
         let wall_off_ms = (0..nodes).map(|_| random.below(2 * off) as i64 - off as i64).collect();
+        let drawn_quirks = Quirk::ALL.iter().copied().filter(|quirk| !COLD_CACHE.contains(quirk));
         let mut plan = Self {
             wall_off_ms,
             seed,
@@ -445,12 +455,15 @@ impl Plan {
             pause: random.millis(300..3000),
             drift,
             log_entries_max: if random.chance(80) { random.within(10..150) } else { 10_000 },
-            quirks: Quirk::ALL.iter().copied().filter(|_| random.chance(25)).collect(),
+            quirks: drawn_quirks.filter(|_| random.chance(25)).collect(),
             store: StoreKind::Memory,
             bug: None,
         };
         theme.shape(&mut plan, &mut random);
-        plan.add_rare();
+        match scenario {
+            Some(scenario) => scenario.apply(&mut plan),
+            None => plan.add_rare(),
+        }
         plan
     }
 
@@ -472,6 +485,10 @@ impl Plan {
         }
         if random.chance(50) {
             self.workers.client_go = self.workers.client_go.max(2);
+        }
+        // Slow reads would make the sequences that the themes aim at rarer.
+        if self.theme == Theme::Everything && random.chance(75) {
+            self.quirks.extend(COLD_CACHE);
         }
     }
 
@@ -536,6 +553,7 @@ mod tests {
         ] {
             assert!((12..52).contains(&some), "{some} of 64");
         }
+        assert!((3..=8).contains(&runs(&|plan| plan.quirks.contains(&Quirk::CacheMiss))));
         for plan in &plans {
             let kinds: Vec<FaultKind> = plan.faults.iter().map(|(kind, _)| *kind).collect();
             let once = |kind: &FaultKind| kinds.iter().filter(|other| *other == kind).count() == 1;
