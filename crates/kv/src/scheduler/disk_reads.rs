@@ -7,7 +7,8 @@
 //! future, and moves all of it for the one poll that runs the step.
 //!
 //! Changing threads costs more than a miss that the kernel's page cache serves. So while recent misses have been that
-//! fast, the step runs again in place. See `docs/decisions/0046`.
+//! fast, the step runs again in place. While they have been much faster, it runs only once, and may block. See
+//! `docs/decisions/0046`.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -16,13 +17,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use cribwork_engine::cache_only;
-use cribwork_types::quirk::{Quirk, hold_up, strikes};
+use cribwork_types::quirk::{Quirk, at_work, hold_up, strikes};
 use cribwork_types::{BoxFuture, Runtime, RuntimeExt};
 use prometheus_client::metrics::counter::Counter;
 
 /// Misses that take longer than this on average move to the blocking pool, in microseconds. The page cache serves a
 /// block in about a fifth of this time, and an SSD takes at least as long.
 const SLOW_US: u64 = 100;
+/// Below this average, a cache-only attempt would add too much to the cost of a miss.
+const FAST_US: u64 = SLOW_US / 2;
 /// The longest time that one miss adds to the average, so that a paused process recovers quickly.
 const SAMPLE_MAX_US: u64 = 64 * SLOW_US;
 /// A miss has a weight of one in this many in the average.
@@ -59,6 +62,10 @@ impl MissTime {
         self.scaled_us.load(Ordering::Relaxed) > SLOW_US * AVERAGE_OVER
     }
 
+    fn is_fast(&self) -> bool {
+        self.scaled_us.load(Ordering::Relaxed) < FAST_US * AVERAGE_OVER
+    }
+
     /// Concurrent samples may overwrite each other, which an average tolerates.
     fn add(&self, took_us: u64) {
         let old = self.scaled_us.load(Ordering::Relaxed);
@@ -83,9 +90,14 @@ impl DiskReads {
 
     /// Runs `step` on this thread, or returns `None` if it would wait for a slow disk.
     pub(crate) fn try_step<T>(&self, kind: StepKind, mut step: impl FnMut() -> T) -> Option<T> {
+        let misses = &self.miss_times[kind as usize];
+        if misses.is_fast() && !at_work(Quirk::SlowDisk) {
+            // Only its duration shows that such a step has missed. Slow ones raise the average until this branch ends.
+            return Some(self.timed(kind, SLOW_US, step));
+        }
         cache_only(&mut step).or_else(|| {
-            let is_slow = self.miss_times[kind as usize].is_slow() || strikes(Quirk::SlowDisk);
-            (!is_slow).then(|| self.timed(kind, step))
+            let is_slow = misses.is_slow() || strikes(Quirk::SlowDisk);
+            (!is_slow).then(|| self.timed(kind, 0, step))
         })
     }
 
@@ -99,7 +111,7 @@ impl DiskReads {
         Box::pin(hold_up(Quirk::SlowDisk, &*self.runtime)).await;
         NEEDS_POOL.set(true);
         end_poll().await;
-        let result = self.timed(kind, step);
+        let result = self.timed(kind, 0, step);
         end_poll().await;
         result
     }
@@ -129,11 +141,15 @@ impl DiskReads {
         }
     }
 
-    fn timed<T>(&self, kind: StepKind, step: impl FnOnce() -> T) -> T {
+    /// Runs `step`, and counts it as a miss if it takes `miss_us` or longer.
+    fn timed<T>(&self, kind: StepKind, miss_us: u64, step: impl FnOnce() -> T) -> T {
         let started = self.runtime.now();
         let result = step();
         let took = self.runtime.now().saturating_sub(started);
-        self.miss_times[kind as usize].add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
+        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        if took_us >= miss_us {
+            self.miss_times[kind as usize].add(took_us);
+        }
         result
     }
 }
@@ -205,6 +221,27 @@ mod tests {
         (0..64).for_each(|_| reads.miss_times[StepKind::Get as usize].add(20));
         assert_eq!(reads.try_step(StepKind::Get, check_disk_read), Some(Ok(())));
         assert_eq!(reads.try_step(StepKind::Scan, check_disk_read), None);
+    }
+
+    #[test]
+    fn very_fast_misses_run_once_until_one_is_slow() {
+        let runtime = cribwork_testkit::ManualRuntime::inert();
+        let reads = DiskReads::new(runtime.clone(), Counter::default());
+        let runs_of_miss = |ends_at_ms| {
+            let mut runs = 0;
+            let step = || {
+                runs += 1;
+                check_disk_read().map(|()| runtime.set_ms(ends_at_ms))
+            };
+            reads.try_step(StepKind::Get, step).map(|_| runs)
+        };
+        runtime.set_ms(0);
+        (0..64).for_each(|_| reads.miss_times[StepKind::Get as usize].add(20));
+        assert_eq!(runs_of_miss(0), Some(2));
+        (0..100).for_each(|_| assert!(runs_of_miss(0).is_some()));
+        assert_eq!(runs_of_miss(0), Some(1));
+        assert_eq!(runs_of_miss(10), Some(1), "a wait of 10 ms");
+        assert_eq!(runs_of_miss(10), None);
     }
 
     #[tokio::test]

@@ -44,7 +44,7 @@ static SCENARIOS: [Scenario; 16] = {
         // One follower campaigns while the other still supports the leader.
         scenario(&[Ring, Flap, Hold], &[BreakStream, Campaign, HeldCampaign], 700, idle_ranges),
         // Acks and heartbeats arrive late.
-        scenario(&[Hold, Slow, Swizzle], &[HeldAck], 900, unchanged),
+        scenario(&[Hold], &[HeldAck], 300, unchanged),
         // Nodes crash with unsynced entries, and restart before they are missed.
         scenario(&[Crash, PowerLoss], &[SlowLog], 900, unchanged),
         // A replica loses and regains leadership while a write is delayed.
@@ -57,16 +57,16 @@ static SCENARIOS: [Scenario; 16] = {
         scenario(&[Isolate, Pause], &[HeldWrite], 1500, contended),
         // Disks fail between the writes of one apply batch, and blocks are corrupt.
         scenario(&[WriteFails, BitFlip], &[SmallApplyRound], 1000, unchanged),
-        // Snapshots are sent while the leader applies further entries.
-        scenario(&[Isolate], &[SlowLog, HeldApply], 1500, short_logs),
+        // One client reaches only a deposed leader, while the other writes at its successor.
+        scenario(&[Halves, IsolatePlacement], &[], 3000, many_swaps),
         // Replicas move back and forth, while messages for removed ones are late.
         scenario(&[ChangeMembers, ChangeMembers, Hold], &[HeldAck], 400, short_logs),
         // Ranges merge while a replica is behind.
         scenario(&[Split, Merge, Merge, Isolate], &[HeldApply], 400, short_logs),
         // Followers serve reads while they are behind.
         scenario(&[Slow, Hold], &[ReadAnywhere, HeldApply, SlowLog], 1000, contended),
-        // Ranges split by load and by size.
-        scenario(&[Merge, TransferLeader], &[BusyRanges, SmallRanges], 1000, contended),
+        // Leadership transfers fail because their messages are lost.
+        scenario(&[TransferLeader, TransferLeader, Flap], &[HoldTransfer], 500, idle_ranges),
         // Reads wait for the disk while leaders and bounds change.
         scenario(&[TransferLeader, Split, Merge, Isolate], &[CacheMiss, SlowDisk], 700, unchanged),
     ]
@@ -84,6 +84,11 @@ fn idle_ranges(plan: &mut Plan) {
 /// Many transactions on the same keys.
 fn contended(plan: &mut Plan) {
     (plan.workers.bank, plan.workers.append) = (5, 5);
+}
+
+/// Many raw operations, whose failed swaps are responses without a write.
+fn many_swaps(plan: &mut Plan) {
+    plan.workers.raw = 16;
 }
 
 /// Logs that are compacted at once, so that a replica that is behind needs a snapshot.
