@@ -120,6 +120,8 @@ bugs! {
     MembersNotWritten = "members-not-written",
     /// A conf change does not advance the epoch.
     ConfVerUnchanged = "conf-ver-unchanged",
+    /// A conf change is checked against the applied members, although a newer membership is in the log.
+    StaleConfChange = "stale-conf-change",
     /// Acks from learners count towards the leader lease.
     LeaseOfLearners = "lease-of-learners",
     /// A replica grants a vote while it still supports the leader's store.

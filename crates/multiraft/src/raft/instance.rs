@@ -32,7 +32,9 @@ use crate::log::RangeLog;
 use crate::options::{APPEND_ENTRIES_MAX, MultiRaftOptions};
 use crate::raft::Services;
 use crate::replica::Replica;
-use crate::replica::instance::{ChangeError, ConfChange, Instance, InstanceFactory, WriteError};
+use crate::replica::instance::{
+    ChangeBasis, ChangeError, ConfChange, Instance, InstanceFactory, WriteError,
+};
 use crate::replica::state::activity::Event;
 use crate::snapshot::SnapshotManager;
 use crate::snapshot::receive::{Complete, Taken};
@@ -343,11 +345,12 @@ fn changes(change: ConfChange) -> ChangeMembers<u64, OnStore> {
 }
 
 fn change_refused<A: AsyncRuntime>(error: &ClientWriteError<Types<A>>) -> ChangeError {
-    use openraft::errors::ChangeMembershipError as Change;
+    use openraft::errors::{ChangeMembershipError as Change, PreconditionFailed as Unmet};
     match error {
         ClientWriteError::ForwardToLeader(forward) => ChangeError::Write(refused(forward)),
-        ClientWriteError::ChangeMembershipError(Change::InProgress(_)) => {
-            ChangeError::Refused("an earlier change is not committed yet")
+        ClientWriteError::ChangeMembershipError(Change::InProgress(_))
+        | ClientWriteError::PreconditionFailed(Unmet::LastMembershipLogIdMismatch { .. }) => {
+            ChangeError::Refused("an earlier change has not finished yet")
         }
         ClientWriteError::ChangeMembershipError(Change::EmptyMembership(_)) => {
             ChangeError::Refused("the last voter cannot be removed")
@@ -458,7 +461,12 @@ where
         })
     }
 
-    fn change_members(&self, term: u64, change: ConfChange) -> BoxFuture<Result<(), ChangeError>> {
+    fn change_members(
+        &self,
+        basis: ChangeBasis,
+        change: ConfChange,
+    ) -> BoxFuture<Result<(), ChangeError>> {
+        let ChangeBasis { term, members_at } = basis;
         self.replica.flush_followers();
         if self.replica.has_lost_quorum(term) {
             return Box::pin(async { Err(ChangeError::Write(WriteError::LeaseExpired)) });
@@ -466,8 +474,12 @@ where
         let raft = self.raft.clone();
         Box::pin(async move {
             let committed_leader_id = CommittedLeaderId::new(term);
-            let only_in_term = [Precondition::CommittedLeaderId { committed_leader_id }];
-            match raft.change_membership_if(changes(change), false, only_in_term).await {
+            let mut only_if = vec![Precondition::CommittedLeaderId { committed_leader_id }];
+            if !mutant!(StaleConfChange) {
+                let last_membership_log_id = members_at.map(types::log_id);
+                only_if.push(Precondition::LastMembershipLogId { last_membership_log_id });
+            }
+            match raft.change_membership_if(changes(change), false, only_if).await {
                 Ok(_) => Ok(()),
                 Err(Openraft::APIError(error)) => Err(change_refused(&error)),
                 Err(Openraft::Fatal(fatal)) => {

@@ -9,6 +9,8 @@
 //! * A voter is removed only if a quorum of the remaining voters has caught up.
 //! * A leader is never removed: leadership is transferred first.
 //! * One change runs at a time, and none is based on another leader's view.
+//! * A change is proposed only if the membership that it was checked against is the last in the log. A change that timed
+//!   out may be there and not yet applied.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +27,7 @@ use crate::error::RaftError;
 use crate::format::kind;
 
 use crate::replica::Replica;
-use crate::replica::instance::{ActiveInstance, ChangeError, ConfChange, WriteError};
+use crate::replica::instance::{ActiveInstance, ChangeBasis, ChangeError, ConfChange, WriteError};
 
 /// How long a conf change waits for a learner to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -80,19 +82,31 @@ impl Replica {
         if self.descriptor().is_joint() {
             self.leave_joint(term).await?;
         }
+        let basis = self.change_basis(term);
+        if self.descriptor().is_joint() {
+            return Err(RaftError::ChangeFailed {
+                range,
+                why: "another conf change is in progress",
+            });
+        }
         match change {
-            ReplicaChange::AddLearner { id, store } => self.add_learner(term, id, store).await?,
+            ReplicaChange::AddLearner { id, store } => self.add_learner(basis, id, store).await?,
             ReplicaChange::Members { promote, remove } => {
-                self.change_voters(term, promote, remove).await?;
+                self.change_voters(basis, promote, remove).await?;
             }
         }
         self.context.metrics.membership_changes.inc();
         Ok(self.descriptor())
     }
 
+    /// The basis of a change in `term`. Call it before reading the descriptor that the change is checked against.
+    fn change_basis(&self, term: u64) -> ChangeBasis {
+        ChangeBasis { term, members_at: self.applied.record().members_at }
+    }
+
     async fn add_learner(
         self: &Arc<Self>,
-        term: u64,
+        basis: ChangeBasis,
         id: ReplicaId,
         store: StoreId,
     ) -> Result<(), RaftError> {
@@ -112,12 +126,12 @@ impl Replica {
             return Err(RaftError::Refused { range, why });
         }
         self.context.note_peer(store);
-        self.propose_conf_change(term, ConfChange::AddLearner(id, store)).await
+        self.propose_conf_change(basis, ConfChange::AddLearner(id, store)).await
     }
 
     async fn change_voters(
         self: &Arc<Self>,
-        term: u64,
+        basis: ChangeBasis,
         promote: Vec<ReplicaId>,
         remove: Vec<ReplicaId>,
     ) -> Result<(), RaftError> {
@@ -147,14 +161,14 @@ impl Replica {
             return Ok(());
         }
         for id in &incoming {
-            self.wait_for_learner(term, *id).await?;
+            self.wait_for_learner(basis.term, *id).await?;
         }
         if !outgoing.is_empty() {
             let goes = |id: &ReplicaId| outgoing.contains(id);
             let stay = descriptor.voters().map(|voter| voter.id).filter(|id| !goes(id));
             self.check_quorum_caught_up(stay.chain(incoming.iter().copied()).collect()).await?;
         }
-        self.propose_conf_change(term, ConfChange::Voters { incoming, outgoing, learners }).await
+        self.propose_conf_change(basis, ConfChange::Voters { incoming, outgoing, learners }).await
     }
 
     /// Checks that a quorum of the future `voters` has what this leader has applied. Otherwise the change could not be
@@ -213,6 +227,7 @@ impl Replica {
     /// Leaves a joint membership for its incoming voter set.
     async fn leave_joint(self: &Arc<Self>, term: u64) -> Result<(), RaftError> {
         let range = self.range_id();
+        let basis = self.change_basis(term);
         let descriptor = self.descriptor();
         let me = descriptor.replica(self.replica_id());
         if me.is_none_or(|me| me.role == ReplicaRole::Outgoing) {
@@ -220,7 +235,7 @@ impl Replica {
             self.transfer_to_remaining_voter(&descriptor).await?;
             return Err(RaftError::ChangeFailed { range, why: "its leader has just moved" });
         }
-        self.propose_conf_change(term, ConfChange::LeaveJoint).await
+        self.propose_conf_change(basis, ConfChange::LeaveJoint).await
     }
 
     async fn transfer_to_remaining_voter(
@@ -238,10 +253,10 @@ impl Replica {
         Err(last)
     }
 
-    /// Proposes a change under `term` and waits until it is applied here.
+    /// Proposes a change and waits until it is applied here.
     async fn propose_conf_change(
         self: &Arc<Self>,
-        term: u64,
+        basis: ChangeBasis,
         change: ConfChange,
     ) -> Result<(), RaftError> {
         let range = self.range_id();
@@ -255,7 +270,7 @@ impl Replica {
                 true => Duration::from_millis(runtime.random_u64() % STAY_MAX_MS),
                 false => left,
             };
-            let written = active.raft.change_members(term, change.clone());
+            let written = active.raft.change_members(basis, change.clone());
             let written = runtime.timeout(stay.min(left), written);
             match written.await.map_err(|_| late)? {
                 Ok(()) => return Ok(()),

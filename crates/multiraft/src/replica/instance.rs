@@ -12,7 +12,7 @@ use cribwork_transport::Message;
 use cribwork_types::{BoxFuture, RangeDescriptor, RangeId, ReplicaId, StoreId};
 
 use crate::error::RaftError;
-use crate::format::log_id::HardState;
+use crate::format::log_id::{HardState, LogId};
 use crate::log::RangeLog;
 use crate::replica::Replica;
 
@@ -52,6 +52,15 @@ pub(crate) enum ConfChange {
     LeaveJoint,
 }
 
+/// The state against which a conf change was checked.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ChangeBasis {
+    /// The term in which this replica led.
+    pub(crate) term: u64,
+    /// The last membership entry that it had applied.
+    pub(crate) members_at: Option<LogId>,
+}
+
 /// The Raft instance of an active replica.
 pub(crate) trait Instance: Send + Sync + 'static {
     /// The newest vote. If it is committed, it names the leader.
@@ -77,8 +86,13 @@ pub(crate) trait Instance: Send + Sync + 'static {
     /// Transfers leadership to `to`.
     fn transfer(&self, to: ReplicaId) -> BoxFuture<()>;
 
-    /// Makes a conf change if this replica leads in `term`. Completes once its last step is applied here.
-    fn change_members(&self, term: u64, change: ConfChange) -> BoxFuture<Result<(), ChangeError>>;
+    /// Makes a conf change if `basis` is still current: its term, and the last membership entry of the log. Completes
+    /// once its last step is applied here.
+    fn change_members(
+        &self,
+        basis: ChangeBasis,
+        change: ConfChange,
+    ) -> BoxFuture<Result<(), ChangeError>>;
 
     /// True if this replica is a voter in the newest membership of its log, applied or not.
     fn votes(&self) -> bool;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cribwork_checker::Op;
 use cribwork_multiraft::{Replica, SavedVote, has_open_split, stored_logs, tombstones};
-use cribwork_types::{KeyRange, RangeEpoch, RangeId, ReplicaId, StoreId};
+use cribwork_types::{KeyRange, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, StoreId};
 
 use crate::cluster::Cluster;
 use crate::cluster::host::Host;
@@ -31,6 +31,8 @@ struct ReplicaState {
     joint: bool,
     /// Whether its range has a single voter.
     sole_voter: bool,
+    /// Two members of its range are on one store.
+    shares_a_store: bool,
     term: u64,
     /// The newest term in which it has sent a vote or an acknowledgement.
     promised_term: u64,
@@ -306,12 +308,17 @@ impl InvariantChecker {
 
     fn observe(&self, number: usize, incarnation: u64, replica: &Replica) -> ReplicaState {
         let before = self.seen.get(&(number, replica.range_id(), replica.replica_id()));
+        let range = replica.descriptor();
+        let is_second = |it: &ReplicaDescriptor| {
+            range.replica_on(it.store).is_some_and(|first| first.id != it.id)
+        };
         ReplicaState {
             incarnation,
             applied: replica.applied_index(),
-            epoch: replica.descriptor().epoch,
-            joint: replica.descriptor().is_joint(),
-            sole_voter: replica.descriptor().voters().count() == 1,
+            epoch: range.epoch,
+            joint: range.is_joint(),
+            sole_voter: range.voters().count() == 1,
+            shares_a_store: range.replicas.iter().any(is_second),
             term: replica.leader().term,
             promised_term: replica.promised_term(),
             vote: replica.saved_vote().or(before.and_then(|before| before.vote)),
@@ -345,6 +352,9 @@ impl InvariantChecker {
         ];
         for (what, _) in falls.into_iter().filter(|(_, falls)| *falls) {
             self.found("monotonic", format!("{replica_name}: the {what} decreased"));
+        }
+        if next.shares_a_store && !before.shares_a_store {
+            self.found("members", format!("{replica_name}: two members are on one store"));
         }
         let same_members = next.epoch.conf_ver == before.epoch.conf_ver;
         if next.epoch.version > before.epoch.version && same_members && next.joint {

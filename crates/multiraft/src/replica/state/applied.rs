@@ -101,13 +101,17 @@ impl AppliedState {
         }
         let position = applied.position;
         // A task that sees a joint membership in the descriptor may leave it at once. The lease must count both
-        // voter sets before that, so the record goes first.
-        *self.record.lock() = applied;
+        // voter sets before that, so the record goes first. A conf change that reads the record must not find an older
+        // descriptor afterwards, so the record stays locked until both are published.
+        let members = descriptor.iter().flat_map(|descriptor| &descriptor.replicas);
+        members.for_each(|member| context.note_peer(member.store));
+        let mut record = self.record.lock();
+        *record = applied;
         if let Some(descriptor) = descriptor {
-            descriptor.replicas.iter().for_each(|member| context.note_peer(member.store));
             self.descriptor.store(descriptor);
             self.initialised.store(true, Ordering::Release);
         }
+        drop(record);
         if let Some(position) = position {
             self.index.store(position.index, Ordering::Release);
             self.advanced.notify_waiters();
