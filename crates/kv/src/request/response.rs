@@ -70,6 +70,15 @@ fn ignores_error_field(kind: Kind) -> bool {
     )
 }
 
+/// `failure` as `cribwork-client` has to see it. It takes any other key error of a commit for a rollback, but a store
+/// that cannot read does not know whether an earlier attempt has committed.
+fn for_own_client(kind: Kind, failure: Failure) -> Failure {
+    match failure {
+        Failure::Internal(why) if matches!(kind, Kind::Commit) => Failure::Undetermined(why),
+        failure => failure,
+    }
+}
+
 /// Encodes a failure so that the client notices it and interprets it correctly.
 ///
 /// # Errors
@@ -85,6 +94,7 @@ pub(crate) fn failed<A: KvResponse>(
     let is_transactional =
         matches!(A::default().error_field(), ErrorField::Key(_) | ErrorField::Keys(_));
     let is_tikv = dialect.is_tikv();
+    let failure = if is_tikv { failure } else { for_own_client(kind, failure) };
     match failure {
         Failure::Region(_) => Ok(A::of(failure)),
         Failure::Undetermined(_) if is_transactional => Err(Status::unknown(failure.into_text())),
@@ -117,7 +127,7 @@ pub(crate) fn failed_in_batch<A: KvResponse>(
 ) -> Option<A> {
     let is_unknown = matches!(failure, Failure::Undetermined(_));
     match dialect == Dialect::Cribwork || (is_unknown && mutant!(UndeterminedAsAbort)) {
-        true => Some(A::of(failure)),
+        true => Some(A::of(for_own_client(kind, failure))),
         false => failed(kind, dialect, failure).ok(),
     }
 }
@@ -291,5 +301,15 @@ mod tests {
             failed(Kind::Scan, Dialect::Tikv, Failure::Refused("no".into())).unwrap();
         assert_eq!(scan.error.as_ref().unwrap().abort, "refused: no");
         assert_eq!(scan.pairs.iter().map(|pair| &pair.error).collect::<Vec<_>>(), [&scan.error]);
+    }
+
+    #[test]
+    fn a_commit_on_a_store_that_cannot_read_is_not_a_rollback() {
+        type Response = kvrpcpb::CommitResponse;
+        let broken = || Failure::Internal("a read failed".into());
+        let batched: Response = failed_in_batch(Kind::Commit, Dialect::Cribwork, broken()).unwrap();
+        assert_eq!(batched.error.unwrap().abort, "undetermined: a read failed");
+        let unary = failed::<Response>(Kind::Commit, Dialect::Cribwork, broken()).unwrap_err();
+        assert_eq!(unary.code(), tonic::Code::Unknown);
     }
 }
