@@ -45,7 +45,15 @@ fn replicas_move_and_nodes_leave_while_money_moves() {
     assert!(stores(&moved).contains(&to) && !stores(&moved).contains(&held[0]), "{moved}");
     let explained = cluster.json(&["explain", "range", &id]);
     let decisions = explained["decisions"].as_array().expect("a list of decisions");
-    assert!(decisions.iter().any(|it| it["scheduler"] == "ordered"), "{explained}");
+    // The balancer may have chosen the same store first, which leaves the order nothing to do.
+    let is_balanced = |it: &Value| {
+        let summary = it["summary"].as_str().unwrap_or_default();
+        it["scheduler"] == "replica-balance" && summary.contains(&format!("to store {to} "))
+    };
+    assert!(
+        decisions.iter().any(|it| it["scheduler"] == "ordered" || is_balanced(it)),
+        "{explained}"
+    );
 
     order(&cluster, &["drain", "2"]);
     assert_eq!(cluster.led_by(2), 0, "a drained node leads nothing");
