@@ -306,7 +306,7 @@ async fn large_scans_take_turns_within_the_response_budget() {
     );
 }
 
-/// The test has one thread, which a read that waited on it would block for good.
+/// The runtime has one worker thread, so a disk read on that thread would block all other commands.
 #[tokio::test]
 async fn commands_that_wait_for_the_disk_do_not_delay_the_others() {
     let node = Node::single().await;
