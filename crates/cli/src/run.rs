@@ -7,10 +7,12 @@ use std::sync::Arc;
 use clap::FromArgMatches;
 use cribwork_server::{TokioRuntime, tokio_runtime};
 
-use crate::args::{Cli, Command, ConfigCommand, Format, Global, Inspect, LogStyle, Workload, help};
+use crate::args::{
+    Backup, Cli, Command, ConfigCommand, Format, Global, Inspect, LogStyle, Workload, help,
+};
 use crate::commands::{
-    completion, config, data, demo, explain, init, inspect, operators, ranges, start, store,
-    verify, workload,
+    backup, completion, config, data, demo, explain, init, inspect, operators, ranges, start,
+    store, verify, workload,
 };
 use crate::context::deadline::{Kind, within};
 use crate::context::{Context, preflight};
@@ -77,7 +79,7 @@ fn run(Cli { global, command }: Cli) -> Result<(), Failure> {
         Command::Completion { shell } => completion::completion(shell),
         command => {
             if let Some(why) = &global.endpoints_error
-                && !matches!(command, Command::Workload(Workload::Check(_)))
+                && uses_endpoints(&command)
             {
                 return Err(Failure::usage(why, "use comma-separated HOST:PORT addresses"));
             }
@@ -91,6 +93,16 @@ fn run(Cli { global, command }: Cli) -> Result<(), Failure> {
             outcome
         }
     }
+}
+
+fn uses_endpoints(command: &Command) -> bool {
+    !matches!(
+        command,
+        Command::Workload(Workload::Check(_))
+            | Command::Backup(
+                Backup::List { .. } | Backup::Prune { .. } | Backup::Verify { against: false, .. }
+            )
+    )
 }
 
 fn log(global: &Global, default: &str) -> Result<(), Failure> {
@@ -109,6 +121,9 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
         // These read their input before their deadline starts.
         Command::Kv(kv) => return data::kv(context, kv).await,
         Command::Txn(txn) => return data::txn(context, txn).await,
+        // These check their location first, and some need no cluster.
+        Command::Backup(command) => return backup::backup(context, command).await,
+        Command::Restore(flags) => return backup::restore(context, flags).await,
         Command::Workload(check @ Workload::Check(_)) => {
             return workload::workload(context, check).await;
         }
@@ -145,6 +160,8 @@ async fn run_on_cluster(context: &Context, command: Command) -> Result<(), Failu
         Command::Verify { range } => verify::verify(context, range).await,
         Command::Workload(workload) => workload::workload(context, workload).await,
         Command::Demo(_)
+        | Command::Backup(_)
+        | Command::Restore(_)
         | Command::Serve(_)
         | Command::Store(_)
         | Command::Completion { .. }
@@ -174,6 +191,13 @@ mod tests {
             "explain table 1",
             "kv get 0xzz",
             "store compare one",
+            "restore",
+            "restore a --cancel",
+            "restore a --to noon",
+            "backup list gs://bucket",
+            "backup create a --span b a",
+            "backup create a --rate-limit 0",
+            "backup prune a --keep 0",
             "status --log-level ]=[",
             "start --listen 0.0.0.0:1",
         ] {
@@ -191,7 +215,11 @@ mod tests {
     #[test]
     fn bad_endpoints_stop_only_the_commands_that_use_them() {
         assert_eq!(status("ranges --endpoints :20160"), exit::USAGE);
-        for line in ["store show /no/such/directory", "workload check /no/such/file"] {
+        for line in [
+            "store show /no/such/directory",
+            "workload check /no/such/file",
+            "backup verify /no/such/directory",
+        ] {
             assert_eq!(status(&format!("{line} --endpoints :20160")), exit::FAILED, "{line}");
         }
     }

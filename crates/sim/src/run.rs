@@ -208,6 +208,7 @@ impl Run<'_> {
         let ExpiryResults { reads, wrong } = std::mem::take(&mut *self.shared.expiry.lock());
         checked.insert("expiry".to_owned(), reads);
         violations.extend(wrong.into_iter().map(|what| Found { checker: "expiry".into(), what }));
+        violations.extend(self.shared.backups.lock().report(&mut checked));
         violations
             .extend(errors.into_iter().map(|what| Found { checker: "recorder".into(), what }));
         let broken = self.shared.go_findings.violations().into_iter();

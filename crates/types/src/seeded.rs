@@ -308,6 +308,18 @@ bugs! {
     ClockUnchecked = "clock-unchecked",
     /// Timestamps that are ahead of the wall clock stop advancing until the clock catches up.
     TimestampsFrozen = "timestamps-frozen",
+    /// A backup does not protect its snapshot from garbage collection.
+    BackupWithoutHold = "backup-without-hold",
+    /// A backup reads each group of ranges at a timestamp of its own.
+    BackupMixesSnapshots = "backup-mixes-snapshots",
+    /// A backup assumes that a file was written if the outcome is unknown.
+    BackupPutAssumed = "backup-put-assumed",
+    /// Pruning deletes data files before their manifests.
+    PruneFilesFirst = "prune-files-first",
+    /// A resumed restore skips a file of which the target has only some rows.
+    RestoreSkipsPartial = "restore-skips-partial",
+    /// A restore keeps writing after another process has taken over.
+    RestoreUnfenced = "restore-unfenced",
 }
 
 #[cfg(feature = "seeded-bugs")]

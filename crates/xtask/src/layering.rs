@@ -48,8 +48,9 @@ pub const LAYERS: &[(&str, Uses)] = &[
     ("cribwork-server", Uses::Crates(&["cribwork-kv", "cribwork-pd", "cribwork-runtime"])),
     ("cribwork-client", Uses::Crates(&["cribwork-proto", "cribwork-router", "cribwork-runtime"])),
     ("cribwork-workload", Uses::Crates(&["cribwork-client", "cribwork-checker"])),
+    ("cribwork-backup", Uses::Crates(&["cribwork-client"])),
     ("cribwork-embedded", Uses::Crates(&["cribwork-server", "cribwork-client"])),
-    ("cribwork-cli", Uses::Crates(&["cribwork-embedded", "cribwork-workload"])),
+    ("cribwork-cli", Uses::Crates(&["cribwork-embedded", "cribwork-workload", "cribwork-backup"])),
     ("cribwork-examples", Uses::Crates(&["cribwork-client"])),
     ("cribwork-example-embedded", Uses::Crates(&["cribwork-embedded"])),
     ("cribwork-chaos", Uses::Crates(&["cribwork-checker"])),
@@ -68,6 +69,7 @@ pub const OWNED: &[(&str, &str)] = &[
     ("rocksdb", "cribwork-engine"),
     ("librocksdb-sys", "cribwork-engine"),
     ("openraft", "cribwork-multiraft"),
+    ("object_store", "cribwork-backup"),
 ];
 
 /// What a dependency is for.

@@ -6,6 +6,7 @@
     reason = "this is test code over real processes: it may panic, and it has only the real clock"
 )]
 
+mod backup;
 mod bank;
 mod commands;
 mod crash;

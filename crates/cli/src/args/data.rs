@@ -19,7 +19,7 @@ Examples:
   cribwork kv put logo < logo.png && cribwork kv get logo --raw > copy.png
   cribwork kv scan --prefix user/ --reverse --limit 10
   cribwork kv cas leader node2 --expect node1
-  cribwork kv export > backup.jsonl";
+  cribwork kv export > rows.jsonl";
 
 pub(super) const TXN_HELP: &str = "\
 A KEY is text, or 0x followed by hexadecimal digits. `kv` and `txn` use separate key spaces.
@@ -28,7 +28,7 @@ Examples:
   cribwork txn put user/1 Ada
   cribwork txn scan --prefix user/ --count
   cribwork txn apply expect a 10 put a 7 put b 3
-  cribwork txn export > backup.jsonl
+  cribwork txn export > rows.jsonl
   cribwork txn show 462872921866502146";
 
 const SHOW_HELP: &str = "\

@@ -2,10 +2,11 @@
 //!
 //! - This file: the top-level commands, and the arguments of the small ones.
 //! - `global`: options that every command takes.
-//! - `data`, `inspect`, `start`, `workload`: the arguments of those command groups.
+//! - `backup`, `data`, `inspect`, `start`, `workload`: the arguments of those command groups.
 //! - `parse`: parsers for keys, durations and sizes.
 //! - `help`: the clap command with its help text reflowed.
 
+mod backup;
 mod data;
 mod global;
 pub(crate) mod help;
@@ -20,6 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{Args, Parser, Subcommand};
 
+pub(crate) use self::backup::{Backup, Keys, Restore, S3};
 pub(crate) use self::data::{
     Apply, Cas, Data, Delete, Family, Get, Kv, KvCommand, Listing, Put, Show, Span, Txn,
 };
@@ -48,6 +50,7 @@ Examples:
   cribwork init                      run once, after starting all those nodes
   cribwork kv put greeting hello && cribwork kv get greeting
   cribwork ranges --output json
+  cribwork backup create /backups/main
   cribwork store compare d1 d2 d3    compare the data of stopped nodes
   cribwork store recover d3          plan a recovery from losing d1 and d2
 
@@ -144,6 +147,12 @@ pub(crate) enum Command {
     /// Read and write keys in transactions, or look up a transaction's status
     #[command(subcommand, after_help = data::TXN_HELP)]
     Txn(Txn),
+    /// Create, list, verify or prune backups, in a directory or in S3
+    #[command(subcommand, after_help = backup::BACKUP_HELP)]
+    Backup(Backup),
+    /// Restore a backup into a cluster
+    #[command(after_help = backup::RESTORE_HELP)]
+    Restore(Restore),
     /// Run a benchmark or a correctness test against a cluster
     #[command(subcommand)]
     Workload(Workload),

@@ -6,7 +6,7 @@ mod import;
 mod input;
 mod read;
 mod row;
-mod span;
+pub(super) mod span;
 mod txn_show;
 mod write;
 

@@ -7,14 +7,24 @@ mod report;
 mod version;
 
 use cribwork_server::health::{ProblemKind, Verdict};
+use serde::Serialize;
 
 use self::check::{Check, WaitFor};
 use self::report::Report;
 use crate::args::{Format, Inspect};
+use crate::commands::backup;
 use crate::context::Context;
 use crate::output::failure::Failure;
 use crate::output::shapes::{Node, Status, nodes_table};
 use crate::output::{line, print, print_fields, warn};
+
+#[derive(Serialize)]
+struct WithRestore<'r> {
+    #[serde(flatten)]
+    status: Status,
+    /// Null if there is none, or if that could not be determined at once.
+    unfinished_restore: Option<&'r backup::Unfinished>,
+}
 
 pub(crate) async fn inspect(context: &Context, command: Inspect) -> Result<(), Failure> {
     match command {
@@ -28,11 +38,21 @@ pub(crate) async fn inspect(context: &Context, command: Inspect) -> Result<(), F
 
 async fn status(context: &Context) -> Result<(), Failure> {
     let check = Check::of_cluster(context, WaitFor::Status).await?;
+    let restore = match check.health.verdict {
+        Verdict::Unavailable => None,
+        Verdict::Healthy | Verdict::Degraded => backup::unfinished(context).await,
+    };
     let (report, status) = (Report::new(&check), Status::new(&check.survey));
     match context.global.output {
-        Format::Json => print_fields(Format::Json, &report.with(status))?,
+        Format::Json => {
+            let unfinished_restore = restore.as_ref();
+            print_fields(Format::Json, &report.with(WithRestore { status, unfinished_restore }))?;
+        }
         Format::Table => {
             report.print_verdict()?;
+            if let Some(restore) = &restore {
+                line(format!("     note: the cluster holds {}", restore.description).as_bytes())?;
+            }
             line(b"")?;
             report.print_endpoints()?;
             if check.survey.placement.is_some() {

@@ -5,8 +5,10 @@
 //! - `ranges`: `ranges`, `range`, `split` and `transfer-leader`.
 //! - `operators`: `move-replica`, `merge`, `scatter`, `drain` and `decommission`.
 //! - `data`: `kv` and `txn`.
+//! - `backup`: `backup` and `restore`.
 //! - `completion`, `config`, `explain`, `store`, `verify`, `workload`: the command of the same name.
 
+pub(crate) mod backup;
 pub(crate) mod completion;
 pub(crate) mod config;
 pub(crate) mod data;

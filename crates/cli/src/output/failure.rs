@@ -1,6 +1,7 @@
 //! The error type of all commands: a message, a hint, a stable code and an exit status.
 
 use bytes::Bytes;
+use cribwork_backup::{BackupError, LocationError};
 use cribwork_client::ClientError;
 use cribwork_server::ServerError;
 use cribwork_types::{CodedError, Timestamp};
@@ -155,6 +156,25 @@ impl From<WorkloadError> for Failure {
             WorkloadError::Setup { .. }
             | WorkloadError::WorkerLost
             | WorkloadError::History { .. } => failure,
+        }
+    }
+}
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Self {
+        match error {
+            BackupError::Client(error) => error.into(),
+            error => Self::coded(&error),
+        }
+    }
+}
+
+impl From<LocationError> for Failure {
+    fn from(error: LocationError) -> Self {
+        let failure = Self::coded(&error);
+        match error {
+            LocationError::Invalid(_) => Self { exit: exit::USAGE, ..failure },
+            LocationError::NoCredentials | LocationError::Directory(_) => failure,
         }
     }
 }

@@ -298,7 +298,7 @@ pub(crate) fn pairs_table(pairs: &Vec<Pair>) -> Table {
 }
 
 /// Formats a size in the largest unit that gives a value of at least 1.
-fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     let units = [(1_u64 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
     match units.into_iter().find(|(unit, _)| bytes >= *unit) {
         Some((unit, name)) => format!("{:.1}{name}", bytes as f64 / unit as f64),

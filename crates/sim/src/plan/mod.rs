@@ -16,6 +16,9 @@ use self::scenario::Scenario;
 use crate::env::store::StoreKind;
 use crate::random::Random;
 
+/// Seeds from this one on have themes again, and add backups and restores to the workloads.
+pub const FIRST_BACKUP_SEED: u64 = 20_000;
+
 /// A fault, or an admin operation that runs concurrently with faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -198,7 +201,7 @@ impl Theme {
     /// The theme of `seed`.
     pub fn of(seed: u64) -> Self {
         match seed % 8 {
-            _ if seed >= FIRST_SCENARIO_SEED => Theme::Everything,
+            _ if Scenario::of(seed).is_some() => Theme::Everything,
             1 => Theme::Members,
             2 if seed % 16 == 2 => Theme::Coordinators,
             2 => Theme::Garbage,
@@ -372,6 +375,8 @@ pub struct Workers {
     pub straggler: u64,
     /// Transactions of every kind, through the model of client-go.
     pub client_go: u64,
+    /// Backups of the bank. As many workers restore keys of their own.
+    pub backup: u64,
 }
 
 /// The mix of transaction modes.
@@ -449,6 +454,7 @@ impl Plan {
                 mortal: 0,
                 straggler: 0,
                 client_go: 0,
+                backup: u64::from(seed >= FIRST_BACKUP_SEED),
             },
             modes: Modes::of(seed),
             faults,

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use cribwork_types::quirk::Quirk;
 
-use super::{FaultKind, Plan};
+use super::{FIRST_BACKUP_SEED, FaultKind, Plan};
 
-/// Seeds from this one on run the scenarios in turn.
+/// Seeds from this one up to [`FIRST_BACKUP_SEED`] run the scenarios in turn.
 pub const FIRST_SCENARIO_SEED: u64 = 10_000;
 
 /// The faults and buggify sites of one scenario.
@@ -105,7 +105,7 @@ fn skewed_clocks(plan: &mut Plan) {
 impl Scenario {
     /// The scenario of `seed`, if it has one.
     pub(super) fn of(seed: u64) -> Option<&'static Self> {
-        let number = seed.checked_sub(FIRST_SCENARIO_SEED)?;
+        let number = seed.checked_sub(FIRST_SCENARIO_SEED).filter(|_| seed < FIRST_BACKUP_SEED)?;
         Some(&SCENARIOS[(number % SCENARIOS.len() as u64) as usize])
     }
 

@@ -3,10 +3,12 @@
 //! - `raw`, `delete_range`, `ttl`: raw keys.
 //! - `append`, `register`, `scan`, `bank`, `slow_txn`: transactions, in the modes that `txn_mode` draws.
 //! - `go`: the same transactions through the client-go model.
+//! - `backup`: backups of the bank, and restores.
 //! - `stores`: drain, scatter and decommission.
 //! - `final_reads`: reads of every key after the faults are healed.
 
 mod append;
+mod backup;
 mod bank;
 mod delete_range;
 mod final_reads;
@@ -98,6 +100,8 @@ pub(crate) struct Shared {
     pub(crate) last_error: Mutex<String>,
     /// The results of the TTL workload.
     pub(crate) expiry: Mutex<ExpiryResults>,
+    /// The results of backups and restores.
+    pub(crate) backups: Mutex<backup::Results>,
     /// The counters and violations of the client-go model.
     pub(crate) go_findings: Arc<Findings>,
     /// The store that is, or may be, drained.
@@ -120,6 +124,7 @@ impl Shared {
             admin_ops: Mutex::default(),
             last_error: Mutex::default(),
             expiry: Mutex::default(),
+            backups: Mutex::default(),
             go_findings: Arc::default(),
             drained: Mutex::default(),
             wall_off_max_ms: plan.wall_off_max_ms(),
@@ -249,6 +254,11 @@ impl Worker {
             let think = self.random.below(THINK_MAX.as_millis() as u64);
             tokio::time::sleep(Duration::from_millis(think)).await;
         }
+        self.finish();
+    }
+
+    /// Reports that this worker has made progress since the faults were healed.
+    fn finish(self) {
         self.shared.unrecovered.fetch_sub(1, Ordering::Relaxed);
     }
 }
@@ -272,7 +282,7 @@ pub(crate) fn start(sim: &mut turmoil::Sim<'_>, plan: &Plan, shared: &Arc<Shared
     let workers = plan.workers;
     let always = workers.raw + workers.append + workers.register + workers.bank + 3;
     let rare = workers.sweep + workers.mortal + workers.straggler + workers.client_go;
-    shared.unrecovered.store(always + rare, Ordering::Relaxed);
+    shared.unrecovered.store(always + rare + 2 * workers.backup, Ordering::Relaxed);
     for (number, name) in CLIENTS.into_iter().enumerate() {
         let shared = shared.clone();
         sim.client(name, async move {
@@ -340,6 +350,12 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
     }
     for worker in here(0, workers.client_go) {
         tasks.push(tokio::spawn(Worker { go: go.clone(), ..worker }.run(go::once)));
+    }
+    for worker in here(1, workers.backup) {
+        tasks.push(tokio::spawn(backup::back_up_bank(worker)));
+    }
+    for worker in here(0, workers.backup) {
+        tasks.push(tokio::spawn(backup::restore_own_keys(worker)));
     }
     let administrator = tokio::spawn(run_admin_ops(shared.clone(), client.clone(), number));
     for task in tasks {

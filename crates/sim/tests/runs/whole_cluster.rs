@@ -108,6 +108,19 @@ fn copies_of_disks_and_wrong_clocks_do_no_harm() {
 }
 
 #[test]
+fn backups_and_restores_survive_faults() {
+    let reports = ["20000", "20005", "20010"].map(|seed| {
+        let (report, code) = report(&["--seed", seed, "--duration", "20s"]);
+        assert_eq!(code, Some(0), "seed {seed}: {}", report["violations"]);
+        report
+    });
+    for event in ["backups", "backups-pruned", "restores", "restores-resumed", "restores-fenced"] {
+        let count = |report: &Value| report["checked"][event].as_u64().unwrap_or(0);
+        assert!(reports.iter().map(count).sum::<u64>() > 0, "no {event} in any run");
+    }
+}
+
+#[test]
 fn a_bug_is_found_and_the_exit_code_says_so() {
     let args = ["run", "--seed", "1", "--duration", "20s", "--bug", "skip-apply"];
     let output = sim(&[&args[..], &["--without", "split", "--output", "json"]].concat());

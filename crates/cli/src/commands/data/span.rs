@@ -15,7 +15,7 @@ pub(super) enum Target {
 }
 
 /// All keys that begin with `prefix`.
-pub(super) fn with_prefix(prefix: Bytes) -> KeyRange {
+pub(crate) fn with_prefix(prefix: Bytes) -> KeyRange {
     let kept = prefix.iter().rposition(|byte| *byte < 0xFF).map_or(0, |last| last + 1);
     let mut end = prefix[..kept].to_vec();
     if let Some(last) = end.last_mut() {

@@ -1,0 +1,95 @@
+//! What backups and restores need from a cluster.
+//!
+//! - `retry`: repeats requests through failovers.
+//! - `restore_record`: the key that marks an unfinished restore.
+//! - `scan`: reads one keyspace, page by page.
+//! - `compare`: compares a span with what a backup holds.
+
+mod compare;
+mod restore_record;
+mod retry;
+mod scan;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cribwork_client::{Client, ClientError, ServiceSafePoint};
+use cribwork_types::{Runtime, Timestamp};
+
+pub(crate) use self::compare::Expected;
+pub use self::restore_record::{
+    RESTORE_KEY, UnfinishedRestore, cancel_restore, unfinished_restore,
+};
+use self::retry::Backoff;
+pub(crate) use self::scan::Scan;
+use crate::error::BackupError;
+
+/// How often a new snapshot is tried if garbage collection passes it before it is protected.
+const SNAPSHOT_ATTEMPTS_MAX: u32 = 5;
+
+/// A client whose requests are retried for longer than one call's timeout, because a failure discards hours of work.
+pub(crate) struct Cluster {
+    pub(crate) client: Client,
+    pub(crate) runtime: Arc<dyn Runtime>,
+}
+
+impl Cluster {
+    pub(crate) fn new(client: &Client, runtime: &Arc<dyn Runtime>) -> Self {
+        Self { client: client.clone(), runtime: runtime.clone() }
+    }
+
+    /// Runs an idempotent request, and repeats it after transient errors.
+    pub(crate) async fn retry<T, F>(&self, request: impl Fn() -> F) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        let mut backoff = Backoff::default();
+        loop {
+            let error = match request().await {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
+            };
+            backoff.wait(&*self.runtime, error).await?;
+        }
+    }
+
+    pub(crate) async fn timestamp(&self) -> Result<Timestamp, ClientError> {
+        self.retry(|| self.client.timestamp()).await
+    }
+
+    /// The cluster's time in Unix seconds. Expiry follows it, because this machine's clock may be wrong.
+    pub(crate) async fn now_s(&self) -> Result<u64, ClientError> {
+        Ok((self.timestamp().await?.physical_ms() + 500) / 1000)
+    }
+
+    /// Protects the snapshot at `ts` from garbage collection.
+    pub(crate) async fn hold(&self, ts: Timestamp) -> Result<ServiceSafePoint, BackupError> {
+        match self.retry(|| self.client.keep_versions(ts, Duration::MAX)).await {
+            Err(ClientError::Invalid { .. }) => Err(BackupError::SnapshotGone(ts)),
+            outcome => Ok(outcome?),
+        }
+    }
+
+    /// Takes a new snapshot and protects it.
+    pub(crate) async fn hold_now(&self) -> Result<ServiceSafePoint, BackupError> {
+        let mut attempts = 1;
+        loop {
+            let ts = self.timestamp().await?;
+            match self.hold(ts).await {
+                Err(BackupError::SnapshotGone(_)) if attempts < SNAPSHOT_ATTEMPTS_MAX => {}
+                outcome => return outcome,
+            }
+            attempts += 1;
+        }
+    }
+
+    /// Explains why a read at `ts` failed with `error`.
+    pub(crate) async fn read_failure(&self, ts: Timestamp, error: ClientError) -> BackupError {
+        let is_refusal =
+            !matches!(error, ClientError::Timeout { .. } | ClientError::Connect { .. });
+        if is_refusal && self.client.gc_safe_point().await.is_ok_and(|safe_point| safe_point > ts) {
+            return BackupError::SnapshotGone(ts);
+        }
+        error.into()
+    }
+}

@@ -1,0 +1,167 @@
+//! The errors of backups and restores.
+
+use bytes::Bytes;
+use cribwork_client::ClientError;
+use cribwork_types::{CodedError, KeyRange, Timestamp};
+
+use crate::format::{FORMAT, Keyspace};
+use crate::storage::StorageError;
+
+/// Why an operation on a [`crate::Repository`] failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BackupError {
+    /// A request to the cluster failed.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// A request to the storage failed.
+    #[error("cannot {action} {name}: {error}")]
+    Storage {
+        /// What was attempted.
+        action: &'static str,
+        /// The file or directory.
+        name: String,
+        /// The cause.
+        error: StorageError,
+    },
+    /// The storage overwrote a file that it was told only to create.
+    #[error("the storage ignores conditional writes, so two backups could overwrite each other")]
+    Overwrites,
+    /// The location has no backup.
+    #[error("the location holds no backup")]
+    Empty,
+    /// A file of a backup does not exist.
+    #[error("{name} is missing")]
+    Missing {
+        /// The file.
+        name: String,
+    },
+    /// A file of a backup does not have the content that was written.
+    #[error("{name} is damaged: {why}")]
+    Damaged {
+        /// The file.
+        name: String,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// A newer build wrote the backup.
+    #[error("{name} has backup format {format}, which is newer than this build's format {FORMAT}")]
+    NewerFormat {
+        /// The manifest.
+        name: String,
+        /// Its format.
+        format: u64,
+    },
+    /// The backups do not include the requested time or keys.
+    #[error("{0}")]
+    NotCovered(String),
+    /// The location holds backups of another cluster, or of other keys.
+    #[error("{0}")]
+    OtherSource(String),
+    /// The manifest would exceed its size limit.
+    #[error("the backup has too many files for one manifest")]
+    TooLarge,
+    /// Another process has added a backup in the meantime.
+    #[error("another backup was written to this location at the same time")]
+    Concurrent,
+    /// Garbage collection has passed the snapshot.
+    #[error("the snapshot at {0} is below the cluster's GC safe point")]
+    SnapshotGone(Timestamp),
+    /// The target of a restore has data.
+    #[error("the target is not empty: it has the {keyspace} key \"{}\"", .key.escape_ascii())]
+    NotEmpty {
+        /// The key's keyspace.
+        keyspace: Keyspace,
+        /// The first key that was found.
+        key: Bytes,
+    },
+    /// The cluster holds part of a restore, which the text describes.
+    #[error("the cluster holds {0}")]
+    Unfinished(String),
+    /// Another process has taken over the restore, or its record was deleted.
+    #[error("another process has taken over this restore, or has cancelled it")]
+    Superseded,
+    /// The cluster's data differs from the backup's.
+    #[error("the {keyspace} keys in {span} differ from the backup: {why}")]
+    Mismatch {
+        /// The keyspace.
+        keyspace: Keyspace,
+        /// The keys that were compared.
+        span: KeyRange,
+        /// The difference.
+        why: String,
+    },
+}
+
+impl BackupError {
+    /// True if a backup itself is defective, as opposed to unreachable.
+    pub fn is_defect(&self) -> bool {
+        matches!(self, Self::Missing { .. } | Self::Damaged { .. } | Self::Mismatch { .. })
+    }
+
+    pub(crate) fn storage(action: &'static str, name: &str, error: StorageError) -> Self {
+        Self::Storage { action, name: name.to_owned(), error }
+    }
+
+    pub(crate) fn damaged(name: &str, why: impl Into<String>) -> Self {
+        Self::Damaged { name: name.to_owned(), why: why.into() }
+    }
+}
+
+impl CodedError for BackupError {
+    fn code(&self) -> &'static str {
+        match self {
+            Self::Client(error) => error.code(),
+            Self::Storage { .. } => "CW-BACKUP-STORAGE",
+            Self::Overwrites => "CW-BACKUP-OVERWRITES",
+            Self::Empty => "CW-BACKUP-EMPTY",
+            Self::Missing { .. } => "CW-BACKUP-MISSING",
+            Self::Damaged { .. } => "CW-BACKUP-DAMAGED",
+            Self::NewerFormat { .. } => "CW-BACKUP-FORMAT",
+            Self::NotCovered(_) => "CW-BACKUP-NOT-COVERED",
+            Self::OtherSource(_) => "CW-BACKUP-OTHER-SOURCE",
+            Self::TooLarge => "CW-BACKUP-TOO-LARGE",
+            Self::Concurrent => "CW-BACKUP-CONCURRENT",
+            Self::SnapshotGone(_) => "CW-BACKUP-SNAPSHOT-GONE",
+            Self::NotEmpty { .. } => "CW-BACKUP-NOT-EMPTY",
+            Self::Unfinished(_) => "CW-BACKUP-UNFINISHED",
+            Self::Superseded => "CW-BACKUP-SUPERSEDED",
+            Self::Mismatch { .. } => "CW-BACKUP-MISMATCH",
+        }
+    }
+
+    fn is_retryable(&self) -> bool {
+        match self {
+            Self::Client(error) => error.is_retryable(),
+            Self::Storage { error: StorageError::Unknown(_), .. } | Self::Concurrent => true,
+            _ => false,
+        }
+    }
+
+    fn hint(&self) -> &'static str {
+        match self {
+            Self::Client(error) => error.hint(),
+            Self::Storage { .. } => "check the location, its permissions and its free space",
+            Self::Overwrites => "use a store that supports If-None-Match, or a directory",
+            Self::Empty => "check the location; `cribwork backup create` makes a backup",
+            Self::Missing { .. } | Self::Damaged { .. } => {
+                "replace the file from another copy, or use another backup of `cribwork backup list`"
+            }
+            Self::NewerFormat { .. } => "use a newer build of cribwork",
+            Self::NotCovered(_) => "`cribwork backup list` shows the times and keys of the backups",
+            Self::OtherSource(_) => "use a separate location for each cluster and set of keys",
+            Self::TooLarge => "back up fewer keys to each location, with --prefix or --span",
+            Self::Concurrent => "check `cribwork backup list`, and run one backup at a time",
+            Self::SnapshotGone(_) => "old snapshots stay readable only for gc_life_time",
+            Self::NotEmpty { .. } => {
+                "restore into a new cluster, delete the keys first, or select other keys with --prefix or --span"
+            }
+            Self::Unfinished(_) => {
+                "run that restore again to finish it, or cancel it with `cribwork restore --cancel`"
+            }
+            Self::Superseded => "check `cribwork status`, and run one restore at a time",
+            Self::Mismatch { .. } => {
+                "make sure that no application writes to these keys, and that none were destroyed"
+            }
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! The manifest of a backup: JSON that starts with the SHA-256 of the rest of the file.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use cribwork_types::{KeyRange, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::rows::{FILE_BYTES_MAX, FILE_ROWS_MAX};
+use super::{Digest, FORMAT, names, sha256, spans};
+
+/// The limit of a manifest. With keys of 50 bytes, that is about 8 TiB of data.
+pub(crate) const MANIFEST_BYTES_MAX: u64 = 256 << 20;
+
+const HASH_PREFIX: &str = "{\"sha256\":\"";
+const HASH_SUFFIX: &str = "\",";
+const HEADER_BYTES: usize = HASH_PREFIX.len() + 64 + HASH_SUFFIX.len();
+
+/// One of the independent sets of keys in a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Keyspace {
+    /// Transactional keys.
+    Txn,
+    /// Raw keys in the column family `default`.
+    RawDefault,
+    /// Raw keys in the column family `lock`.
+    RawLock,
+    /// Raw keys in the column family `write`.
+    RawWrite,
+}
+
+impl Keyspace {
+    /// All of them, in the order of a manifest.
+    pub const ALL: [Self; 4] = [Self::Txn, Self::RawDefault, Self::RawLock, Self::RawWrite];
+
+    /// The column family of the raw API; `None` for transactional keys.
+    pub(crate) fn family(self) -> Option<&'static str> {
+        match self {
+            Self::Txn => None,
+            Self::RawDefault => Some("default"),
+            Self::RawLock => Some("lock"),
+            Self::RawWrite => Some("write"),
+        }
+    }
+}
+
+impl fmt::Display for Keyspace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.family() {
+            None => write!(f, "transactional"),
+            Some("default") => write!(f, "raw"),
+            Some(family) => write!(f, "raw (--cf {family})"),
+        }
+    }
+}
+
+/// Describes one backup. The backup exists once its manifest does.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    /// The version of the format.
+    pub format: u32,
+    /// The position in the chain, from 1.
+    pub number: u64,
+    /// The source cluster.
+    pub cluster_id: u64,
+    /// The timestamp of the snapshot of transactional keys.
+    pub timestamp: u64,
+    /// The name of the directory with the data files.
+    pub run: String,
+    /// The keys that were backed up, as disjoint spans in key order.
+    #[serde(with = "spans::many")]
+    pub spans: Vec<KeyRange>,
+    /// The source's cluster settings. A restore does not apply them.
+    pub settings: BTreeMap<String, String>,
+    /// The parts of each keyspace tile `spans`, so a lost part cannot pass for an absence of data.
+    pub parts: Vec<Part>,
+}
+
+/// An interval of one keyspace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Part {
+    /// The keyspace.
+    pub keyspace: Keyspace,
+    /// The user keys.
+    #[serde(with = "spans::one")]
+    pub span: KeyRange,
+    /// The file with the rows; `None` if there are none.
+    #[serde(deserialize_with = "Option::deserialize")]
+    pub file: Option<DataFile>,
+}
+
+/// Describes a data file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DataFile {
+    /// Its name within the repository.
+    pub name: String,
+    /// Its size in bytes.
+    pub size: u64,
+    /// The SHA-256 of its content.
+    pub sha256: String,
+    /// The number of rows.
+    pub rows: u64,
+    /// The bytes of their keys and values.
+    pub bytes: u64,
+    /// The digest of the rows that never expire.
+    pub digest: Digest,
+}
+
+/// Why a manifest cannot be used.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum ManifestError {
+    NewerFormat(u64),
+    Damaged(String),
+}
+
+impl Manifest {
+    /// The timestamp of the snapshot.
+    pub fn ts(&self) -> Timestamp {
+        Timestamp(self.timestamp)
+    }
+
+    /// The data files.
+    pub fn files(&self) -> impl Iterator<Item = &DataFile> {
+        self.parts.iter().filter_map(|part| part.file.as_ref())
+    }
+
+    /// The digest of the transactional keys.
+    pub fn txn_digest(&self) -> Digest {
+        let parts = self.parts.iter().filter(|part| part.keyspace == Keyspace::Txn);
+        parts.filter_map(|part| Some(part.file.as_ref()?.digest)).sum()
+    }
+
+    /// The number of raw keys.
+    pub fn raw_rows(&self) -> u64 {
+        self.files().map(|file| file.rows).sum::<u64>() - self.txn_digest().rows
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let json = serde_json::to_string(self).expect("a manifest has only string keys");
+        // The header replaces the opening brace.
+        let body = format!("{}\n", &json[1..]);
+        format!("{}{body}", header(body.as_bytes())).into_bytes()
+    }
+
+    /// Decodes and validates the manifest that is stored under `number`.
+    pub(crate) fn decode(content: &[u8], number: u64) -> Result<Self, ManifestError> {
+        #[derive(Deserialize)]
+        struct Version {
+            format: u64,
+        }
+        let damaged = |error: serde_json::Error| ManifestError::Damaged(error.to_string());
+        // A newer format may differ in everything else.
+        let Version { format } = serde_json::from_slice(content).map_err(damaged)?;
+        if format > u64::from(FORMAT) {
+            return Err(ManifestError::NewerFormat(format));
+        }
+        let parts = content.split_at_checked(HEADER_BYTES);
+        if parts.is_none_or(|(found, body)| found != header(body).as_bytes()) {
+            return Err(ManifestError::Damaged("its checksum does not match".to_owned()));
+        }
+        let manifest: Self = serde_json::from_slice(content).map_err(damaged)?;
+        manifest.validate(number).map_err(ManifestError::Damaged)?;
+        Ok(manifest)
+    }
+
+    pub(crate) fn validate(&self, number: u64) -> Result<(), String> {
+        if self.number != number {
+            return Err(format!("it is the manifest of backup {}", self.number));
+        }
+        if self.format == 0 || !names::is_run(&self.run) {
+            return Err("its format or run is invalid".to_owned());
+        }
+        if self.spans.is_empty() || spans::normalize(&self.spans) != self.spans {
+            return Err("its spans are empty, unordered or overlapping".to_owned());
+        }
+        for keyspace in Keyspace::ALL {
+            let parts = self.parts.iter().filter(|part| part.keyspace == keyspace);
+            if !spans::tiles(&self.spans, parts.map(|part| &part.span)) {
+                return Err(format!("its parts do not cover the {keyspace} keys exactly once"));
+            }
+        }
+        for part in &self.parts {
+            let Some(file) = &part.file else { continue };
+            if !names::is_data_file_of(&self.run, &file.name) {
+                return Err(format!("the file name {:?} is outside the backup", file.name));
+            }
+            let fits = file.size.max(file.bytes) <= FILE_BYTES_MAX as u64
+                && (file.digest.rows..=FILE_ROWS_MAX).contains(&file.rows)
+                && file.digest.bytes <= file.bytes
+                && (part.keyspace != Keyspace::Txn || file.digest.rows == file.rows);
+            if !fits {
+                return Err(format!("the totals of {} are impossible", file.name));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn header(body: &[u8]) -> String {
+    format!("{HASH_PREFIX}{}{HASH_SUFFIX}", sha256(body))
+}
+
+/// Replaces the checksum of an edited manifest.
+#[cfg(test)]
+pub(super) fn reseal(content: &mut [u8]) {
+    if let Some((found, body)) = content.split_at_mut_checked(HEADER_BYTES) {
+        found.copy_from_slice(header(body).as_bytes());
+    }
+}

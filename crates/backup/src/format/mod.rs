@@ -1,0 +1,34 @@
+//! The backup format: file names, manifests, data files and digests. No I/O.
+
+mod digest;
+#[cfg(test)]
+mod fuzz;
+mod manifest;
+pub(crate) mod names;
+pub(crate) mod rows;
+pub(crate) mod spans;
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use cribwork_types::Timestamp;
+use sha2::{Digest as _, Sha256};
+
+pub use self::digest::Digest;
+pub use self::manifest::{DataFile, Keyspace, Manifest, Part};
+pub(crate) use self::manifest::{MANIFEST_BYTES_MAX, ManifestError};
+pub use self::rows::Row;
+pub use self::spans::describe as describe_spans;
+
+/// The format that this build writes, and the newest that it reads.
+pub const FORMAT: u32 = 1;
+
+/// The SHA-256 of `bytes`, in lowercase hexadecimal.
+pub(crate) fn sha256(bytes: &[u8]) -> String {
+    hex::encode(Sha256::digest(bytes))
+}
+
+/// The physical time of `ts` in RFC 3339 form, in UTC.
+pub fn format_time(ts: Timestamp) -> String {
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ts.physical_ms()))
+        .to_string()
+}

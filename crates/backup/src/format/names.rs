@@ -1,0 +1,97 @@
+//! The names of the files in a repository. Files with other names are never read or deleted.
+
+/// The directory of manifests and their checksum files.
+pub(crate) const CHAIN: &str = "chain";
+/// The directory with one subdirectory of data files for each run of `create`.
+pub(crate) const DATA: &str = "data";
+
+const NUMBER_DIGITS: usize = 10;
+const PROBE: &str = "probe";
+
+pub(crate) fn manifest(number: u64) -> String {
+    format!("{CHAIN}/{number:0NUMBER_DIGITS$}.json")
+}
+
+/// The file that is written after a manifest. It shows that the manifest existed, should that be lost.
+pub(crate) fn checksum(number: u64) -> String {
+    format!("{CHAIN}/{number:0NUMBER_DIGITS$}.sha256")
+}
+
+/// The content of a checksum file, in the format of `sha256sum`.
+pub(crate) fn checksum_line(number: u64, manifest: &[u8]) -> String {
+    format!("{}  {number:0NUMBER_DIGITS$}.json\n", super::sha256(manifest))
+}
+
+pub(crate) fn run(ts: u64, random: u32) -> String {
+    format!("{ts}-{random:08x}")
+}
+
+pub(crate) fn run_directory(run: &str) -> String {
+    format!("{DATA}/{run}")
+}
+
+pub(crate) fn data_file(run: &str, index: u64) -> String {
+    format!("{DATA}/{run}/{index:06}.crib")
+}
+
+/// The file with which a run tests that the storage refuses to overwrite.
+pub(crate) fn probe(run: &str) -> String {
+    format!("{DATA}/{run}/{PROBE}")
+}
+
+/// The number of the backup that a manifest or a checksum file belongs to.
+pub(crate) fn number_of(name: &str) -> Option<u64> {
+    let (digits, extension) = name.strip_prefix(CHAIN)?.strip_prefix('/')?.split_once('.')?;
+    let is_ours = digits.len() == NUMBER_DIGITS && is_digits(digits);
+    (is_ours && matches!(extension, "json" | "sha256")).then(|| digits.parse().ok())?
+}
+
+/// The run that wrote a data file or a probe. A file system's temporary suffix, `#` and digits, is allowed.
+pub(crate) fn run_of(name: &str) -> Option<&str> {
+    let whole = name.split_once('#').filter(|(_, suffix)| is_digits(suffix));
+    let (run, file) = split_data(whole.map_or(name, |(name, _)| name))?;
+    (file == PROBE || is_data_file(file)).then_some(run)
+}
+
+/// True if `name` is a data file of `run`. Such a name cannot lead out of the repository.
+pub(crate) fn is_data_file_of(run: &str, name: &str) -> bool {
+    split_data(name).is_some_and(|(found, file)| found == run && is_data_file(file))
+}
+
+pub(crate) fn is_run(run: &str) -> bool {
+    run.split_once('-').is_some_and(|(ts, random)| {
+        is_digits(ts) && random.len() == 8 && random.bytes().all(|byte| byte.is_ascii_hexdigit())
+    })
+}
+
+fn split_data(name: &str) -> Option<(&str, &str)> {
+    name.strip_prefix(DATA)?.strip_prefix('/')?.split_once('/').filter(|(run, _)| is_run(run))
+}
+
+fn is_data_file(file: &str) -> bool {
+    file.strip_suffix(".crib").is_some_and(is_digits)
+}
+
+fn is_digits(text: &str) -> bool {
+    (1..=20).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_our_own_names_are_recognised() {
+        let run = run(7, 0xAB);
+        assert_eq!([manifest(42), checksum(42)].map(|name| number_of(&name)), [Some(42); 2]);
+        for name in ["chain/42.json", "chain/0000000042.json.bak", "chain/+000000042.json"] {
+            assert_eq!(number_of(name), None, "{name}");
+        }
+        for name in [data_file(&run, 3), probe(&run), data_file(&run, 3) + "#1"] {
+            assert_eq!(run_of(&name), Some("7-000000ab"), "{name}");
+        }
+        for name in ["data/photos/000001.crib", "data/7-000000ab/notes.txt", "data/db/000020.log"] {
+            assert_eq!(run_of(name), None, "{name}");
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The claim of one process on the target of a restore.
+//!
+//! Each transaction of a restore first reads the record of the restore, and stops unless it names this process. If
+//! another process takes over after that read, the transaction conflicts with every later write of its keys. So a
+//! paused process cannot overwrite what applications write after its successor has finished.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cribwork_client::{ClientError, Transaction, TransactionOptions};
+use cribwork_types::{KeyRange, Timestamp, mutant};
+
+use crate::cluster::{Cluster, RESTORE_KEY, Scan, UnfinishedRestore};
+use crate::error::BackupError;
+use crate::format::{Keyspace, Manifest};
+
+/// How long the check that the target is empty may take. It visits every range, and skips deleted keys.
+const EXAMINATION_MAX: Duration = Duration::from_secs(60 * 60);
+
+pub(super) struct Claim<'c> {
+    cluster: &'c Cluster,
+    /// The value of [`RESTORE_KEY`] while this process is the owner.
+    record: Bytes,
+    is_resumed: bool,
+}
+
+impl<'c> Claim<'c> {
+    /// Checks that the target is empty or holds this restore, and records this process as its owner.
+    pub(super) async fn take(
+        cluster: &'c Cluster,
+        manifest: &Manifest,
+        spans: Vec<KeyRange>,
+    ) -> Result<Self, BackupError> {
+        let (timestamp, run) = (manifest.timestamp, manifest.run.clone());
+        let own = UnfinishedRestore { timestamp, spans, run, owner: cluster.runtime.random_u64() };
+        let is_resumed = cluster.retry(|| try_take(cluster, &own)).await??;
+        Ok(Self { cluster, record: own.encode(), is_resumed })
+    }
+
+    pub(super) fn is_resumed(&self) -> bool {
+        self.is_resumed
+    }
+
+    /// Begins a transaction; `None` if this process no longer owns the restore.
+    pub(super) async fn begin(&self) -> Result<Option<Transaction>, ClientError> {
+        let transaction = self.cluster.client.begin().await?;
+        let is_owner = transaction.get(RESTORE_KEY).await?.as_ref() == Some(&self.record);
+        Ok((is_owner || mutant!(RestoreUnfenced)).then_some(transaction))
+    }
+
+    /// Fails if this process no longer owns the restore.
+    pub(super) async fn check(&self) -> Result<(), BackupError> {
+        self.cluster.retry(|| self.begin()).await?.map(drop).ok_or(BackupError::Superseded)
+    }
+
+    /// Deletes the record, which finishes the restore.
+    pub(super) async fn release(&self) -> Result<(), BackupError> {
+        self.check().await?;
+        let released = self.cluster.retry(|| self.try_release()).await?;
+        if released { Ok(()) } else { Err(BackupError::Superseded) }
+    }
+
+    async fn try_release(&self) -> Result<bool, ClientError> {
+        let transaction = self.cluster.client.begin().await?;
+        match transaction.get(RESTORE_KEY).await? {
+            Some(record) if record == self.record => transaction.delete(RESTORE_KEY)?,
+            // No record means that an attempt with an unknown outcome has succeeded.
+            other => return Ok(other.is_none()),
+        }
+        transaction.commit().await.map(|_| true)
+    }
+}
+
+/// Examines the target and writes the record in one transaction, which conflicts with any other claim in between.
+/// Returns true if the restore is resumed. Only the outer error is worth a retry.
+async fn try_take(
+    cluster: &Cluster,
+    own: &UnfinishedRestore,
+) -> Result<Result<bool, BackupError>, ClientError> {
+    let options = TransactionOptions { lives_for: Some(EXAMINATION_MAX), ..Default::default() };
+    let transaction = cluster.client.begin_with(options).await?;
+    let other = transaction.get(RESTORE_KEY).await?.as_deref().map(UnfinishedRestore::decode);
+    let is_resumed = other.as_ref().is_some_and(|other| other.is_same_restore(own));
+    if !is_resumed
+        && let Err(error) = check_empty(cluster, own, other, transaction.start_ts()).await
+    {
+        return Ok(Err(error));
+    }
+    transaction.put(RESTORE_KEY, own.encode())?;
+    transaction.commit().await.map(|_| Ok(is_resumed))
+}
+
+async fn check_empty(
+    cluster: &Cluster,
+    own: &UnfinishedRestore,
+    other: Option<UnfinishedRestore>,
+    ts: Timestamp,
+) -> Result<(), BackupError> {
+    // Another restore is replaced only if it has written nothing, or its keys were deleted.
+    if let Some(other) = other
+        && first_key(cluster, &other.spans, ts).await?.is_some()
+    {
+        return Err(BackupError::Unfinished(other.to_string()));
+    }
+    match first_key(cluster, &own.spans, ts).await? {
+        Some((keyspace, key)) => Err(BackupError::NotEmpty { keyspace, key }),
+        None => Ok(()),
+    }
+}
+
+/// Returns any key in `spans`, with its keyspace.
+async fn first_key(
+    cluster: &Cluster,
+    spans: &[KeyRange],
+    ts: Timestamp,
+) -> Result<Option<(Keyspace, Bytes)>, BackupError> {
+    for keyspace in Keyspace::ALL {
+        for span in spans {
+            let mut scan = Scan::new(cluster, keyspace, span.clone(), ts).with_page_bytes(Some(1));
+            if let Some(row) = scan.next().await?.into_iter().flatten().next() {
+                return Ok(Some((keyspace, row.key)));
+            }
+        }
+    }
+    Ok(None)
+}

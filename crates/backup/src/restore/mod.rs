@@ -1,0 +1,181 @@
+//! Restores a backup with ordinary writes.
+//!
+//! - `plan`: divides the work into pieces, and chooses split keys. Pure.
+//! - `claim`: claims the target, and fences earlier processes.
+//! - `presplit`: splits and scatters the target.
+//! - `write`: writes rows in batches.
+
+mod claim;
+mod plan;
+mod presplit;
+mod write;
+
+use std::num::NonZeroU64;
+
+use cribwork_client::Client;
+use cribwork_types::{KeyRange, Timestamp, mutant};
+
+use self::claim::Claim;
+use self::plan::Piece;
+use self::write::Writer;
+use crate::cluster::{Cluster, Expected, Scan};
+use crate::error::BackupError;
+use crate::format::{Digest, Keyspace, Manifest, Row};
+use crate::progress::Stage;
+use crate::rate_limit::RateLimit;
+use crate::repository::{Repository, concurrently};
+
+/// Options of [`Repository::restore`].
+#[derive(Clone, Debug, Default)]
+pub struct RestoreOptions {
+    /// The user keys to restore; `None` for all that the backup has.
+    pub spans: Option<Vec<KeyRange>>,
+    /// Limits the bytes of keys and values that are written.
+    pub bytes_per_second: Option<NonZeroU64>,
+    /// Splits the target in advance into ranges of about this size.
+    pub range_bytes: Option<NonZeroU64>,
+}
+
+/// The result of a restore.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Restored {
+    /// True if this call continued an interrupted restore.
+    pub resumed: bool,
+    /// The digest of the transactional keys, which the target was found to match.
+    pub txn_digest: Digest,
+    /// The raw keys that were restored.
+    pub raw_rows: u64,
+    /// The raw keys that were left out because they had expired.
+    pub expired_rows: u64,
+    /// The bytes of keys and values that this call wrote.
+    pub written_bytes: u64,
+}
+
+impl Repository {
+    /// Writes a backup into a cluster, and compares the result with the backup. The target's spans must be empty, or
+    /// hold an unfinished restore of the same keys from the same backup.
+    ///
+    /// # Errors
+    /// [`BackupError`]. Once writing has begun, the restore stays [unfinished](crate::unfinished_restore) until a later
+    /// call completes it.
+    pub async fn restore(
+        &self,
+        manifest: &Manifest,
+        client: &Client,
+        options: &RestoreOptions,
+    ) -> Result<Restored, BackupError> {
+        let spans = plan::spans(manifest, options.spans.as_deref())?;
+        let pieces = plan::pieces(manifest, &spans);
+        self.check_presence(manifest).await?;
+        let cluster = Cluster::new(client, &self.runtime);
+        let claim = Claim::take(&cluster, manifest, spans).await?;
+        let total = pieces.iter().map(Piece::bytes).sum();
+        self.progress.begin(Stage::Restore, Some(total));
+        if let Some(range_bytes) = options.range_bytes {
+            presplit::presplit(&cluster, plan::split_keys(&pieces, range_bytes.get())).await;
+        }
+        let rate_limit = RateLimit::new(self.runtime.clone(), options.bytes_per_second);
+        let writer = Writer::new(&cluster, &claim, rate_limit, &*self.progress);
+        let tasks: Vec<_> = plan::interleave(&pieces)
+            .into_iter()
+            .map(|piece| self.write_piece(&cluster, &writer, piece, claim.is_resumed()))
+            .collect();
+        let rows = concurrently(tasks.into_iter()).await?;
+        self.progress.begin(Stage::Compare, Some(total));
+        let txn_digest = match self.compare_all(&cluster, &pieces).await {
+            Ok(digest) => digest,
+            // Applications may have written since another process finished the restore.
+            Err(error) => return Err(claim.check().await.err().unwrap_or(error)),
+        };
+        claim.release().await?;
+        let expired_rows = writer.expired_rows();
+        Ok(Restored {
+            resumed: claim.is_resumed(),
+            txn_digest,
+            raw_rows: rows.into_iter().sum::<u64>() - expired_rows,
+            expired_rows,
+            written_bytes: writer.written_bytes(),
+        })
+    }
+
+    /// Writes one piece, unless an earlier process has. Returns the number of its raw rows.
+    async fn write_piece(
+        &self,
+        cluster: &Cluster,
+        writer: &Writer<'_>,
+        piece: &Piece<'_>,
+        is_resumed: bool,
+    ) -> Result<u64, BackupError> {
+        if piece.part.file.is_none() {
+            return Ok(0);
+        }
+        let keyspace = piece.part.keyspace;
+        let count = match piece.digest() {
+            Some(digest) if is_resumed && is_written(cluster, piece, digest).await? => {
+                self.progress.advance(piece.bytes());
+                digest.rows
+            }
+            _ => {
+                let rows = self.rows_of(piece).await?;
+                self.progress.advance(piece.bytes() - rows.iter().map(Row::bytes).sum::<u64>());
+                writer.write(keyspace, &rows).await?;
+                rows.len() as u64
+            }
+        };
+        Ok(if keyspace == Keyspace::Txn { 0 } else { count })
+    }
+
+    /// Compares every piece at one timestamp, and returns the digest of the transactional keys.
+    async fn compare_all(
+        &self,
+        cluster: &Cluster,
+        pieces: &[Piece<'_>],
+    ) -> Result<Digest, BackupError> {
+        let hold = cluster.hold_now().await?;
+        let tasks: Vec<_> =
+            pieces.iter().map(|piece| self.compare_piece(cluster, piece, hold.ts())).collect();
+        let digests = concurrently(tasks.into_iter()).await;
+        hold.release().await;
+        Ok(digests?.into_iter().sum())
+    }
+
+    async fn compare_piece(
+        &self,
+        cluster: &Cluster,
+        piece: &Piece<'_>,
+        ts: Timestamp,
+    ) -> Result<Digest, BackupError> {
+        let expected = match piece.digest() {
+            Some(digest) => Expected::of_digest(digest),
+            None => Expected::of_rows(&self.rows_of(piece).await?),
+        };
+        let (keyspace, digest) = (piece.part.keyspace, expected.digest);
+        cluster.compare(keyspace, &piece.span, ts, expected).await?;
+        self.progress.advance(piece.bytes());
+        Ok(if keyspace == Keyspace::Txn { digest } else { Digest::default() })
+    }
+
+    async fn rows_of(&self, piece: &Piece<'_>) -> Result<Vec<Row>, BackupError> {
+        let mut rows = self.rows(piece.part).await?;
+        rows.retain(|row| piece.span.contains(&row.key));
+        Ok(rows)
+    }
+}
+
+/// True if the target already holds all of a piece. The target itself is the record of progress.
+async fn is_written(
+    cluster: &Cluster,
+    piece: &Piece<'_>,
+    digest: Digest,
+) -> Result<bool, BackupError> {
+    let (keyspace, ts) = (piece.part.keyspace, cluster.timestamp().await?);
+    if mutant!(RestoreSkipsPartial) {
+        return Ok(Scan::new(cluster, keyspace, piece.span.clone(), ts).next().await?.is_some());
+    }
+    match cluster.compare(keyspace, &piece.span, ts, Expected::of_digest(digest)).await {
+        Ok(()) => Ok(true),
+        // Writing a piece again is harmless.
+        Err(BackupError::Mismatch { .. } | BackupError::SnapshotGone(_)) => Ok(false),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,136 @@
+//! Writes the rows of a backup to the target, in batches.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use cribwork_client::ClientError;
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::claim::Claim;
+use crate::cluster::Cluster;
+use crate::error::BackupError;
+use crate::format::{Keyspace, Row};
+use crate::progress::Progress;
+use crate::rate_limit::RateLimit;
+
+/// A batch within both limits fits into one request, and so commits in one phase unless it crosses a range bound.
+const BATCH_BYTES_MAX: u64 = 448 << 10;
+const BATCH_ROWS_MAX: usize = 4096;
+/// Batches of one file that are in flight at a time.
+const BATCHES_IN_FLIGHT_MAX: usize = 2;
+
+pub(super) struct Writer<'r> {
+    cluster: &'r Cluster,
+    claim: &'r Claim<'r>,
+    rate_limit: RateLimit,
+    progress: &'r dyn Progress,
+    written_bytes: AtomicU64,
+    expired_rows: AtomicU64,
+}
+
+impl<'r> Writer<'r> {
+    pub(super) fn new(
+        cluster: &'r Cluster,
+        claim: &'r Claim<'r>,
+        rate_limit: RateLimit,
+        progress: &'r dyn Progress,
+    ) -> Self {
+        let (written_bytes, expired_rows) = Default::default();
+        Self { cluster, claim, rate_limit, progress, written_bytes, expired_rows }
+    }
+
+    pub(super) fn written_bytes(&self) -> u64 {
+        self.written_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn expired_rows(&self) -> u64 {
+        self.expired_rows.load(Ordering::Relaxed)
+    }
+
+    pub(super) async fn write(&self, keyspace: Keyspace, rows: &[Row]) -> Result<(), BackupError> {
+        let bytes_max = self.rate_limit.request_bytes().unwrap_or(u64::MAX).min(BATCH_BYTES_MAX);
+        let batches = batches(rows, bytes_max).into_iter();
+        let tasks: Vec<_> =
+            batches.map(|batch| Box::pin(self.write_batch(keyspace, batch))).collect();
+        stream::iter(tasks).buffer_unordered(BATCHES_IN_FLIGHT_MAX).try_collect().await
+    }
+
+    async fn write_batch(&self, keyspace: Keyspace, rows: &[Row]) -> Result<(), BackupError> {
+        let bytes = rows.iter().map(Row::bytes).sum();
+        self.rate_limit.consume(bytes).await;
+        let written = self.cluster.retry(|| self.try_write(keyspace, rows)).await?;
+        let written = written.ok_or(BackupError::Superseded)?;
+        self.written_bytes.fetch_add(written.bytes, Ordering::Relaxed);
+        self.expired_rows.fetch_add(rows.len() as u64 - written.rows, Ordering::Relaxed);
+        self.progress.advance(bytes);
+        Ok(())
+    }
+
+    /// Returns `None` if this process no longer owns the restore.
+    async fn try_write(
+        &self,
+        keyspace: Keyspace,
+        rows: &[Row],
+    ) -> Result<Option<Written>, ClientError> {
+        let Some(transaction) = self.claim.begin().await? else { return Ok(None) };
+        let now_s = transaction.start_ts().physical_ms() / 1000;
+        let alive = || rows.iter().filter(|row| row.expires_s.is_none_or(|at| at > now_s));
+        let written =
+            Written { rows: alive().count() as u64, bytes: alive().map(Row::bytes).sum() };
+        match keyspace.family() {
+            None => {
+                alive().try_for_each(|row| transaction.put(row.key.clone(), row.value.clone()))?;
+                transaction.commit().await?;
+            }
+            Some(family) => {
+                let ttl = |row: &Row| Duration::from_secs(row.expires_s.map_or(0, |at| at - now_s));
+                let rows: Vec<_> =
+                    alive().map(|row| (row.key.clone(), row.value.clone(), ttl(row))).collect();
+                self.cluster.client.raw().with_cf(family).batch_put_with_ttl(rows).await?;
+            }
+        }
+        Ok(Some(written))
+    }
+}
+
+/// The rows of a batch that had not expired.
+struct Written {
+    rows: u64,
+    bytes: u64,
+}
+
+/// Divides `rows` into batches. A row above `bytes_max` is a batch of its own.
+fn batches(mut rows: &[Row], bytes_max: u64) -> Vec<&[Row]> {
+    let mut batches = Vec::new();
+    while !rows.is_empty() {
+        let mut bytes = 0;
+        let fitting = rows.iter().take(BATCH_ROWS_MAX).take_while(|row| {
+            bytes += row.bytes();
+            bytes <= bytes_max
+        });
+        let (batch, rest) = rows.split_at(fitting.count().max(1));
+        batches.push(batch);
+        rows = rest;
+    }
+    batches
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_respect_both_limits() {
+        let lengths = |sizes: &[usize], bytes_max| {
+            let row = |size: &usize| Row {
+                key: "k".into(),
+                value: vec![0; size - 1].into(),
+                expires_s: None,
+            };
+            let rows: Vec<Row> = sizes.iter().map(row).collect();
+            batches(&rows, bytes_max).iter().map(|batch| batch.len()).collect::<Vec<_>>()
+        };
+        assert_eq!(lengths(&[4, 6, 1, 30, 2, 2], 10), [2, 1, 1, 2]);
+        assert_eq!(lengths(&[1; BATCH_ROWS_MAX + 1], u64::MAX), [BATCH_ROWS_MAX, 1]);
+    }
+}

@@ -1,0 +1,141 @@
+//! The arguments of `backup` and `restore`.
+
+use std::num::{NonZeroU64, NonZeroUsize};
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use cribwork_backup::RestorePoint;
+
+use crate::args::parse;
+
+pub(super) const BACKUP_HELP: &str = "\
+A URL is a directory on this machine, or s3://BUCKET/PREFIX. It holds a chain of backups of one cluster. For S3, set
+AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. Backups are not encrypted.
+
+Examples:
+  cribwork backup create /backups/main
+  cribwork backup create s3://backups/main --rate-limit 20MiB
+  cribwork backup verify /backups/main
+  cribwork backup prune /backups/main --keep 7
+  cribwork restore /backups/main";
+
+const CREATE_HELP: &str = "\
+Transactional keys are one consistent snapshot. Raw keys are copied one after another, with their expiry, so their copy
+is consistent only if no client writes them meanwhile. --timeout applies to each request to the cluster.";
+
+const VERIFY_HELP: &str = "\
+Reads every file, and checks its hash, its order and its bounds. It needs no cluster, unless --against is given.";
+
+const PRUNE_HELP: &str = "\
+Deletes the oldest backups, as far as all given rules allow. The newest backup always stays. Also deletes the files of
+interrupted backups that are more than a day old; without a rule, it deletes only those.";
+
+pub(super) const RESTORE_HELP: &str = "\
+The cluster may have any number of nodes, and must have no keys in the restored spans. Keep applications away until the
+command has succeeded: a restore is not atomic. If it is interrupted, run the same command again to resume it. It
+reports success only after it has read everything back and compared it with the backup. --timeout applies to each
+request to the cluster.
+
+Examples:
+  cribwork restore /backups/main
+  cribwork restore s3://backups/main --to 462872921866502146 --prefix user/";
+
+const URL: &str = "A directory, or s3://BUCKET/PREFIX";
+
+/// Subcommands of `backup`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Backup {
+    /// Take a full backup while the cluster is serving
+    #[command(after_help = CREATE_HELP)]
+    Create {
+        #[arg(help = URL)]
+        url: String,
+        #[command(flatten)]
+        keys: Keys,
+        /// Read at most this many bytes of keys and values per second, such as 20MiB
+        #[arg(long, value_name = "SIZE", value_parser = parse::rate)]
+        rate_limit: Option<NonZeroU64>,
+        #[command(flatten)]
+        s3: S3,
+    },
+    /// List the backups, oldest first
+    List {
+        #[arg(help = URL)]
+        url: String,
+        #[command(flatten)]
+        s3: S3,
+    },
+    /// Check that the backups are complete and undamaged
+    #[command(after_help = VERIFY_HELP)]
+    Verify {
+        #[arg(help = URL)]
+        url: String,
+        /// Check only the backup with this timestamp or time, as listed by `cribwork backup list`
+        #[arg(long, value_name = "TIME", value_parser = parse::restore_point)]
+        at: Option<RestorePoint>,
+        /// Also compare the transactional keys of the last checked backup with the source cluster, which must still
+        /// have that snapshot
+        #[arg(long)]
+        against: bool,
+        #[command(flatten)]
+        s3: S3,
+    },
+    /// Delete old backups
+    #[command(after_help = PRUNE_HELP)]
+    Prune {
+        #[arg(help = URL)]
+        url: String,
+        /// Keep this many of the newest backups
+        #[arg(long, value_name = "COUNT")]
+        keep: Option<NonZeroUsize>,
+        /// Delete only backups that are older than this, such as 30d
+        #[arg(long, value_name = "AGE", value_parser = parse::duration)]
+        older_than: Option<Duration>,
+        /// Print what would be deleted, and delete nothing
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        s3: S3,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Restore {
+    #[arg(help = URL, required_unless_present = "cancel")]
+    pub(crate) url: Option<String>,
+    /// Restore the backup with this timestamp or time, as listed by `cribwork backup list` [default: the newest]
+    #[arg(long, value_name = "TIME", value_parser = parse::restore_point)]
+    pub(crate) to: Option<RestorePoint>,
+    #[command(flatten)]
+    pub(crate) keys: Keys,
+    /// Write at most this many bytes of keys and values per second, such as 20MiB
+    #[arg(long, value_name = "SIZE", value_parser = parse::rate)]
+    pub(crate) rate_limit: Option<NonZeroU64>,
+    /// Give up an unfinished restore; the keys that it has written stay
+    #[arg(long, conflicts_with_all = ["url", "to", "prefix", "span", "rate_limit"])]
+    pub(crate) cancel: bool,
+    #[command(flatten)]
+    pub(crate) s3: S3,
+}
+
+// Selects raw and transactional keys alike.
+#[derive(Debug, Args)]
+pub(crate) struct Keys {
+    /// Only keys that start with this text, or with 0x and hexadecimal digits; may be repeated
+    #[arg(long, value_parser = parse::key)]
+    pub(crate) prefix: Vec<Bytes>,
+    /// Only keys from START up to, but not including, END; "" is unbounded; may be repeated
+    #[arg(long, num_args = 2, value_names = ["START", "END"], value_parser = parse::bound)]
+    pub(crate) span: Vec<Bytes>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct S3 {
+    /// URL of an S3-compatible server [default: AWS_ENDPOINT_URL, or Amazon S3]
+    #[arg(long, value_name = "URL")]
+    pub(crate) s3_endpoint: Option<String>,
+    /// If no keys are set, get credentials from the instance metadata service, the container or a web identity
+    #[arg(long)]
+    pub(crate) s3_instance_credentials: bool,
+}

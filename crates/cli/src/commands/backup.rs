@@ -1,0 +1,70 @@
+//! `backup` and `restore`.
+//!
+//! - `create`, `inspect` (`list` and `verify`), `prune`, `restore`: the commands.
+//! - `progress`: the progress bar.
+//! - `summary`: how a backup is printed.
+
+mod create;
+mod inspect;
+mod progress;
+mod prune;
+mod restore;
+mod summary;
+
+use std::sync::Arc;
+
+use cribwork_backup::{Access, PruneOptions, Repository, S3Options};
+use cribwork_types::KeyRange;
+
+use self::progress::Bar;
+pub(crate) use self::restore::{Unfinished, restore, unfinished};
+use super::data::span::with_prefix;
+use crate::args::{Backup, Keys, S3};
+use crate::context::Context;
+use crate::output::failure::Failure;
+
+pub(crate) async fn backup(context: &Context, command: Backup) -> Result<(), Failure> {
+    let existing = |url: &str, s3| open(context, url, s3, Access::Existing);
+    match command {
+        Backup::Create { url, keys, rate_limit, s3 } => {
+            create::create(context, &url, s3, spans(keys)?, rate_limit).await
+        }
+        Backup::List { url, s3 } => inspect::list(context, &existing(&url, s3)?.0).await,
+        Backup::Verify { url, at, against, s3 } => {
+            let (repository, bar) = existing(&url, s3)?;
+            inspect::verify(context, &repository, &bar, at, against).await
+        }
+        Backup::Prune { url, keep, older_than, dry_run, s3 } => {
+            let options = PruneOptions { keep, older_than, dry_run };
+            prune::prune(context, &existing(&url, s3)?.0, options).await
+        }
+    }
+}
+
+/// Opens the repository at `url`, with a progress bar for its operations.
+fn open(
+    context: &Context,
+    url: &str,
+    s3: S3,
+    access: Access,
+) -> Result<(Repository, Arc<Bar>), Failure> {
+    let variables = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    let options = S3Options {
+        endpoint: s3.s3_endpoint,
+        instance_credentials: s3.s3_instance_credentials,
+        variables: variables.collect(),
+    };
+    let (storage, bar) = (cribwork_backup::open(url, access, &options)?, Arc::new(Bar::default()));
+    Ok((Repository::new(storage, context.runtime.clone()).with_progress(bar.clone()), bar))
+}
+
+/// The selected spans; `None` if no option selects any.
+fn spans(Keys { prefix, span }: Keys) -> Result<Option<Vec<KeyRange>>, Failure> {
+    let bounded = span.chunks_exact(2).map(|pair| KeyRange::new(pair[0].clone(), pair[1].clone()));
+    let spans: Vec<KeyRange> = prefix.into_iter().map(with_prefix).chain(bounded).collect();
+    if spans.iter().any(KeyRange::is_empty) {
+        return Err(Failure::usage("END must be greater than START", "put the lower bound first"));
+    }
+    Ok(Some(spans).filter(|spans| !spans.is_empty()))
+}

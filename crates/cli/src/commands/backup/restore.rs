@@ -1,0 +1,135 @@
+//! `restore`, and the line of `status` about an unfinished one.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use cribwork_backup::{
+    Access, BackupError, Manifest, RestoreOptions, Restored, UnfinishedRestore, cancel_restore,
+    format_time, unfinished_restore,
+};
+use cribwork_server::parse_size;
+use cribwork_types::RuntimeExt;
+use serde::Serialize;
+
+use super::summary::{self, Span};
+use super::{open, spans};
+use crate::args::{Format, Restore};
+use crate::context::Context;
+use crate::context::deadline::{Kind, within};
+use crate::output::failure::Failure;
+use crate::output::{line, note, print_fields};
+
+/// How long `status` waits for the record of a restore.
+const STATUS_WAIT: Duration = Duration::from_millis(500);
+
+/// The output of `restore`.
+#[derive(Serialize)]
+struct Report {
+    backup: u64,
+    timestamp: u64,
+    time: String,
+    resumed: bool,
+    txn_rows: u64,
+    raw_rows: u64,
+    expired_rows: u64,
+    written_bytes: u64,
+    /// Of the transactional keys, as read back from the cluster.
+    digest: String,
+}
+
+/// An unfinished restore, in the output of `status` and `restore --cancel`.
+#[derive(Serialize)]
+pub(crate) struct Unfinished {
+    timestamp: u64,
+    spans: Vec<Span>,
+    pub(crate) description: String,
+}
+
+impl From<UnfinishedRestore> for Unfinished {
+    fn from(restore: UnfinishedRestore) -> Self {
+        let (spans, description) = (summary::spans(&restore.spans), restore.to_string());
+        Self { timestamp: restore.timestamp, spans, description }
+    }
+}
+
+pub(crate) async fn restore(context: &Context, flags: Restore) -> Result<(), Failure> {
+    let Restore { url, to, keys, rate_limit, cancel: _, s3 } = flags;
+    let Some(url) = url else { return within(context, Kind::Write, cancel(context)).await };
+    let spans = spans(keys)?;
+    let (repository, bar) = open(context, &url, s3, Access::Existing)?;
+    let manifest = repository.find(to.unwrap_or_default()).await?;
+    within(context, Kind::Stream, async {
+        let client = context.connect().await?;
+        let settings = client.admin().config("", None).await?;
+        let settings: BTreeMap<_, _> = settings.into_iter().map(|it| (it.key, it.value)).collect();
+        // Half of the split size leaves room to grow.
+        let split_size = settings.get("split_size").and_then(|size| parse_size(size).ok());
+        let range_bytes = split_size.and_then(|size| NonZeroU64::new(size / 2));
+        let options = RestoreOptions { spans, bytes_per_second: rate_limit, range_bytes };
+        let restored = repository.restore(&manifest, &client, &options).await;
+        bar.clear();
+        let restored = restored.map_err(|error| failure(error, bar.has_begun()))?;
+        for (name, source) in &manifest.settings {
+            if let Some(here) = settings.get(name).filter(|here| *here != source) {
+                let text =
+                    format!("the setting {name} is {here} here, and was {source} in the source");
+                note(&context.global, &text);
+            }
+        }
+        print_fields(context.global.output, &Report::new(&manifest, restored))
+    })
+    .await
+}
+
+impl Report {
+    fn new(manifest: &Manifest, restored: Restored) -> Self {
+        let Restored { resumed, txn_digest, raw_rows, expired_rows, written_bytes } = restored;
+        Self {
+            backup: manifest.number,
+            timestamp: manifest.timestamp,
+            time: format_time(manifest.ts()),
+            resumed,
+            txn_rows: txn_digest.rows,
+            raw_rows,
+            expired_rows,
+            written_bytes,
+            digest: format!("{:032x}", txn_digest.hash),
+        }
+    }
+}
+
+/// Says what state a failure leaves the cluster in.
+fn failure(error: BackupError, has_begun: bool) -> Failure {
+    let is_unfinished = has_begun && error != BackupError::Superseded;
+    let mut failure = Failure::from(error);
+    if is_unfinished {
+        failure.message +=
+            "; the restore is unfinished, and the cluster may hold part of the backup";
+        failure.hint +=
+            "; then run the command again to resume, or delete the restored keys to start over";
+    }
+    failure
+}
+
+async fn cancel(context: &Context) -> Result<(), Failure> {
+    #[derive(Serialize)]
+    struct Cancelled {
+        cancelled: Option<Unfinished>,
+    }
+    let cancelled = cancel_restore(&context.connect().await?).await?.map(Unfinished::from);
+    match (context.global.output, cancelled) {
+        (Format::Json, cancelled) => print_fields(Format::Json, &Cancelled { cancelled }),
+        (Format::Table, None) => line(b"the cluster has no unfinished restore"),
+        (Format::Table, Some(it)) => {
+            line(format!("cancelled {}; the keys that it wrote stay", it.description).as_bytes())
+        }
+    }
+}
+
+/// The cluster's unfinished restore; `None` also if the cluster does not respond at once.
+pub(crate) async fn unfinished(context: &Context) -> Option<Unfinished> {
+    let read = async { unfinished_restore(&context.connect().await.ok()?).await.ok()? };
+    let limit = STATUS_WAIT.min(context.global.timeout() / 4);
+    context.runtime.timeout(limit, read).await.ok()?.map(Unfinished::from)
+}
