@@ -19,6 +19,8 @@ RUN groupadd --system --gid 10001 cribwork \
     && useradd --system --uid 10001 --gid cribwork --no-create-home cribwork \
     && install -d -o cribwork -g cribwork -m 0750 /var/lib/cribwork
 COPY --from=build /out/cribwork /usr/local/bin/cribwork
+# For backups to S3 over TLS.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 USER cribwork
 VOLUME /var/lib/cribwork
 EXPOSE 20160 20180
