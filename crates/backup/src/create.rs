@@ -11,7 +11,7 @@ use cribwork_types::{KeyRange, Timestamp, key, mutant};
 use crate::cluster::{Cluster, RESTORE_KEY, Scan, UnfinishedRestore};
 use crate::error::BackupError;
 use crate::format::rows::{FILE_BYTES, FileWriter};
-use crate::format::{FORMAT, Keyspace, Manifest, Part, Row, names, spans};
+use crate::format::{FORMAT, Keyspace, MANIFEST_BYTES_MAX, Manifest, Part, Row, names, spans};
 use crate::progress::Stage;
 use crate::rate_limit::RateLimit;
 use crate::repository::{Repository, concurrently};
@@ -113,7 +113,13 @@ impl Repository {
             };
             return Err(BackupError::OtherSource(format!("the location holds backups {why}")));
         }
-        Ok(numbers.last().map_or(1, |last| last + 1))
+        match numbers.last() {
+            Some(&names::NUMBER_MAX) => Err(BackupError::damaged(
+                names::CHAIN,
+                "it has a file with the highest possible number",
+            )),
+            last => Ok(last.map_or(1, |last| last + 1)),
+        }
     }
 
     /// Writes all data files, and lists them in `manifest`.
@@ -137,13 +143,15 @@ impl Repository {
             file_bytes: options.file_bytes,
             rate_limit: RateLimit::new(self.runtime.clone(), options.bytes_per_second),
             files: AtomicU64::new(0),
+            manifest_bytes: AtomicU64::new(0),
         };
-        let mut tasks = Vec::new();
+        let mut groups = Vec::new();
         for keyspace in Keyspace::ALL {
-            let groups = manifest.spans.iter().flat_map(|span| spans::divide(span, &bounds));
-            tasks.extend(groups.map(|span| copier.copy(keyspace, span)));
+            let spans = manifest.spans.iter().flat_map(|span| spans::divide(span, &bounds));
+            groups.extend(spans.map(|span| (keyspace, span)));
         }
-        let mut parts: Vec<Part> = concurrently(tasks.into_iter()).await?.concat();
+        let parts = concurrently(&groups, |(keyspace, span)| copier.copy(*keyspace, span.clone()));
+        let mut parts: Vec<Part> = parts.await?.into_iter().flatten().collect();
         parts.sort_by_key(|part| (part.keyspace as u8, part.span.start.clone()));
         manifest.parts = parts;
         // A manifest that a restore would reject must not look like a backup.
@@ -168,7 +176,7 @@ impl Repository {
         }
         // The credentials of a backup job often do not allow deleting.
         if let Err(error) = self.delete(&name).await {
-            tracing::debug!(%error, "the probe stays");
+            tracing::debug!(%error, "cannot delete the probe file");
         }
         Ok(())
     }
@@ -197,6 +205,8 @@ struct Copier<'r> {
     rate_limit: RateLimit,
     /// The number of files begun so far.
     files: AtomicU64,
+    /// The size of their entries in the manifest.
+    manifest_bytes: AtomicU64,
 }
 
 impl Copier<'_> {
@@ -237,7 +247,12 @@ impl Copier<'_> {
         let index = self.files.fetch_add(1, Ordering::Relaxed);
         let (file, content) = writer.finish(names::data_file(self.run, index));
         self.repository.write(&file.name, content).await?;
-        Ok(Part { keyspace, span, file: Some(file) })
+        let part = Part { keyspace, span, file: Some(file) };
+        let bytes = part.encoded_bytes();
+        match self.manifest_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > MANIFEST_BYTES_MAX {
+            true => Err(BackupError::TooLarge),
+            false => Ok(part),
+        }
     }
 }
 
@@ -247,7 +262,7 @@ async fn settings(cluster: &Cluster) -> Result<BTreeMap<String, String>, BackupE
     Ok(settings.into_iter().map(|setting| (setting.key, setting.value)).collect())
 }
 
-/// A backup of half a restore would look whole.
+/// A backup of a partial restore would look complete.
 async fn refuse_unfinished_restore(
     cluster: &Cluster,
     manifest: &Manifest,

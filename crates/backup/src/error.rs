@@ -156,7 +156,7 @@ impl CodedError for BackupError {
                 "restore into a new cluster, delete the keys first, or select other keys with --prefix or --span"
             }
             Self::Unfinished(_) => {
-                "run that restore again to finish it, or cancel it with `cribwork restore --cancel`"
+                "finish it with `cribwork restore URL --to TIMESTAMP` and the same keys, or cancel it with `cribwork restore --cancel`"
             }
             Self::Superseded => "check `cribwork status`, and run one restore at a time",
             Self::Mismatch { .. } => {

@@ -59,7 +59,8 @@ impl Repository {
             }
         }
         let (numbers, mut backups) = (self.numbers().await?, Vec::new());
-        if numbers.is_empty() && runs.is_empty() {
+        // Without a chain every run would look abandoned, although the chain may be lost or not copied yet.
+        if numbers.is_empty() {
             return Err(BackupError::Empty);
         }
         for number in &numbers {

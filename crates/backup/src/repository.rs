@@ -208,12 +208,16 @@ impl Repository {
     }
 }
 
-/// Runs `tasks`, [`CONCURRENT_FILES`] at a time, and returns their results in any order. Stops at the first error.
-pub(crate) fn concurrently<T, F>(
-    tasks: impl Iterator<Item = F>,
-) -> impl Future<Output = Result<Vec<T>, BackupError>>
+/// Runs `task` on every item, [`CONCURRENT_FILES`] at a time, and returns the results in any order. Stops at the first
+/// error.
+pub(crate) async fn concurrently<'i, I, T, F>(
+    items: &'i [I],
+    task: impl Fn(&'i I) -> F,
+) -> Result<Vec<T>, BackupError>
 where
     F: Future<Output = Result<T, BackupError>>,
 {
-    stream::iter(tasks).buffer_unordered(CONCURRENT_FILES).try_collect()
+    // The closure takes an index, because the compiler cannot prove a future `Send` if it takes a reference.
+    let tasks = (0..items.len()).map(move |index| task(&items[index]));
+    stream::iter(tasks).buffer_unordered(CONCURRENT_FILES).try_collect().await
 }

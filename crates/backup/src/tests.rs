@@ -219,6 +219,15 @@ async fn pruning_spares_a_running_backup_and_foreign_files() {
 }
 
 #[tokio::test]
+async fn pruning_deletes_nothing_without_a_chain() {
+    let (repository, runtime) = empty();
+    uncommitted(&repository, 1).await;
+    runtime.set_ms(100 * HOUR_MS);
+    assert_eq!(repository.prune(keep(7)).await, Err(BackupError::Empty));
+    assert_eq!(repository.list(names::DATA).await.unwrap().len(), 1);
+}
+
+#[tokio::test]
 async fn pruning_never_keeps_a_broken_backup_in_place_of_a_whole_one() {
     let (repository, _) = chain(2).await;
     let name = repository.manifest(2).await.unwrap().files().next().unwrap().name.clone();

@@ -16,8 +16,7 @@ impl Repository {
     pub async fn verify(&self, manifest: &Manifest) -> Result<(), BackupError> {
         self.check_presence(manifest).await?;
         self.progress.begin(Stage::Verify, Some(manifest.files().map(|file| file.bytes).sum()));
-        let tasks: Vec<_> = manifest.parts.iter().map(|part| self.verify_part(part)).collect();
-        concurrently(tasks.into_iter()).await.map(drop)
+        concurrently(&manifest.parts, |part| self.verify_part(part)).await.map(drop)
     }
 
     async fn verify_part(&self, part: &Part) -> Result<(), BackupError> {
@@ -45,17 +44,16 @@ impl Repository {
         }
         let hold = cluster.hold(manifest.ts()).await?;
         self.progress.begin(Stage::Compare, Some(manifest.txn_digest().bytes));
-        let (cluster, mut tasks) = (&cluster, Vec::new());
-        for part in manifest.parts.iter().filter(|part| part.keyspace == Keyspace::Txn) {
-            let digest = part.file.as_ref().map(|file| file.digest).unwrap_or_default();
-            tasks.push(async move {
-                let expected = Expected::of_digest(digest);
-                cluster.compare(part.keyspace, &part.span, manifest.ts(), expected).await?;
+        let (cluster, ts) = (&cluster, manifest.ts());
+        let compared = concurrently(&manifest.parts, |part| async move {
+            if part.keyspace == Keyspace::Txn {
+                let digest = part.file.as_ref().map(|file| file.digest).unwrap_or_default();
+                cluster.compare(part.keyspace, &part.span, ts, Expected::of_digest(digest)).await?;
                 self.progress.advance(digest.bytes);
-                Ok(())
-            });
-        }
-        let compared = concurrently(tasks.into_iter()).await;
+            }
+            Ok(())
+        });
+        let compared = compared.await;
         hold.release().await;
         compared.map(drop)
     }

@@ -5,7 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cribwork_tests::{Cluster, Process, wait_until};
+use cribwork_client::{Client, KeyRange};
+use cribwork_tests::{Cluster, Load, Process, wait_until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -64,6 +65,11 @@ fn a_restore_brings_back_every_keyspace() {
     for family in ["default", "lock", "write"] {
         source.run(&["kv", "put", "0/00000", family, "--cf", family]).ok();
     }
+    Load::new().block_on(async {
+        let client = Client::connect_to(source.endpoints()).await.unwrap();
+        client.raw().put_empty_key("raw", Duration::ZERO).await.unwrap();
+        client.transact(Default::default(), async |txn| txn.put_empty_key("txn")).await.unwrap();
+    });
     let before = [export(&source, "txn"), export(&source, "kv")];
     source.run(&["kv", "put", "lasting", "1", "--ttl", "1h"]).ok();
     source.run(&["kv", "put", "brief", "1", "--ttl", "3s"]).ok();
@@ -71,7 +77,7 @@ fn a_restore_brings_back_every_keyspace() {
     let created = source.run(&["backup", "create", url, "--output", "json"]);
     assert!(created.stderr.contains("raw keys have no snapshot"), "{created:?}");
     let backup = created.json();
-    assert_eq!((&backup["number"], &backup["txn_rows"]), (&json!(1), &json!(206)));
+    assert_eq!((&backup["number"], &backup["txn_rows"]), (&json!(1), &json!(207)));
     assert_eq!(source.json(&["backup", "list", url]), json!([backup]));
     source.run(&["txn", "delete", "--prefix", "z/"]).ok();
     assert_eq!(source.json(&["backup", "verify", url, "--against"])["compared"], true);
@@ -86,10 +92,10 @@ fn a_restore_brings_back_every_keyspace() {
     let target = new_target(&source);
     target.run(&["config", "set", "split_size", "8MiB"]).ok();
     let restored = target.run(&["restore", url, "--output", "json"]);
-    assert!(restored.stderr.contains("split_size is 8MiB here"), "{restored:?}");
+    assert!(restored.stderr.contains("split_size is 8MiB in this"), "{restored:?}");
     assert_eq!(restored.json()["digest"], backup["digest"]);
     let lasting = target.run(&["kv", "export", "--prefix", "lasting"]).json();
-    assert!((3500..3600).contains(&lasting["ttl"].as_u64().unwrap()), "{lasting}");
+    assert!((3000..3602).contains(&lasting["ttl"].as_u64().unwrap()), "{lasting}");
     target.run(&["kv", "delete", "lasting"]).ok();
     assert!([export(&target, "txn"), export(&target, "kv")] == before);
     assert!(target.json(&["ranges"]).as_array().unwrap().len() > 2, "the target was split");
@@ -175,4 +181,26 @@ fn a_defective_backup_is_never_reported_as_restored() {
     assert_eq!(source.json(&["backup", "prune", url, "--keep", "1"])["deleted"], json!([1]));
     assert!(files.iter().all(|file| !file.exists()));
     assert_eq!(source.json(&["backup", "verify", url])["ok"], true);
+}
+
+#[test]
+fn of_two_concurrent_backups_the_slower_one_leaves_nothing() {
+    let (source, directory) = (Cluster::with_ranges(1, 4), TempDir::new().unwrap());
+    let url = directory.path().to_str().unwrap();
+    fill(&source, 20);
+    let mut slower = source.spawn(&["backup", "create", url, "--rate-limit", "5kB"]);
+    let has_begun = || directory.path().join("data").metadata().map_err(|error| error.to_string());
+    wait_until("the first backup begins", LIMIT, has_begun);
+    slower.signal("STOP");
+    let backup = source.json(&["backup", "create", url]);
+    slower.signal("CONT");
+    slower.wait(LIMIT).fails(1, &["CW-BACKUP-CONCURRENT"]);
+    assert_eq!(source.json(&["backup", "verify", url])["backups"], json!([backup]));
+    assert_eq!(backup["files"], data_files(directory.path()).len());
+
+    Load::new().block_on(async {
+        let client = Client::connect_to(source.endpoints()).await.unwrap();
+        client.unsafe_destroy_range(KeyRange::new("z/00019", "")).await.unwrap();
+    });
+    source.run(&["backup", "verify", url, "--against"]).fails(1, &["has 9 rows", "backup 10 rows"]);
 }

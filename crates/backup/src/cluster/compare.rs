@@ -10,7 +10,7 @@ use crate::error::BackupError;
 use crate::format::rows::Totals;
 use crate::format::{Digest, Keyspace, Row};
 
-/// A key may be absent this long before its expiry, because the clocks of nodes differ.
+/// How far a key's expiry may be off. The clocks of nodes differ, and a TTL counts from when its write arrives.
 const EXPIRY_SLACK_S: u64 = 60;
 
 /// What a span should hold.
@@ -42,13 +42,16 @@ struct Comparison {
 
 impl Comparison {
     fn add(&mut self, row: &Row) -> Result<(), String> {
-        if row.expires_s.is_none() {
+        let Some(expires_s) = row.expires_s else {
             self.found.add(&row.key, &row.value);
             return Ok(());
-        }
+        };
+        let is_near = |at: u64| at.abs_diff(expires_s) <= EXPIRY_SLACK_S;
         match self.expected.expiring.remove(&row.key) {
-            Some(expected) if expected.value == row.value => Ok(()),
-            _ => Err(format!("the key \"{}\" has another value or TTL", row.key.escape_ascii())),
+            Some(it) if it.value == row.value && it.expires_s.is_some_and(is_near) => Ok(()),
+            _ => {
+                Err(format!("the key \"{}\" has a different value or TTL", row.key.escape_ascii()))
+            }
         }
     }
 
@@ -103,7 +106,12 @@ mod tests {
         };
         assert!(matches(&[&lasting, &expiring], 0) && matches(&[&lasting], 1000));
         assert!(!matches(&[&lasting], 900) && !matches(&[&expiring], 1000));
-        for wrong in [row("b", "3", Some(1000)), row("b", "2", None), row("c", "2", Some(1000))] {
+        for wrong in [
+            row("b", "3", Some(1000)),
+            row("b", "2", None),
+            row("b", "2", Some(2000)),
+            row("c", "2", Some(1000)),
+        ] {
             assert!(!matches(&[&lasting, &wrong], 1000), "{wrong:?}");
         }
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cribwork_fuzz::{Shape, target};
 use lz4_flex::frame::FrameDecoder;
 
-use super::manifest::reseal;
+use super::manifest::seal;
 use super::{Manifest, ManifestError, names, rows};
 
 const MANIFEST: &[u8] = include_bytes!("../../testdata/format-1/chain/0000000001.json");
@@ -16,7 +16,7 @@ const RAW_ROWS: &[u8] =
 #[test]
 fn backup_manifest() {
     let words = ["../", "/", "null", "\"\"", "18446744073709551615"];
-    target("backup_manifest").seed(MANIFEST).words(words).repair(reseal).run(|bytes| {
+    target("backup_manifest").seed(MANIFEST).words(words).repair(seal).run(|bytes| {
         let decoded = Manifest::decode(bytes, 1);
         if let Ok(manifest) = &decoded {
             assert_eq!(Manifest::decode(&manifest.encode(), 1).as_ref(), Ok(manifest));

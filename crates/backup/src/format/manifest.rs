@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 use super::rows::{FILE_BYTES_MAX, FILE_ROWS_MAX};
 use super::{Digest, FORMAT, names, sha256, spans};
 
-/// The limit of a manifest. With keys of 50 bytes, that is about 8 TiB of data.
-pub(crate) const MANIFEST_BYTES_MAX: u64 = 256 << 20;
+/// The limit of a manifest. It bounds the memory of a command, and allows about 2 TiB of data with keys of 50 bytes.
+pub(crate) const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 
+const ENCODABLE: &str = "a manifest has only string keys";
 const HASH_PREFIX: &str = "{\"sha256\":\"";
 const HASH_SUFFIX: &str = "\",";
 const HEADER_BYTES: usize = HASH_PREFIX.len() + 64 + HASH_SUFFIX.len();
@@ -91,6 +92,13 @@ pub struct Part {
     pub file: Option<DataFile>,
 }
 
+impl Part {
+    /// The size of its entry in a manifest.
+    pub(crate) fn encoded_bytes(&self) -> u64 {
+        serde_json::to_vec(self).expect(ENCODABLE).len() as u64
+    }
+}
+
 /// Describes a data file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -139,10 +147,12 @@ impl Manifest {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let json = serde_json::to_string(self).expect("a manifest has only string keys");
-        // The header replaces the opening brace.
-        let body = format!("{}\n", &json[1..]);
-        format!("{}{body}", header(body.as_bytes())).into_bytes()
+        // The last byte of the header replaces the opening brace.
+        let mut content = vec![0; HEADER_BYTES - 1];
+        serde_json::to_writer(&mut content, self).expect(ENCODABLE);
+        content.push(b'\n');
+        seal(&mut content);
+        content
     }
 
     /// Decodes and validates the manifest that is stored under `number`.
@@ -203,9 +213,8 @@ fn header(body: &[u8]) -> String {
     format!("{HASH_PREFIX}{}{HASH_SUFFIX}", sha256(body))
 }
 
-/// Replaces the checksum of an edited manifest.
-#[cfg(test)]
-pub(super) fn reseal(content: &mut [u8]) {
+/// Writes the header of a manifest, with the checksum of the rest.
+pub(super) fn seal(content: &mut [u8]) {
     if let Some((found, body)) = content.split_at_mut_checked(HEADER_BYTES) {
         found.copy_from_slice(header(body).as_bytes());
     }

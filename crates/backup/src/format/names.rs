@@ -6,6 +6,7 @@ pub(crate) const CHAIN: &str = "chain";
 pub(crate) const DATA: &str = "data";
 
 const NUMBER_DIGITS: usize = 10;
+pub(crate) const NUMBER_MAX: u64 = 10_u64.pow(NUMBER_DIGITS as u32) - 1;
 const PROBE: &str = "probe";
 
 pub(crate) fn manifest(number: u64) -> String {

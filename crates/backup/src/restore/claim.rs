@@ -1,13 +1,12 @@
 //! The claim of one process on the target of a restore.
 //!
-//! Each transaction of a restore first reads the record of the restore, and stops unless it names this process. If
-//! another process takes over after that read, the transaction conflicts with every later write of its keys. So a
-//! paused process cannot overwrite what applications write after its successor has finished.
+//! Each transaction of a restore first reads the record of the restore, and stops unless it names this process. The
+//! transactions are serializable, so none commits after the record has changed, however long its process is paused.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_client::{ClientError, Transaction, TransactionOptions};
+use cribwork_client::{ClientError, Isolation, Transaction, TransactionOptions};
 use cribwork_types::{KeyRange, Timestamp, mutant};
 
 use crate::cluster::{Cluster, RESTORE_KEY, Scan, UnfinishedRestore};
@@ -15,7 +14,7 @@ use crate::error::BackupError;
 use crate::format::{Keyspace, Manifest};
 
 /// How long the check that the target is empty may take. It visits every range, and skips deleted keys.
-const EXAMINATION_MAX: Duration = Duration::from_secs(60 * 60);
+const EMPTY_CHECK_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 pub(super) struct Claim<'c> {
     cluster: &'c Cluster,
@@ -43,7 +42,9 @@ impl<'c> Claim<'c> {
 
     /// Begins a transaction; `None` if this process no longer owns the restore.
     pub(super) async fn begin(&self) -> Result<Option<Transaction>, ClientError> {
-        let transaction = self.cluster.client.begin().await?;
+        let options =
+            TransactionOptions { isolation: Isolation::Serializable, ..Default::default() };
+        let transaction = self.cluster.client.begin_with(options).await?;
         let is_owner = transaction.get(RESTORE_KEY).await?.as_ref() == Some(&self.record);
         Ok((is_owner || mutant!(RestoreUnfenced)).then_some(transaction))
     }
@@ -71,13 +72,13 @@ impl<'c> Claim<'c> {
     }
 }
 
-/// Examines the target and writes the record in one transaction, which conflicts with any other claim in between.
+/// Checks the target and writes the record in one transaction, which conflicts with any other claim in between.
 /// Returns true if the restore is resumed. Only the outer error is worth a retry.
 async fn try_take(
     cluster: &Cluster,
     own: &UnfinishedRestore,
 ) -> Result<Result<bool, BackupError>, ClientError> {
-    let options = TransactionOptions { lives_for: Some(EXAMINATION_MAX), ..Default::default() };
+    let options = TransactionOptions { lives_for: Some(EMPTY_CHECK_TIMEOUT), ..Default::default() };
     let transaction = cluster.client.begin_with(options).await?;
     let other = transaction.get(RESTORE_KEY).await?.as_deref().map(UnfinishedRestore::decode);
     let is_resumed = other.as_ref().is_some_and(|other| other.is_same_restore(own));

@@ -76,11 +76,9 @@ impl Repository {
         }
         let rate_limit = RateLimit::new(self.runtime.clone(), options.bytes_per_second);
         let writer = Writer::new(&cluster, &claim, rate_limit, &*self.progress);
-        let tasks: Vec<_> = plan::interleave(&pieces)
-            .into_iter()
-            .map(|piece| self.write_piece(&cluster, &writer, piece, claim.is_resumed()))
-            .collect();
-        let rows = concurrently(tasks.into_iter()).await?;
+        let (order, is_resumed) = (plan::interleave(&pieces), claim.is_resumed());
+        let rows =
+            concurrently(&order, |it| self.write_piece(&cluster, &writer, it, is_resumed)).await?;
         self.progress.begin(Stage::Compare, Some(total));
         let txn_digest = match self.compare_all(&cluster, &pieces).await {
             Ok(digest) => digest,
@@ -90,7 +88,7 @@ impl Repository {
         claim.release().await?;
         let expired_rows = writer.expired_rows();
         Ok(Restored {
-            resumed: claim.is_resumed(),
+            resumed: is_resumed,
             txn_digest,
             raw_rows: rows.into_iter().sum::<u64>() - expired_rows,
             expired_rows,
@@ -132,9 +130,7 @@ impl Repository {
         pieces: &[Piece<'_>],
     ) -> Result<Digest, BackupError> {
         let hold = cluster.hold_now().await?;
-        let tasks: Vec<_> =
-            pieces.iter().map(|piece| self.compare_piece(cluster, piece, hold.ts())).collect();
-        let digests = concurrently(tasks.into_iter()).await;
+        let digests = concurrently(pieces, |it| self.compare_piece(cluster, it, hold.ts())).await;
         hold.release().await;
         Ok(digests?.into_iter().sum())
     }

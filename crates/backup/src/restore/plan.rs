@@ -6,7 +6,7 @@ use cribwork_types::KeyRange;
 use crate::error::BackupError;
 use crate::format::{Digest, Manifest, Part, spans};
 
-/// Pieces that are written at the same time come from this many distant stretches of the keys.
+/// Pieces that are written at the same time come from this many distant key ranges.
 const STRIPES: usize = 4;
 
 /// The keys of one part that are restored.

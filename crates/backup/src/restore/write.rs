@@ -13,7 +13,7 @@ use crate::format::{Keyspace, Row};
 use crate::progress::Progress;
 use crate::rate_limit::RateLimit;
 
-/// A batch within both limits fits into one request, and so commits in one phase unless it crosses a range bound.
+/// A batch within both limits fits into one request, unless it crosses a range bound.
 const BATCH_BYTES_MAX: u64 = 448 << 10;
 const BATCH_ROWS_MAX: usize = 4096;
 /// Batches of one file that are in flight at a time.
@@ -49,9 +49,8 @@ impl<'r> Writer<'r> {
 
     pub(super) async fn write(&self, keyspace: Keyspace, rows: &[Row]) -> Result<(), BackupError> {
         let bytes_max = self.rate_limit.request_bytes().unwrap_or(u64::MAX).min(BATCH_BYTES_MAX);
-        let batches = batches(rows, bytes_max).into_iter();
-        let tasks: Vec<_> =
-            batches.map(|batch| Box::pin(self.write_batch(keyspace, batch))).collect();
+        let batches = batches(rows, bytes_max);
+        let tasks = (0..batches.len()).map(|index| self.write_batch(keyspace, batches[index]));
         stream::iter(tasks).buffer_unordered(BATCHES_IN_FLIGHT_MAX).try_collect().await
     }
 
@@ -77,18 +76,24 @@ impl<'r> Writer<'r> {
         let alive = || rows.iter().filter(|row| row.expires_s.is_none_or(|at| at > now_s));
         let written =
             Written { rows: alive().count() as u64, bytes: alive().map(Row::bytes).sum() };
-        match keyspace.family() {
-            None => {
-                alive().try_for_each(|row| transaction.put(row.key.clone(), row.value.clone()))?;
-                transaction.commit().await?;
+        let Some(family) = keyspace.family() else {
+            for row in rows {
+                match row.key.is_empty() {
+                    true => transaction.put_empty_key(row.value.clone())?,
+                    false => transaction.put(row.key.clone(), row.value.clone())?,
+                }
             }
-            Some(family) => {
-                let ttl = |row: &Row| Duration::from_secs(row.expires_s.map_or(0, |at| at - now_s));
-                let rows: Vec<_> =
-                    alive().map(|row| (row.key.clone(), row.value.clone(), ttl(row))).collect();
-                self.cluster.client.raw().with_cf(family).batch_put_with_ttl(rows).await?;
-            }
+            return transaction.commit().await.map(|_| Some(written));
+        };
+        let raw = self.cluster.client.raw().with_cf(family);
+        let ttl = |row: &Row| Duration::from_secs(row.expires_s.map_or(0, |at| at - now_s));
+        let mut rows: Vec<_> =
+            alive().map(|row| (row.key.clone(), row.value.clone(), ttl(row))).collect();
+        if rows.first().is_some_and(|(key, ..)| key.is_empty()) {
+            let (_, value, ttl) = rows.remove(0);
+            raw.put_empty_key(value, ttl).await?;
         }
+        raw.batch_put_with_ttl(rows).await?;
         Ok(Some(written))
     }
 }

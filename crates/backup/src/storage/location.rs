@@ -7,6 +7,8 @@ use super::directory::{Access, Directory};
 use super::s3::{self, S3Options};
 use super::{LocationError, Storage};
 
+const S3_SCHEME: &str = "s3://";
+
 /// Opens a directory path, `file:///PATH` or `s3://BUCKET/PREFIX`. The storage needs a tokio runtime.
 ///
 /// # Errors
@@ -17,26 +19,30 @@ pub fn open(
     options: &S3Options,
 ) -> Result<Arc<dyn Storage>, LocationError> {
     let invalid = |why: String| Err(LocationError::Invalid(why));
-    let is_scheme = |text: &str| !text.is_empty() && !text.contains('/');
-    // A single slash counts too: `s3:/bucket` must not become a local directory.
-    let Some((scheme, rest)) = location.split_once(":/").filter(|(first, _)| is_scheme(first))
-    else {
-        if location.trim().is_empty() {
-            return invalid("the location is empty".to_owned());
-        }
-        return Ok(Arc::new(Directory::open(Path::new(location), access)?));
+    let directory = |path: &Path| Ok(Arc::new(Directory::open(path, access)?) as Arc<dyn Storage>);
+    let starts_with = |prefix: &str| {
+        location.get(..prefix.len()).is_some_and(|it| it.eq_ignore_ascii_case(prefix))
     };
-    match (scheme.to_ascii_lowercase().as_str(), rest.strip_prefix('/')) {
-        ("s3", Some(path)) => Ok(Arc::new(s3::open(path, options)?)),
-        ("s3", None) => invalid("an S3 location starts with s3://".to_owned()),
-        ("file", _) => match reqwest::Url::parse(location)
-            .ok()
-            .and_then(|it| it.to_file_path().ok())
-        {
-            Some(path) => Ok(Arc::new(Directory::open(&path, access)?)),
-            None => invalid("a file URL needs an absolute path, as in file:///backups".to_owned()),
-        },
-        _ => invalid(format!("the scheme {scheme:?} is not supported")),
+    if starts_with(S3_SCHEME) {
+        return Ok(Arc::new(s3::open(&location[S3_SCHEME.len()..], options)?));
+    }
+    // A mistyped URL must not become a local directory.
+    if starts_with("s3:") || starts_with("s3//") {
+        return invalid(format!("an S3 location starts with {S3_SCHEME}"));
+    }
+    if starts_with("file:/") {
+        let url = reqwest::Url::parse(location).ok().filter(|_| !location.contains(['?', '#']));
+        return match url.and_then(|url| url.to_file_path().ok()) {
+            Some(path) => directory(&path),
+            None => {
+                invalid("a file URL has only an absolute path, as in file:///backups".to_owned())
+            }
+        };
+    }
+    match location.split_once(":/").filter(|(scheme, _)| !scheme.contains('/')) {
+        Some((scheme, _)) => invalid(format!("the scheme {scheme:?} is not supported")),
+        None if location.trim().is_empty() => invalid("the location is empty".to_owned()),
+        None => directory(Path::new(location)),
     }
 }
 
@@ -47,7 +53,17 @@ mod tests {
     #[test]
     fn a_mistyped_url_is_not_taken_for_a_directory() {
         let open = |location: &str| open(location, Access::Existing, &S3Options::default()).err();
-        for location in ["", " ", "s3:/bucket", "gs://bucket", "http://a/b", "file://backups/a"] {
+        for location in [
+            "",
+            " ",
+            "s3:/bucket",
+            "s3:bucket",
+            "s3//bucket",
+            "file:///a#1",
+            "gs://bucket",
+            "http://a/b",
+            "file://backups/a",
+        ] {
             assert!(matches!(open(location), Some(LocationError::Invalid(_))), "{location}");
         }
         assert_eq!(open("S3://bucket"), Some(LocationError::NoCredentials));

@@ -28,7 +28,7 @@ const VERIFY_HELP: &str = "\
 Reads every file, and checks its hash, its order and its bounds. It needs no cluster, unless --against is given.";
 
 const PRUNE_HELP: &str = "\
-Deletes the oldest backups, as far as all given rules allow. The newest backup always stays. Also deletes the files of
+Deletes an old backup only if every given rule allows it. The newest backup always stays. Also deletes the files of
 interrupted backups that are more than a day old; without a rule, it deletes only those.";
 
 pub(super) const RESTORE_HELP: &str = "\
@@ -112,7 +112,7 @@ pub(crate) struct Restore {
     /// Write at most this many bytes of keys and values per second, such as 20MiB
     #[arg(long, value_name = "SIZE", value_parser = parse::rate)]
     pub(crate) rate_limit: Option<NonZeroU64>,
-    /// Give up an unfinished restore; the keys that it has written stay
+    /// Cancel an unfinished restore; the keys that it has written stay
     #[arg(long, conflicts_with_all = ["url", "to", "prefix", "span", "rate_limit"])]
     pub(crate) cancel: bool,
     #[command(flatten)]

@@ -120,7 +120,22 @@ impl RawClient {
         value: impl Into<Bytes>,
         ttl: Duration,
     ) -> Result<(), ClientError> {
-        let (key, value) = (checked_key(key)?, checked_value(value)?);
+        self.send_put(checked_key(key)?, checked_value(value)?, ttl).await
+    }
+
+    /// Writes the empty key, which the other methods reject. TiKV's clients can write it, so a restore must be able to.
+    ///
+    /// # Errors
+    /// As [`Self::put`].
+    pub async fn put_empty_key(
+        &self,
+        value: impl Into<Bytes>,
+        ttl: Duration,
+    ) -> Result<(), ClientError> {
+        self.send_put(Bytes::new(), checked_value(value)?, ttl).await
+    }
+
+    async fn send_put(&self, key: Bytes, value: Bytes, ttl: Duration) -> Result<(), ClientError> {
         let mut call = self.core.call("raw put", Effect::Once);
         let request = kvrpcpb::RawPutRequest {
             key: key.clone(),

@@ -298,6 +298,15 @@ impl Transaction {
         self.change(|buffer| buffer.put(key, value))
     }
 
+    /// Writes the empty key, which [`Self::put`] rejects. TiKV's clients can write it, so a restore must be able to.
+    ///
+    /// # Errors
+    /// As [`Self::put`].
+    pub fn put_empty_key(&self, value: impl Into<Bytes>) -> Result<(), ClientError> {
+        let value = checked_value(value)?;
+        self.change(|buffer| buffer.put(Bytes::new(), value))
+    }
+
     /// Writes a key that must be absent. If it exists, the commit fails with [`ClientError::AlreadyExists`].
     ///
     /// # Errors

@@ -24,7 +24,7 @@ pub(super) async fn create(
     spans: Option<Vec<KeyRange>>,
     bytes_per_second: Option<NonZeroU64>,
 ) -> Result<(), Failure> {
-    // A backup holds all the data in clear text, so only its owner may read it.
+    // A backup holds all the data in plaintext, so only its owner may read it.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let (repository, bar) = open(context, url, s3, Access::Create)?;
     let defaults = CreateOptions::default();

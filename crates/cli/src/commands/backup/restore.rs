@@ -72,8 +72,9 @@ pub(crate) async fn restore(context: &Context, flags: Restore) -> Result<(), Fai
         let restored = restored.map_err(|error| failure(error, bar.has_begun()))?;
         for (name, source) in &manifest.settings {
             if let Some(here) = settings.get(name).filter(|here| *here != source) {
-                let text =
-                    format!("the setting {name} is {here} here, and was {source} in the source");
+                let text = format!(
+                    "the setting {name} is {here} in this cluster, and was {source} in the source"
+                );
                 note(&context.global, &text);
             }
         }

@@ -70,8 +70,10 @@ async fn round(worker: &mut Worker, views: &Views) -> bool {
     shared.backups.lock().count("backups", 1);
 
     let options = PruneOptions { keep: NonZeroUsize::new(2), ..PruneOptions::default() };
-    if let Ok(Ok(pruned)) = timeout(draw_lifetime(worker, 400), views.faulty.prune(options)).await {
-        shared.backups.lock().count("backups-pruned", pruned.deleted.len());
+    match timeout(draw_lifetime(worker, 400), views.faulty.prune(options)).await {
+        Ok(Ok(pruned)) => shared.backups.lock().count("backups-pruned", pruned.deleted.len()),
+        Ok(Err(BackupError::Storage { .. })) | Err(_) => {}
+        Ok(Err(error)) => violation(format!("pruning failed: {error}")),
     }
     if check_chain(worker, &views.exact).await != newest {
         violation(format!("pruning deleted the newest backup, {}", manifest.number));

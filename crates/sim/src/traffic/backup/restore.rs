@@ -97,9 +97,15 @@ async fn round(worker: &mut Worker, paused_client: &Client) -> Result<(), Backup
     let outcome = timeout(worker.random.millis(0..1200), &mut first).await;
     // The first process has ended, is killed, or is paused.
     let paused = Some(first).filter(|_| outcome.is_err() && worker.random.chance(50));
-    if let Ok(Ok(_)) = outcome {
-        data.check(worker, "after a restore").await;
-        return Ok(());
+    match outcome {
+        Ok(Ok(_)) => {
+            data.check(worker, "after a restore").await;
+            return Ok(());
+        }
+        Ok(Err(error)) if !is_caused_by_faults(&error) => {
+            worker.shared.backups.lock().violation("restore", error.to_string());
+        }
+        _ => {}
     }
     finish(worker, &views, &manifest).await;
     data.check(worker, "after a resumed restore").await;
@@ -127,11 +133,16 @@ async fn finish(worker: &mut Worker, views: &Views, manifest: &Manifest) {
             }
             // An earlier attempt has finished without saying so. The caller checks that.
             Err(BackupError::NotEmpty { .. }) => return,
-            Err(error) if error.is_defect() || matches!(error, BackupError::Unfinished(_)) => {
+            Err(error) if !is_caused_by_faults(&error) => {
                 return shared.backups.lock().violation("restore", error.to_string());
             }
             Err(error) => shared.failed(&error),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+}
+
+fn is_caused_by_faults(error: &BackupError) -> bool {
+    use BackupError::{Client, SnapshotGone, Storage};
+    matches!(error, Client(_) | Storage { .. } | SnapshotGone(_))
 }
