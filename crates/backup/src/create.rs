@@ -216,7 +216,10 @@ impl Copier<'_> {
             true => self.cluster.timestamp().await?,
             false => self.ts,
         };
-        let mut scan = Scan::new(self.cluster, keyspace, span.clone(), ts)
+        let Some(occupied) = self.cluster.occupied_part(keyspace, &span).await? else {
+            return Ok(vec![Part { keyspace, span, file: None }]);
+        };
+        let mut scan = Scan::new(self.cluster, keyspace, occupied, ts)
             .with_page_bytes(self.rate_limit.request_bytes());
         let (mut parts, mut start, mut writer) = (Vec::new(), span.start, None::<FileWriter>);
         while let Some(rows) = scan.next().await? {

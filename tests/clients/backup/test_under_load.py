@@ -60,14 +60,14 @@ def test_a_juicefs_volume_passes_fsck(cluster: Cluster, tmp_path: Path) -> None:
             stop.set()
         for each in writers:
             each.result()
-    for store in list(cluster.nodes):
-        cluster.stop(store)
 
     with new_cluster(tmp_path / "target", nodes=3) as target:
         target.ask("restore", location)
         restored = Volume(target)
         # The volume's settings still name the old cluster as its object store.
         restored.run("config", restored.url, "--bucket", target.endpoints, "--force")
+        for store in list(cluster.nodes):
+            cluster.stop(store)
         restored.run("fsck", restored.url)
         restored.run("fsck", restored.url, "--path", "/", "--recursive")
         with restored.client() as client:

@@ -67,7 +67,9 @@ fn a_restore_brings_back_every_keyspace() {
     }
     Load::new().block_on(async {
         let client = Client::connect_to(source.endpoints()).await.unwrap();
-        client.raw().put_empty_key("raw", Duration::ZERO).await.unwrap();
+        for family in ["default", "lock"] {
+            client.raw().with_cf(family).put_empty_key("raw", Duration::ZERO).await.unwrap();
+        }
         client.transact(Default::default(), async |txn| txn.put_empty_key("txn")).await.unwrap();
     });
     let before = [export(&source, "txn"), export(&source, "kv")];
@@ -203,4 +205,22 @@ fn of_two_concurrent_backups_the_slower_one_leaves_nothing() {
         client.unsafe_destroy_range(KeyRange::new("z/00019", "")).await.unwrap();
     });
     source.run(&["backup", "verify", url, "--against"]).fails(1, &["has 9 rows", "backup 10 rows"]);
+}
+
+#[test]
+fn a_backup_ends_although_raw_keys_are_appended_faster_than_it_reads() {
+    let (source, directory) = (Cluster::with_ranges(1, 1), TempDir::new().unwrap());
+    let (mut load, endpoints) = (Load::new(), source.endpoints());
+    load.spawn(async move |pulse| {
+        let raw = Client::connect_to(endpoints).await.unwrap().raw();
+        for number in (0_u64..).take_while(|_| pulse.goes_on()) {
+            raw.put(format!("{number:010}"), "value").await.unwrap();
+            pulse.beat();
+        }
+    });
+    load.wait_for(10, LIMIT);
+    // That allows 200 keys per second.
+    let create = ["backup", "create", directory.path().to_str().unwrap(), "--rate-limit", "3kB"];
+    assert!(source.json(&create)["raw_rows"].as_u64().unwrap() >= 10);
+    load.finish();
 }

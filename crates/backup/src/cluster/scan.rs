@@ -23,6 +23,24 @@ enum Pages {
     Raw(RawPagedScan),
 }
 
+impl Cluster {
+    /// Shortens `span` to end after its last raw key; `None` if it has none. Without that, a scan could follow appended
+    /// keys forever. A span of transactional keys stays as it is.
+    pub(crate) async fn occupied_part(
+        &self,
+        keyspace: Keyspace,
+        span: &KeyRange,
+    ) -> Result<Option<KeyRange>, ClientError> {
+        let Some(family) = keyspace.family() else { return Ok(Some(span.clone())) };
+        let raw = &self.client.raw().with_cf(family);
+        let find_last = || async move {
+            raw.reverse_scan_pages(span.clone()).keys_only().page_rows(1).next().await
+        };
+        let last = self.retry(find_last).await?.and_then(|page| page.into_iter().next());
+        Ok(last.map(|(key, _)| KeyRange::new(span.start.clone(), [&key[..], &[0]].concat())))
+    }
+}
+
 impl<'c> Scan<'c> {
     pub(crate) fn new(
         cluster: &'c Cluster,

@@ -28,10 +28,11 @@ pub(in crate::traffic) async fn back_up_bank(mut worker: Worker) {
 
 /// Runs `create` and `prune`. Returns true if the backup succeeded.
 async fn round(worker: &mut Worker, views: &Views) -> bool {
+    // The accounts take about 70 bytes. Garbage collection needs seconds to pass a snapshot.
+    let rates: &[u64] = if worker.shared.phase() == Phase::Load { &[0, 12, 50, 150] } else { &[0] };
     let options = CreateOptions {
         spans: vec![KeyRange::new("acct", "accu")],
-        // The accounts take about 70 bytes, so they are read within up to 2 s, and make up to 8 files.
-        bytes_per_second: NonZeroU64::new(*worker.random.pick(&[0, 35, 150])),
+        bytes_per_second: NonZeroU64::new(*worker.random.pick(rates)),
         file_bytes: worker.random.within(1..60) as usize,
     };
     let (begun, started, lifetime) = (worker.begin(), now(), draw_lifetime(worker, 1500));
