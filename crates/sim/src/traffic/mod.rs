@@ -364,13 +364,18 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
     }
     let _ = administrator.await;
     if number == 0 {
-        wait_for(&shared, Phase::Final).await;
-        stores::wait_for_stores(&shared, &client).await;
-        let mut reader = Worker::new(&shared, &client, 1_000);
-        reader.is_final = true;
-        final_reads::read_everything(reader).await;
-        shared.enter(Phase::Done);
+        conclude(&shared, &client).await;
     }
+}
+
+/// Runs the final phase.
+async fn conclude(shared: &Arc<Shared>, client: &Client) {
+    wait_for(shared, Phase::Final).await;
+    stores::wait_for_stores(shared, client).await;
+    let mut reader = Worker::new(shared, client, 1_000);
+    reader.is_final = true;
+    final_reads::read_everything(reader).await;
+    shared.enter(Phase::Done);
 }
 
 async fn set_up(shared: &Arc<Shared>, workers: crate::plan::Workers) {

@@ -38,6 +38,8 @@ pub const REGION_ALLOWED: &[(&str, &str)] = &[
     ("crates/server/src/tests/garbage.rs", "speaks the wire format to a node"),
     ("benches/benches/node.rs", "speaks the wire format to a node"),
     ("tests/", "drives nodes through foreign clients that use the wire format's words"),
+    ("crates/backup/src/storage/s3.rs", "names S3's own regions"),
+    ("crates/cli/src/args/backup.rs", "names S3's own regions"),
     ("crates/xtask/", "states this rule"),
 ];
 
