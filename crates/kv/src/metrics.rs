@@ -35,6 +35,7 @@ pub struct KvMetrics {
     region_errors: Family<KindLabel, Counter>,
     failures: Family<KindLabel, Counter>,
     pub(crate) busy: Counter,
+    pub(crate) paced_writes: Counter,
     pub(crate) undetermined: Counter,
     pub(crate) proposals: Counter,
     pub(crate) commits: Counter,
@@ -74,6 +75,7 @@ impl KvMetrics {
             region_errors: Family::default(),
             failures: Family::default(),
             busy: Counter::default(),
+            paced_writes: Counter::default(),
             undetermined: Counter::default(),
             proposals: Counter::default(),
             commits: Counter::default(),
@@ -117,6 +119,7 @@ impl KvMetrics {
             registry.register(format!("cribwork_kv_{name}"), help, counter.clone());
         };
         counter("busy", "Requests refused because a limit was reached", &self.busy);
+        counter("paced_writes", "Writes delayed because compaction was behind", &self.paced_writes);
         counter("undetermined", "Writes whose outcome is unknown", &self.undetermined);
         counter("proposals", "Writes proposed to a Raft group", &self.proposals);
         counter("commits", "Commits and prewrites that wrote commit records", &self.commits);

@@ -5,6 +5,7 @@ mod client_go;
 mod contexts;
 mod deferred_commits;
 mod disk_full;
+mod flow_control;
 mod followers;
 mod maintenance;
 mod pessimistic;

@@ -108,6 +108,8 @@ quirks! {
     CacheMiss = "cache-miss", 1 in 20,
     /// A read that has missed the block cache moves to another thread, where it may be delayed.
     SlowDisk = "slow-disk", 1 in 4,
+    /// Flow control allows so few bytes that writes wait or are refused.
+    WritesPaced = "writes-paced", 1 in 3,
 }
 
 /// Longest injected delay, in milliseconds: two leases.

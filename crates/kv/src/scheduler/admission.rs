@@ -56,9 +56,14 @@ impl Scheduler {
         dialect: Dialect,
     ) -> Result<C::Response, Failure> {
         let started = self.runtime.now();
-        let outcome = match self.check_in_flight() {
-            Ok(()) => {
-                let _permit = AdmissionPermit::take(&self.in_flight, command.weight());
+        let bytes = command.weight();
+        let outcome = match self.check_in_flight().and_then(|()| self.pace(C::KIND, bytes, started))
+        {
+            Ok(wait) => {
+                let _permit = AdmissionPermit::take(&self.in_flight, bytes);
+                if let Some(wait) = wait {
+                    self.runtime.sleep(wait).await;
+                }
                 let scheduler = self.clone();
                 let run: BoxFuture<_> = match self.ignored_leader(command.context(), dialect) {
                     Some(leader) => {

@@ -7,6 +7,7 @@
 //!
 //! * `command`: the traits that commands implement.
 //! * `admission`: the entry point, and the limits on commands in flight. `budget`: the limit on response memory.
+//! * `flow_control`: paces writes while compaction is behind.
 //! * `relay`: serves client-go at a follower when it ignores the leader hint.
 //! * `timestamps`: validates timestamps, and raises and syncs `max_ts`. `safe_point`: checks against the GC safe point.
 //! * `snapshot`: snapshots for reads. `paged_scan`: long scans in steps. `disk_reads`: steps that wait for the disk.
@@ -20,6 +21,7 @@ mod closed_ts;
 pub(crate) mod command;
 pub(crate) mod commit_wait;
 pub(crate) mod disk_reads;
+mod flow_control;
 pub(crate) mod latching;
 pub(crate) mod paged_scan;
 mod read_index;
@@ -44,6 +46,7 @@ use parking_lot::Mutex;
 use self::admission::InFlight;
 use self::budget::ResponseBudget;
 use self::disk_reads::DiskReads;
+use self::flow_control::FlowControl;
 use self::read_index::ReadIndexBatcher;
 use crate::concurrency::latches::Latches;
 use crate::concurrency::lock_waits::LockWaits;
@@ -69,6 +72,7 @@ pub(crate) struct Scheduler {
     pub(crate) latches: Arc<Latches>,
     spans: SpanLocks,
     pub(crate) in_flight: InFlight,
+    flow_control: FlowControl,
     pub(crate) responses: Arc<ResponseBudget>,
     pub(crate) disk: DiskReads,
     ttl_values_written: AtomicU64,
@@ -106,6 +110,7 @@ impl Scheduler {
             metrics: parts.metrics,
             spans: SpanLocks::default(),
             in_flight: InFlight::default(),
+            flow_control: FlowControl::default(),
             ttl_values_written: AtomicU64::new(0),
             rows_written: AtomicU64::new(0),
             max_ts: Arc::default(),

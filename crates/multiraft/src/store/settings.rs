@@ -42,4 +42,9 @@ impl MultiRaft {
         }
         self.replica(range).map_or(Ok(()), |replica| replica.check_disk_space(from_reserve))
     }
+
+    /// How far the engine's flushes and compactions are behind: 0 if not at all, 1 or more once apply waits for them.
+    pub fn write_pressure(&self) -> f64 {
+        self.node.context.engine.write_pressure()
+    }
 }

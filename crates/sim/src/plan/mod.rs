@@ -116,6 +116,9 @@ const RARE: [FaultKind; 9] = [
 /// Buggify sites that are left out of the main draw. `Plan::add_rare` enables them together.
 const COLD_CACHE: [Quirk; 2] = [Quirk::CacheMiss, Quirk::SlowDisk];
 
+/// Buggify sites that only scenarios enable.
+const SCENARIOS_ONLY: [Quirk; 1] = [Quirk::WritesPaced];
+
 impl FaultKind {
     /// All fault kinds.
     pub const ALL: [FaultKind; 37] = [
@@ -437,7 +440,10 @@ impl Plan {
             (0..nodes).map(|_| random.below(2 * DRIFT_MAX) as i64 - DRIFT_MAX as i64).collect();
         let off = if random.chance(50) { WALL_OFF_MAX_MS } else { 1 };
         let wall_off_ms = (0..nodes).map(|_| random.below(2 * off) as i64 - off as i64).collect();
-        let drawn_quirks = Quirk::ALL.iter().copied().filter(|quirk| !COLD_CACHE.contains(quirk));
+        let drawn_quirks = Quirk::ALL
+            .iter()
+            .copied()
+            .filter(|quirk| !COLD_CACHE.contains(quirk) && !SCENARIOS_ONLY.contains(quirk));
         let mut plan = Self {
             wall_off_ms,
             seed,

@@ -67,8 +67,13 @@ static SCENARIOS: [Scenario; 16] = {
         scenario(&[Slow, Hold], &[ReadAnywhere, HeldApply, SlowLog], 1000, contended),
         // Leadership transfers fail because their messages are lost.
         scenario(&[TransferLeader, TransferLeader, Flap], &[HoldTransfer], 500, idle_ranges),
-        // Reads wait for the disk while leaders and bounds change.
-        scenario(&[TransferLeader, Split, Merge, Isolate], &[CacheMiss, SlowDisk], 700, unchanged),
+        // Reads wait for the disk, and writes for compaction, while leaders and bounds change.
+        scenario(
+            &[TransferLeader, Split, Merge, Isolate],
+            &[CacheMiss, SlowDisk, WritesPaced],
+            700,
+            unchanged,
+        ),
     ]
 };
 

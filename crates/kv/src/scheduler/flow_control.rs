@@ -1,0 +1,133 @@
+//! Paces the writes of new data while the engine's compactions are behind (docs/decisions/0045).
+//!
+//! A write waits here before it takes latches or enters a Raft log. So reads, commits, heartbeats and the placement
+//! group are not delayed, and a write that would wait too long is refused with a retryable error.
+
+use std::time::Duration;
+
+use cribwork_types::quirk::{Quirk, strikes};
+use parking_lot::Mutex;
+
+use crate::request::failure::Failure;
+use crate::request::kind::Kind;
+use crate::scheduler::Scheduler;
+
+/// How long a reading of the write pressure is reused.
+const SAMPLE_PERIOD: Duration = Duration::from_millis(50);
+/// The write rate at a pressure of one half, in bytes per second.
+const HALF_PRESSURE_RATE: f64 = (16 << 20) as f64;
+/// The lowest rate. At this rate, one more level-0 file takes minutes: longer than a large compaction.
+const RATE_MIN: f64 = (128 << 10) as f64;
+/// The rate under [`Quirk::WritesPaced`].
+const QUIRK_RATE: f64 = 200.0;
+/// What a request costs the engine besides its keys and values.
+const REQUEST_OVERHEAD_BYTES: usize = 64;
+/// Shorter waits are skipped, because timers cannot measure them. Their bytes still count.
+const WAIT_MIN: Duration = Duration::from_millis(1);
+/// The longest wait, which is well below the request timeouts of clients.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The state of one store's flow control.
+#[derive(Default)]
+pub(super) struct FlowControl(Mutex<Bucket>);
+
+/// A leaky bucket.
+#[derive(Default)]
+struct Bucket {
+    /// Bytes per second; `None` if writes are not limited.
+    rate: Option<f64>,
+    /// When `rate` must be computed again.
+    rate_expires: Duration,
+    /// Admitted bytes that `rate` had not yet allowed at `updated`.
+    backlog: f64,
+    updated: Duration,
+}
+
+impl Bucket {
+    /// Returns how long a write must wait; `None` if it is refused. Its own size only delays later writes, because a
+    /// large write would otherwise never be admitted.
+    fn admit(&mut self, now: Duration, bytes: usize) -> Option<Duration> {
+        // Another thread may have passed a later time already.
+        let elapsed = now.saturating_sub(self.updated);
+        self.updated += elapsed;
+        let Some(rate) = self.rate else {
+            self.backlog = 0.0;
+            return Some(Duration::ZERO);
+        };
+        self.backlog = (self.backlog - rate * elapsed.as_secs_f64()).max(0.0);
+        let wait = Duration::from_secs_f64(self.backlog / rate);
+        (wait <= WAIT_MAX).then(|| {
+            self.backlog += bytes as f64;
+            wait
+        })
+    }
+}
+
+/// The allowed rate. It falls so steeply that compaction catches up before the pressure reaches 1, where apply stops.
+fn rate_at(pressure: f64) -> Option<f64> {
+    let headroom = (1.0 - pressure).max(0.0);
+    (pressure > 0.0).then(|| (HALF_PRESSURE_RATE * (headroom / pressure).powi(2)).max(RATE_MIN))
+}
+
+impl Scheduler {
+    /// Returns how long a request must wait before it runs, if at all.
+    pub(super) fn pace(
+        &self,
+        kind: Kind,
+        bytes: usize,
+        now: Duration,
+    ) -> Result<Option<Duration>, Failure> {
+        if !matches!(
+            kind,
+            Kind::Prewrite | Kind::RawPut | Kind::RawBatchPut | Kind::RawCompareAndSwap
+        ) {
+            return Ok(None);
+        }
+        let mut bucket = self.flow_control.0.lock();
+        if now >= bucket.rate_expires {
+            bucket.rate_expires = now + SAMPLE_PERIOD;
+            bucket.rate = match strikes(Quirk::WritesPaced) {
+                true => Some(QUIRK_RATE),
+                false => rate_at(self.multi.write_pressure()),
+            };
+        }
+        match bucket.admit(now, bytes + REQUEST_OVERHEAD_BYTES) {
+            Some(wait) if wait < WAIT_MIN => Ok(None),
+            Some(wait) => {
+                self.metrics.paced_writes.inc();
+                Ok(Some(wait))
+            }
+            None => Err(self.busy("writes are slowed down until compaction has caught up")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_level_0_files_take_minutes() {
+        assert_eq!(
+            [0.0, 0.5, 1.0, 3.0].map(rate_at),
+            [None, Some(HALF_PRESSURE_RATE), Some(RATE_MIN), Some(RATE_MIN)]
+        );
+        // Each of 16 files of 32 MiB raises the pressure by a sixteenth.
+        let seconds = |file: u32| f64::from(32 << 20) / rate_at(f64::from(file) / 16.0).unwrap();
+        assert!((1..=8).map(seconds).sum::<f64>() < 6.0);
+        assert!((9..16).map(seconds).sum::<f64>() > 300.0);
+    }
+
+    #[test]
+    fn writes_wait_for_the_bytes_before_them_and_a_refusal_adds_none() {
+        let (mut bucket, ms) =
+            (Bucket { rate: Some(1000.0), ..Bucket::default() }, Duration::from_millis);
+        let waits = [500, 1500, 9000].map(|bytes| bucket.admit(ms(0), bytes));
+        assert_eq!(waits, [Some(ms(0)), Some(ms(500)), None]);
+        assert_eq!(bucket.admit(ms(1750), 9000), Some(ms(250)));
+        bucket.rate = None;
+        assert_eq!(bucket.admit(ms(1750), 9000), Some(ms(0)));
+        bucket.rate = Some(1000.0);
+        assert_eq!(bucket.admit(ms(1750), 1), Some(ms(0)));
+    }
+}

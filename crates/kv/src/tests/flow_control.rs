@@ -1,0 +1,31 @@
+//! High write pressure: new data is paced or refused, and other requests are served.
+
+use cribwork_proto::kvrpcpb::*;
+use cribwork_testkit::wait_for;
+
+use crate::testing::{LOW, Node};
+
+#[tokio::test]
+async fn high_pressure_refuses_only_new_data_and_only_while_it_lasts() {
+    let node = Node::single().await;
+    let put = |bytes: usize| RawPutRequest {
+        context: node.context(LOW),
+        key: "k".into(),
+        value: vec![0; bytes].into(),
+        ..Default::default()
+    };
+    // At this pressure, the first write uses up 48 s.
+    node.engine.set_write_pressure(0.95);
+    assert_eq!(node.call(put(6 << 20)).await, RawPutResponse::default());
+    let refused = node.call(put(1)).await.region_error.and_then(|error| error.server_is_busy);
+    assert!(refused.unwrap().reason.contains("compaction"));
+    let get = RawGetRequest { context: node.context(LOW), key: "k".into(), ..Default::default() };
+    assert_eq!(node.call(get).await.value.len(), 6 << 20);
+    let delete =
+        RawDeleteRequest { context: node.context(LOW), key: "k".into(), ..Default::default() };
+    assert_eq!(node.call(delete).await, RawDeleteResponse::default());
+
+    node.engine.set_write_pressure(0.0);
+    let is_accepted = async || node.call(put(1)).await.region_error.is_none().then_some(());
+    wait_for("writes to be accepted", is_accepted).await;
+}
