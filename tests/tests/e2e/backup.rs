@@ -95,6 +95,7 @@ fn a_restore_brings_back_every_keyspace() {
     target.run(&["config", "set", "split_size", "8MiB"]).ok();
     let restored = target.run(&["restore", url, "--output", "json"]);
     assert!(restored.stderr.contains("split_size is 8MiB in this"), "{restored:?}");
+    assert!(!restored.stderr.contains("WARN"), "{restored:?}");
     assert_eq!(restored.json()["digest"], backup["digest"]);
     let lasting = target.run(&["kv", "export", "--prefix", "lasting"]).json();
     assert!((3000..3602).contains(&lasting["ttl"].as_u64().unwrap()), "{lasting}");

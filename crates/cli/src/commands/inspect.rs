@@ -22,7 +22,8 @@ use crate::output::{line, print, print_fields, warn};
 struct WithRestore<'r> {
     #[serde(flatten)]
     status: Status,
-    /// Null if there is none, or if that could not be determined at once.
+    /// Absent if there is none, or if that could not be determined at once.
+    #[serde(skip_serializing_if = "Option::is_none")]
     unfinished_restore: Option<&'r backup::Unfinished>,
 }
 
