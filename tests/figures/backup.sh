@@ -25,7 +25,7 @@ start_cluster "$NODES" 1
 say "writing $MIB MiB"
 written=0 load_s=0
 while ((written < MIB * 1024)); do
-  run_load 10 kv --api txn --workers 64 --ranges 16 --keys 1000000000 --value-size 1KiB
+  run_load 10 kv --api txn --workers 64 --ranges 16 --keys 100000000 --value-size 1KiB
   written=$((written + $(said ops))) load_s=$((load_s + 10))
 done
 measure backup backup create "$files/backup"
