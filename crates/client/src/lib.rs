@@ -85,6 +85,7 @@
 //! * `routing/`: routes, retries, timestamps and paging.
 //! * `raw/`, `txn/`: the two data APIs.
 //! * `admin`, `client`, `transact`: the entry points.
+//! * [`feed`]: the change feed and its cursors.
 //! * `compat`: deprecated names.
 
 #![forbid(unsafe_code)]
@@ -95,6 +96,7 @@ mod channel;
 mod client;
 mod compat;
 mod error;
+pub mod feed;
 mod options;
 mod raw;
 mod routing;
@@ -110,8 +112,9 @@ mod validate;
 pub use admin::AdminClient;
 pub use bytes::Bytes;
 pub use channel::{
-    AdminChannel, ChannelError, Command, CommandResponse, Connector, Dial, GrpcConnector, Members,
-    PdChannel, Probed, RangeLocation, StoreAddress, StoreChannel, UnaryRequest, UnaryResponse,
+    AdminChannel, ChannelError, Command, CommandResponse, Connector, Dial, FeedChannel,
+    FollowStream, GrpcConnector, Members, PdChannel, Probed, RangeLocation, StoreAddress,
+    StoreChannel, UnaryRequest, UnaryResponse,
 };
 pub use client::Client;
 pub use compat::{
@@ -134,6 +137,6 @@ pub use txn::{
 
 /// The protobuf messages that appear in this crate's API, such as the responses of [`AdminClient`].
 pub mod proto {
-    pub use cribwork_proto::cribwork::{admin, txn};
+    pub use cribwork_proto::cribwork::{admin, feed, txn};
     pub use cribwork_proto::kvrpcpb;
 }

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cribwork_client::{
     AdminChannel, ChannelError, Client, ClientError, ClientOptions, Command, CommandResponse,
-    Connector, GrpcConnector, Members, PdChannel, Probed, RangeLocation, StoreAddress,
+    Connector, FeedChannel, GrpcConnector, Members, PdChannel, Probed, RangeLocation, StoreAddress,
     StoreChannel, UnaryRequest, UnaryResponse,
 };
 use cribwork_server::RunningNode;
@@ -98,6 +98,10 @@ impl Connector for InProcessConnector {
 
     async fn connect_admin(&self, endpoint: &str) -> Result<Arc<dyn AdminChannel>, ChannelError> {
         self.grpc.connect_admin(endpoint).await
+    }
+
+    async fn connect_feed(&self, endpoint: &str) -> Result<Arc<dyn FeedChannel>, ChannelError> {
+        self.grpc.connect_feed(endpoint).await
     }
 
     async fn probe(&self, endpoint: &str) -> Probed {

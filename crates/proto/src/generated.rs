@@ -49,6 +49,11 @@ pub mod cribwork {
         tonic::include_proto!("cribwork.admin");
     }
 
+    /// The change feed and its cursors.
+    pub mod feed {
+        tonic::include_proto!("cribwork.feed");
+    }
+
     /// How stores tell an outdated or duplicated data directory from the current one.
     pub mod lineage {
         tonic::include_proto!("cribwork.lineage");

@@ -13,6 +13,7 @@
 mod boxed;
 mod codec;
 mod convert;
+mod convert_feed;
 mod descriptors;
 #[cfg(test)]
 mod fuzz;

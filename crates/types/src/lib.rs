@@ -11,6 +11,7 @@ mod descriptor;
 mod epoch;
 mod error;
 mod feature;
+pub mod feed;
 #[cfg(test)]
 mod fuzz;
 mod ids;
@@ -22,6 +23,7 @@ pub mod quirk;
 mod random;
 mod runtime;
 pub mod seeded;
+mod span_set;
 mod timestamp;
 
 pub use descriptor::{RangeDescriptor, ReplicaDescriptor, ReplicaRole};
@@ -33,4 +35,5 @@ pub use key_range::KeyRange;
 pub use mutation::{Cf, Mutation, WriteBatch};
 pub use random::SplitMix64;
 pub use runtime::{BoxFuture, Runtime, RuntimeExt, TimedOut};
+pub use span_set::SpanSet;
 pub use timestamp::Timestamp;

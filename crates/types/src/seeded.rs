@@ -320,6 +320,40 @@ bugs! {
     RestoreSkipsPartial = "restore-skips-partial",
     /// A restore keeps writing after another process has taken over.
     RestoreUnfenced = "restore-unfenced",
+    /// A backup chain moves its cursor before it writes the increment's manifest.
+    CursorBeforeManifest = "cursor-before-manifest",
+    /// An increment leaves out deletions.
+    IncrementDropsDeletes = "increment-drops-deletes",
+    /// A restore includes versions that committed after its target time.
+    RestorePastTarget = "restore-past-target",
+    /// A feed does not raise `max_ts`, so an async commit or 1PC can fall below a checkpoint.
+    FeedUnnoted = "feed-unnoted",
+    /// A feed's checkpoint ignores locks.
+    FeedIgnoresLocks = "feed-ignores-locks",
+    /// A feed sends a checkpoint although some of its keys have no response.
+    FeedUntiled = "feed-untiled",
+    /// A replica that has lost its leader lease resolves its range for a feed.
+    FeedWithoutLease = "feed-without-lease",
+    /// A feed passes the locks of a pushed transaction at any later timestamp.
+    FeedPushForever = "feed-push-forever",
+    /// A feed that reconnects within a timestamp resumes after all of that timestamp.
+    FeedResumesAtTimestamp = "feed-resumes-at-timestamp",
+    /// A feed reads below the GC safe point.
+    FeedBelowSafePoint = "feed-below-safe-point",
+    /// A feed passes over destroyed history.
+    FeedPassesDestroyed = "feed-passes-destroyed",
+    /// The journal drops rows without raising its floor.
+    JournalFloorStays = "journal-floor-stays",
+    /// The journal is trusted for data that arrived in a snapshot.
+    JournalIgnoresSnapshots = "journal-ignores-snapshots",
+    /// The right side of a split forgets the newest commit of its keys.
+    SplitForgetsCommits = "split-forgets-commits",
+    /// The target of a merge forgets the newest commit of the source.
+    MergeForgetsCommits = "merge-forgets-commits",
+    /// A cursor does not hold back garbage collection.
+    CursorHoldsNothing = "cursor-holds-nothing",
+    /// A consumer can commit to a cursor after another consumer has opened it.
+    CursorUnfenced = "cursor-unfenced",
 }
 
 #[cfg(feature = "seeded-bugs")]

@@ -1,16 +1,19 @@
 //! The transport: how one request reaches one node. Routing and retries across ranges are in `routing`.
 //!
 //! * `traits`: [`Connector`] and the channels to a store, the placement driver and the admin service.
+//! * `feed`: the channel to the change feed.
 //! * `endpoints`: checks that all endpoints belong to one cluster.
 //! * `health_probe`: tells a slow response from an unresponsive server.
 //! * `grpc/`: the gRPC implementation of the traits.
 
 pub(crate) mod endpoints;
+mod feed;
 mod grpc;
 pub(crate) mod health_probe;
 mod traits;
 
 pub use endpoints::Probed;
+pub use feed::{FeedChannel, FollowStream};
 pub use grpc::{Dial, GrpcConnector};
 pub use traits::{
     AdminChannel, ChannelError, Command, CommandResponse, Connector, Members, PdChannel,

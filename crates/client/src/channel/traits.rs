@@ -13,6 +13,7 @@ use cribwork_types::{
 };
 
 use crate::Probed;
+use crate::channel::FeedChannel;
 
 /// A request that is sent on a store's batch stream.
 pub type Command = tikvpb::batch_commands_request::request::Cmd;
@@ -358,6 +359,19 @@ pub trait Connector: Send + Sync + 'static {
     /// # Errors
     /// [`ChannelError`] if the connection fails.
     async fn connect_admin(&self, endpoint: &str) -> Result<Arc<dyn AdminChannel>, ChannelError>;
+
+    /// Opens a channel to the change feed of the node at `endpoint`.
+    ///
+    /// # Errors
+    /// [`ChannelError`] if the connection fails. The default always fails.
+    async fn connect_feed(&self, _endpoint: &str) -> Result<Arc<dyn FeedChannel>, ChannelError> {
+        Err(ChannelError::Refused {
+            code: cribwork_types::feed::UNSUPPORTED_CODE.to_owned(),
+            message: "this connector does not support the change feed".to_owned(),
+            hint: "implement `Connector::connect_feed`".to_owned(),
+            retryable: false,
+        })
+    }
 
     /// Finds out what runs at `endpoint`; this needs no quorum. Clients use it to reject endpoints of different
     /// clusters. The default returns [`Probed::Inconclusive`].

@@ -3,10 +3,12 @@
 //! * `store`, `batch`: unary calls to a store, and its batch stream.
 //! * `pd`: the placement driver, with failover between nodes.
 //! * `admin`: one node's admin service.
+//! * `feed`: one node's change feed and cursors.
 //! * `probe`: finds out what runs at an endpoint.
 
 mod admin;
 mod batch;
+mod feed;
 mod pd;
 mod probe;
 mod store;
@@ -20,7 +22,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use crate::Probed;
-use crate::channel::{AdminChannel, ChannelError, Connector, PdChannel, StoreChannel};
+use crate::channel::{AdminChannel, ChannelError, Connector, FeedChannel, PdChannel, StoreChannel};
 
 /// Tells a node that this client handles errors embedded in responses, which TiKV's clients ignore or misread.
 const USER_AGENT: &str = concat!("cribwork-client/", env!("CARGO_PKG_VERSION"));
@@ -110,6 +112,10 @@ impl Connector for GrpcConnector {
 
     async fn connect_admin(&self, endpoint: &str) -> Result<Arc<dyn AdminChannel>, ChannelError> {
         Ok(Arc::new(admin::GrpcAdmin::new(self.open(endpoint).await?)))
+    }
+
+    async fn connect_feed(&self, endpoint: &str) -> Result<Arc<dyn FeedChannel>, ChannelError> {
+        Ok(Arc::new(feed::GrpcFeed::new(self.open(endpoint).await?)))
     }
 
     async fn probe(&self, endpoint: &str) -> Probed {

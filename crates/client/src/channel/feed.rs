@@ -1,0 +1,42 @@
+//! The channel to one node's change feed and cursors.
+
+use async_trait::async_trait;
+use cribwork_proto::cribwork::feed;
+use futures_util::stream::BoxStream;
+
+use crate::channel::ChannelError;
+
+/// The responses of `Feed/Follow`.
+pub type FollowStream = BoxStream<'static, Result<feed::FollowResponse, ChannelError>>;
+
+/// A channel to one node's `Feed` and `Cursors` services. Every call fails with a [`ChannelError`].
+#[async_trait]
+#[allow(clippy::missing_errors_doc, reason = "stated once, on the trait")]
+pub trait FeedChannel: Send + Sync + 'static {
+    /// Opens a feed.
+    async fn follow(&self, request: feed::FollowRequest) -> Result<FollowStream, ChannelError>;
+
+    /// Reports what holds back a feed.
+    async fn status(
+        &self,
+        request: feed::StatusRequest,
+    ) -> Result<feed::StatusResponse, ChannelError>;
+
+    /// Opens a cursor.
+    async fn open_cursor(&self, request: feed::OpenRequest) -> Result<feed::Cursor, ChannelError>;
+
+    /// Moves a cursor forward.
+    async fn commit_cursor(
+        &self,
+        request: feed::CommitRequest,
+    ) -> Result<feed::Cursor, ChannelError>;
+
+    /// Lists all cursors.
+    async fn cursors(&self) -> Result<feed::ListResponse, ChannelError>;
+
+    /// Deletes a cursor.
+    async fn delete_cursor(
+        &self,
+        request: feed::DeleteRequest,
+    ) -> Result<feed::DeleteResponse, ChannelError>;
+}

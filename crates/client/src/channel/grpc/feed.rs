@@ -1,0 +1,76 @@
+//! One node's change feed and cursors over gRPC.
+
+use async_trait::async_trait;
+use cribwork_proto::cribwork::feed;
+use cribwork_proto::cribwork::feed::cursors_client::CursorsClient;
+use cribwork_proto::cribwork::feed::feed_client::FeedClient;
+use cribwork_types::feed::UNSUPPORTED_CODE;
+use futures_util::{StreamExt, TryStreamExt};
+use tonic::transport::Channel;
+use tonic::{Code, Response, Status};
+
+use super::{RESPONSE_BYTES_MAX, channel_error};
+use crate::channel::{ChannelError, FeedChannel, FollowStream};
+
+pub(super) struct GrpcFeed {
+    feed: FeedClient<Channel>,
+    cursors: CursorsClient<Channel>,
+}
+
+impl GrpcFeed {
+    pub(super) fn new(channel: Channel) -> Self {
+        Self {
+            feed: FeedClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
+            cursors: CursorsClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX),
+        }
+    }
+}
+
+fn into_result<T>(response: Result<Response<T>, Status>) -> Result<T, ChannelError> {
+    response.map(Response::into_inner).map_err(|status| match status.code() {
+        Code::Unimplemented => ChannelError::Refused {
+            code: UNSUPPORTED_CODE.to_owned(),
+            message: "the node runs a build without the change feed".to_owned(),
+            hint: "upgrade all nodes".to_owned(),
+            retryable: false,
+        },
+        _ => channel_error(status),
+    })
+}
+
+#[async_trait]
+impl FeedChannel for GrpcFeed {
+    async fn follow(&self, request: feed::FollowRequest) -> Result<FollowStream, ChannelError> {
+        let stream = into_result(self.feed.clone().follow(request).await)?;
+        Ok(stream.map_err(channel_error).boxed())
+    }
+
+    async fn status(
+        &self,
+        request: feed::StatusRequest,
+    ) -> Result<feed::StatusResponse, ChannelError> {
+        into_result(self.feed.clone().status(request).await)
+    }
+
+    async fn open_cursor(&self, request: feed::OpenRequest) -> Result<feed::Cursor, ChannelError> {
+        into_result(self.cursors.clone().open(request).await)
+    }
+
+    async fn commit_cursor(
+        &self,
+        request: feed::CommitRequest,
+    ) -> Result<feed::Cursor, ChannelError> {
+        into_result(self.cursors.clone().commit(request).await)
+    }
+
+    async fn cursors(&self) -> Result<feed::ListResponse, ChannelError> {
+        into_result(self.cursors.clone().list(feed::ListRequest {}).await)
+    }
+
+    async fn delete_cursor(
+        &self,
+        request: feed::DeleteRequest,
+    ) -> Result<feed::DeleteResponse, ChannelError> {
+        into_result(self.cursors.clone().delete(request).await)
+    }
+}

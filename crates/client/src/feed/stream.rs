@@ -1,0 +1,212 @@
+//! [`Feed`]: a stream of changes that survives the failure of the node that serves it.
+
+use std::collections::VecDeque;
+
+use cribwork_proto::cribwork::feed as wire;
+use cribwork_types::feed::Position;
+use cribwork_types::{KeyRange, Timestamp, mutant};
+use futures_util::{Stream, StreamExt, stream};
+
+use super::nodes::Nodes;
+use super::wire_spans;
+use crate::channel::{ChannelError, FollowStream};
+use crate::routing::call::{Call, RetryDelay, RetryReason};
+use crate::routing::request::Effect;
+use crate::{Bytes, Client, ClientError};
+
+const WHAT: &str = "feed";
+
+/// Options of [`Client::feed`].
+#[derive(Clone, Debug, Default)]
+pub struct FeedOptions {
+    /// The user keys to follow. No spans mean all keys.
+    pub spans: Vec<KeyRange>,
+    /// The feed starts after this position; by default, now.
+    pub after: Option<Position>,
+    /// Lets the changes between two checkpoints come in any order, and more than once. After a reconnection, a change
+    /// may also precede a checkpoint below its commit timestamp; it then comes again. Such a feed catches up with one
+    /// scan, however far behind it is.
+    pub unordered: bool,
+}
+
+/// One committed put or deletion.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// The user key.
+    pub key: Bytes,
+    /// The new value; `None` for a deletion.
+    pub value: Option<Bytes>,
+    /// The start timestamp, which identifies the transaction.
+    pub start_ts: Timestamp,
+    /// The commit timestamp. Transactions that write different keys may share one.
+    pub commit_ts: Timestamp,
+    /// True for the last change of its transaction within the feed's spans. Always false in an unordered feed.
+    pub last: bool,
+}
+
+impl Change {
+    /// The position just after this change.
+    pub fn position(&self) -> Position {
+        Position::after(self.commit_ts, self.start_ts, self.key.clone())
+    }
+}
+
+impl From<wire::Change> for Change {
+    fn from(wire: wire::Change) -> Self {
+        Self {
+            key: wire.key,
+            value: (!wire.deleted).then_some(wire.value),
+            start_ts: Timestamp(wire.start_ts),
+            commit_ts: Timestamp(wire.commit_ts),
+            last: wire.last,
+        }
+    }
+}
+
+/// An item of a feed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FeedEvent {
+    /// Changes come ordered by commit timestamp, start timestamp and key.
+    Change(Change),
+    /// All changes that committed at or below this timestamp have been delivered. Checkpoints increase.
+    Checkpoint(Timestamp),
+}
+
+/// An open change feed. It reads ahead by no more than the connection's flow control window.
+pub struct Feed {
+    nodes: Nodes,
+    /// Without its position.
+    request: wire::FollowRequest,
+    /// The position after the last delivered event.
+    position: Position,
+    /// The rest of the last response.
+    pending: VecDeque<FeedEvent>,
+    stream: Option<FollowStream>,
+    /// The backoff and deadline since the first failure after the last event.
+    outage: Option<Call>,
+}
+
+impl Client {
+    /// Opens a change feed. Without [`FeedOptions::after`], it has every transaction that begins after this call
+    /// returns, and [`Feed::position`] is the timestamp of the snapshot that it continues.
+    ///
+    /// A feed does not hold back garbage collection; a [`Cursor`](super::Cursor) does.
+    ///
+    /// # Errors
+    /// [`ClientError`]. If the position is too old, it may be [`Feed::next`] that fails.
+    pub async fn feed(&self, options: FeedOptions) -> Result<Feed, ClientError> {
+        let cluster_id = self.cluster_id().await?.get();
+        let (spans, unordered) = (wire_spans(&options.spans), options.unordered);
+        let mut feed = Feed {
+            nodes: Nodes::new(self.core().clone()),
+            request: wire::FollowRequest { spans, after: None, unordered, cluster_id },
+            position: Position::at(Timestamp::ZERO),
+            pending: VecDeque::new(),
+            stream: None,
+            outage: None,
+        };
+        match options.after {
+            Some(after) => {
+                feed.position = after;
+                feed.stream = Some(feed.resume().await?);
+            }
+            None => feed.start_now().await?,
+        }
+        Ok(feed)
+    }
+}
+
+impl Feed {
+    /// The position after the last event that [`Self::next`] has returned. A new feed can resume there. In an
+    /// unordered feed, it is the last checkpoint.
+    pub fn position(&self) -> &Position {
+        &self.position
+    }
+
+    /// Waits for the next event. If the node fails, the feed resumes at another one. Cancelling this call loses nothing.
+    ///
+    /// # Errors
+    /// [`ClientError::Timeout`] if no node could serve the feed within the client's timeout; the next call tries again.
+    /// Otherwise a [`FeedError`](super::FeedError), or another rejection.
+    pub async fn next(&mut self) -> Result<FeedEvent, ClientError> {
+        loop {
+            if let Some(event) = self.pending.pop_front() {
+                self.advance(&event);
+                return Ok(event);
+            }
+            let received = match &mut self.stream {
+                Some(stream) => stream.next().await,
+                None => {
+                    self.stream = Some(self.resume().await?);
+                    continue;
+                }
+            };
+            match received.unwrap_or_else(|| Err(ended())) {
+                Ok(response) => self.queue(response),
+                Err(error) => self.recover(error).await?,
+            }
+        }
+    }
+
+    /// The results of [`Self::next`], as a stream that never ends.
+    pub fn into_stream(self) -> impl Stream<Item = Result<FeedEvent, ClientError>> + Send {
+        stream::unfold(self, |mut feed| async move { Some((feed.next().await, feed)) })
+    }
+
+    fn advance(&mut self, event: &FeedEvent) {
+        match event {
+            FeedEvent::Checkpoint(ts) => self.position = Position::at(*ts),
+            FeedEvent::Change(_) if self.request.unordered => {}
+            FeedEvent::Change(change) if mutant!(FeedResumesAtTimestamp) => {
+                self.position = Position::at(change.commit_ts);
+            }
+            FeedEvent::Change(change) => self.position = change.position(),
+        }
+    }
+
+    fn queue(&mut self, response: wire::FollowResponse) {
+        self.outage = None;
+        self.pending.extend(response.changes.into_iter().map(|it| FeedEvent::Change(it.into())));
+        if response.checkpoint != 0 {
+            self.pending.push_back(FeedEvent::Checkpoint(Timestamp(response.checkpoint)));
+        }
+    }
+
+    /// Opens the first stream, whose first checkpoint is the starting position.
+    async fn start_now(&mut self) -> Result<(), ClientError> {
+        let opened = self.nodes.call(WHAT, self.request.clone(), |node, request| async move {
+            let mut stream = node.follow(request).await?;
+            let first = stream.next().await.unwrap_or_else(|| Err(ended()))?;
+            Ok((Timestamp(first.checkpoint), stream))
+        });
+        let (start, stream) = opened.await?;
+        (self.position, self.stream) = (Position::at(start), Some(stream));
+        Ok(())
+    }
+
+    async fn resume(&mut self) -> Result<FollowStream, ClientError> {
+        let after = Some(self.position.clone().into());
+        let request = wire::FollowRequest { after, ..self.request.clone() };
+        self.nodes
+            .call(WHAT, request, |node, request| async move { node.follow(request).await })
+            .await
+    }
+
+    /// Drops the failed stream, and pauses before the next attempt.
+    async fn recover(&mut self, error: ChannelError) -> Result<(), ClientError> {
+        self.stream = None;
+        if let ChannelError::Refused { retryable: false, .. } = error {
+            return Err(ClientError::from_channel(WHAT, error));
+        }
+        self.nodes.fail_over().await;
+        let core = &self.nodes.core;
+        let outage = self.outage.get_or_insert_with(|| core.call(WHAT, Effect::Read));
+        let reason = RetryReason::new(RetryDelay::Grow, error.to_string());
+        let paused = outage.pause(&*core.runtime, vec![reason]).await;
+        paused.inspect_err(|_| self.outage = None)
+    }
+}
+
+fn ended() -> ChannelError {
+    ChannelError::Unknown("the node ended the stream".to_owned())
+}
