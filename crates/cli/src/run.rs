@@ -11,7 +11,7 @@ use crate::args::{
     Backup, Cli, Command, ConfigCommand, Format, Global, Inspect, LogStyle, Workload, help,
 };
 use crate::commands::{
-    backup, completion, config, data, demo, explain, init, inspect, operators, ranges, start,
+    backup, completion, config, data, demo, explain, feed, init, inspect, operators, ranges, start,
     store, verify, workload,
 };
 use crate::context::deadline::{Kind, within};
@@ -124,6 +124,8 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
         // These check their location first, and some need no cluster.
         Command::Backup(command) => return backup::backup(context, command).await,
         Command::Restore(flags) => return backup::restore(context, flags).await,
+        // These check their arguments first, and `follow` has no deadline.
+        Command::Feed(command) => return feed::feed(context, command).await,
         Command::Workload(check @ Workload::Check(_)) => {
             return workload::workload(context, check).await;
         }
@@ -162,6 +164,7 @@ async fn run_on_cluster(context: &Context, command: Command) -> Result<(), Failu
         Command::Demo(_)
         | Command::Backup(_)
         | Command::Restore(_)
+        | Command::Feed(_)
         | Command::Serve(_)
         | Command::Store(_)
         | Command::Completion { .. }
@@ -198,6 +201,15 @@ mod tests {
             "backup create a --span b a",
             "backup create a --rate-limit 0",
             "backup prune a --keep 0",
+            "feed follow --raw",
+            "feed follow --reset",
+            "feed follow --max-lag 1h",
+            "feed follow --after noon",
+            "feed follow --after 7 --until 6",
+            "feed status --span b a",
+            "feed delete-cursor",
+            "kv export --at 7",
+            "workload feed --commits 0",
             "status --log-level ]=[",
             "start --listen 0.0.0.0:1",
         ] {

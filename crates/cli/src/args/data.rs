@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use cribwork_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::args::parse;
@@ -159,6 +160,9 @@ pub(crate) enum Data {
     Export {
         #[command(flatten)]
         span: Span,
+        /// `txn` only: read the snapshot at this timestamp or RFC 3339 time [default: now]
+        #[arg(long, value_name = "TIME", value_parser = parse::timestamp)]
+        at: Option<Timestamp>,
     },
     /// Import keys from JSON lines
     #[command(after_help = IMPORT_HELP)]

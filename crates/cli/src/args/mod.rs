@@ -2,12 +2,13 @@
 //!
 //! - This file: the top-level commands, and the arguments of the small ones.
 //! - `global`: options that every command takes.
-//! - `backup`, `data`, `inspect`, `start`, `workload`: the arguments of those command groups.
+//! - `backup`, `data`, `feed`, `inspect`, `start`, `workload`: the arguments of those command groups.
 //! - `parse`: parsers for keys, durations and sizes.
 //! - `help`: the clap command with its help text reflowed.
 
 mod backup;
 mod data;
+mod feed;
 mod global;
 pub(crate) mod help;
 mod inspect;
@@ -25,10 +26,11 @@ pub(crate) use self::backup::{Backup, Keys, Restore, S3};
 pub(crate) use self::data::{
     Apply, Cas, Data, Delete, Family, Get, Kv, KvCommand, Listing, Put, Show, Span, Txn,
 };
+pub(crate) use self::feed::{Feed, Follow};
 pub(crate) use self::global::{Format, Global, LogStyle};
 pub(crate) use self::inspect::Inspect;
 pub(crate) use self::start::{Serve, Start};
-pub(crate) use self::workload::Workload;
+pub(crate) use self::workload::{FeedLatency, Workload};
 
 const NODES_MAX: i64 = 16;
 
@@ -50,6 +52,7 @@ Examples:
   cribwork init                      run once, after starting all those nodes
   cribwork kv put greeting hello && cribwork kv get greeting
   cribwork ranges --output json
+  cribwork feed follow --prefix user/
   cribwork backup create /backups/main
   cribwork store compare d1 d2 d3    compare the data of stopped nodes
   cribwork store recover d3          plan a recovery from losing d1 and d2
@@ -147,6 +150,9 @@ pub(crate) enum Command {
     /// Read and write keys in transactions, or look up a transaction's status
     #[command(subcommand, after_help = data::TXN_HELP)]
     Txn(Txn),
+    /// Follow the changes of transactional keys, and manage cursors
+    #[command(subcommand, after_help = feed::FEED_HELP)]
+    Feed(Feed),
     /// Create, list, verify or prune backups, in a directory or in S3
     #[command(subcommand, after_help = backup::BACKUP_HELP)]
     Backup(Backup),

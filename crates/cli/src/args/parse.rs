@@ -56,6 +56,19 @@ pub(crate) fn restore_point(text: &str) -> Result<RestorePoint, String> {
     unix_ms(&text.to_ascii_uppercase()).map(RestorePoint::TimeMs).ok_or_else(|| expected.to_owned())
 }
 
+/// Parses a timestamp, or an RFC 3339 time, which stands for the last timestamp of its millisecond.
+pub(crate) fn timestamp(text: &str) -> Result<Timestamp, String> {
+    if let Ok(ts) = text.parse() {
+        return Ok(Timestamp(ts));
+    }
+    unix_ms(&text.to_ascii_uppercase())
+        .filter(|ms| *ms <= Timestamp::MAX.physical_ms())
+        .map(|ms| Timestamp::new(ms, Timestamp::LOGICAL_LIMIT - 1))
+        .ok_or_else(|| {
+            "expected a timestamp, or a time such as 2030-01-31T12:00:00.250Z".to_owned()
+        })
+}
+
 /// Parses an RFC 3339 time. `humantime` accepts only UTC, so the offset is applied here.
 fn unix_ms(text: &str) -> Option<u64> {
     let ms = |time: &str| {
@@ -128,6 +141,15 @@ mod tests {
             "ääää",
         ] {
             assert!(restore_point(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_time_includes_its_whole_millisecond() {
+        assert_eq!(timestamp("7"), Ok(Timestamp(7)));
+        assert_eq!(timestamp("1970-01-01T00:00:01Z"), Ok(Timestamp::new(1001, 0).prev()));
+        for text in ["", "-1", "noon", "9999-01-01T00:00:00Z"] {
+            assert!(timestamp(text).is_err(), "{text}");
         }
     }
 

@@ -86,6 +86,14 @@ Examples:
   cribwork workload ycsb --workload a --workers 64 --duration 30s
   cribwork workload ycsb --workload f --api txn --keys 10000")]
     Ycsb(Ycsb),
+    /// Measure how soon the change feed delivers a commit
+    #[command(after_help = "\
+One writer commits one transaction at a time, under the prefix wfeed/. The latency is the time from the answer to the
+commit until a feed has delivered the transaction's last change.
+
+Example:
+  cribwork workload feed --ranges 2")]
+    Feed(FeedLatency),
     /// Check a recorded history; needs no cluster
     #[command(after_help = "\
 FILE holds one operation per line in JSON, as written by `--history`. Every applicable checker is run.
@@ -105,11 +113,23 @@ impl Workload {
             Workload::Bank(Bank { transaction, .. })
             | Workload::Append(Append { transaction, .. })
             | Workload::Skew(Skew { transaction, .. }) => transaction.without_refresh,
-            Workload::Register(_) | Workload::Kv(_) | Workload::Ycsb(_) | Workload::Check(_) => {
-                false
-            }
+            Workload::Register(_)
+            | Workload::Kv(_)
+            | Workload::Ycsb(_)
+            | Workload::Feed(_)
+            | Workload::Check(_) => false,
         }
     }
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct FeedLatency {
+    /// Number of transactions to measure
+    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub(crate) commits: u32,
+    /// Number of ranges that each transaction writes to
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=64))]
+    pub(crate) ranges: u8,
 }
 
 /// Options of all workloads.

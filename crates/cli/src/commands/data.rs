@@ -56,7 +56,7 @@ async fn shared(context: &Context, api: Api, data: Data) -> Result<(), Failure> 
             read::scan(context, api, span::to_read(span)?, listing).await
         }
         Data::Locate { key } => read::locate(context, api, key).await,
-        Data::Export { span } => export::export(context, api, span::to_read(span)?).await,
+        Data::Export { span, at } => export::export(context, api, span::to_read(span)?, at).await,
         Data::Import { file } => import::import(context, api, &file).await,
     }
 }

@@ -6,7 +6,7 @@
 //! - `operators`: `move-replica`, `merge`, `scatter`, `drain` and `decommission`.
 //! - `data`: `kv` and `txn`.
 //! - `backup`: `backup` and `restore`.
-//! - `completion`, `config`, `explain`, `store`, `verify`, `workload`: the command of the same name.
+//! - `completion`, `config`, `explain`, `feed`, `store`, `verify`, `workload`: the command of the same name.
 
 pub(crate) mod backup;
 pub(crate) mod completion;
@@ -14,6 +14,7 @@ pub(crate) mod config;
 pub(crate) mod data;
 pub(crate) mod demo;
 pub(crate) mod explain;
+pub(crate) mod feed;
 pub(crate) mod init;
 pub(crate) mod inspect;
 pub(crate) mod operators;

@@ -1,6 +1,7 @@
 //! `workload`: runs a workload, prints its report and derives the exit status from it.
 
 mod check;
+mod feed;
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -61,6 +62,7 @@ pub(crate) async fn workload(context: &Context, workload: Workload) -> Result<()
             print_fields(format, &report)?;
             require_success(&report.summary)
         }
+        Workload::Feed(flags) => feed::latency(context, &client, flags).await,
         Workload::Check(_) => unreachable!("it is handled above, without a connection"),
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use cribwork_client::{Client, ClientError};
-use cribwork_types::KeyRange;
+use cribwork_types::{KeyRange, Timestamp};
 use tokio::sync::{mpsc, oneshot};
 
 use super::row::Row;
@@ -22,7 +22,15 @@ use crate::output::note;
 const QUEUED_PAGES_MAX: usize = 1;
 const BUFFER_BYTES: usize = 256 << 10;
 
-pub(super) async fn export(context: &Context, api: Api, span: KeyRange) -> Result<(), Failure> {
+pub(super) async fn export(
+    context: &Context,
+    api: Api,
+    span: KeyRange,
+    at: Option<Timestamp>,
+) -> Result<(), Failure> {
+    if at.is_some() && api != Api::Txn {
+        return Err(Failure::usage("raw keys have no history", "omit --at, or use `txn export`"));
+    }
     within(context, Kind::Stream, async {
         let client = context.connect().await?;
         let (pages, queue) = mpsc::channel(QUEUED_PAGES_MAX);
@@ -31,7 +39,7 @@ pub(super) async fn export(context: &Context, api: Api, span: KeyRange) -> Resul
         context.runtime.spawn_worker("export", Box::pin(writer));
         let read = match api {
             Api::Raw(family) => read_raw(&client, family, span, pages).await,
-            Api::Txn => read_txn(&client, span, pages).await,
+            Api::Txn => read_txn(&client, span, at, pages).await,
         };
         let rows = match written.await.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
             Ok(rows) => rows,
@@ -71,9 +79,16 @@ async fn read_raw(
 async fn read_txn(
     client: &Client,
     span: KeyRange,
+    at: Option<Timestamp>,
     pages: mpsc::Sender<Vec<Row>>,
 ) -> Result<(), ClientError> {
-    let safe_point = client.keep_versions(client.timestamp().await?, Duration::MAX).await?;
+    let now = client.timestamp().await?;
+    let at = at.unwrap_or(now);
+    if at > now {
+        let why = format!("{at} is in the future; the cluster's time is {now}");
+        return Err(ClientError::Invalid { what: "--at", why });
+    }
+    let safe_point = client.keep_versions(at, Duration::MAX).await?;
     let mut walk = client.snapshot(safe_point.ts()).scan_pages(span);
     while let Some(page) = walk.next().await? {
         let rows = page.into_iter().map(|(key, value)| Row { key, value, ..Row::default() });

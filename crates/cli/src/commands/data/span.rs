@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use cribwork_types::KeyRange;
 
-use crate::args::{Delete, Span};
+use crate::args::{Delete, Keys, Span};
 use crate::output::failure::Failure;
 
 /// What `delete` removes.
@@ -22,6 +22,16 @@ pub(crate) fn with_prefix(prefix: Bytes) -> KeyRange {
         *last += 1;
     }
     KeyRange::new(prefix, end)
+}
+
+/// The spans of `--prefix` and `--span`; none if neither is given.
+pub(crate) fn selected(Keys { prefix, span }: &Keys) -> Result<Vec<KeyRange>, Failure> {
+    let bounded = span.chunks_exact(2).map(|pair| KeyRange::new(pair[0].clone(), pair[1].clone()));
+    let spans: Vec<KeyRange> = prefix.iter().cloned().map(with_prefix).chain(bounded).collect();
+    if spans.iter().any(KeyRange::is_empty) {
+        return Err(Failure::usage("END must be greater than START", "put the lower bound first"));
+    }
+    Ok(spans)
 }
 
 pub(super) fn to_read(Span { start, end, prefix }: Span) -> Result<KeyRange, Failure> {

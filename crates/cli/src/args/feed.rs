@@ -1,0 +1,72 @@
+//! The arguments of `feed`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use cribwork_types::Timestamp;
+
+use crate::args::{Keys, parse};
+
+pub(super) const FEED_HELP: &str = "\
+A feed has every committed put and deletion of transactional keys, in commit order. Raw keys have no history, and so no
+feed.
+
+Examples:
+  cribwork feed follow --prefix user/
+  cribwork feed follow --after 462872921866502146 --output json
+  cribwork feed follow --cursor indexer --prefix user/ --output json
+  cribwork feed status --prefix user/";
+
+const FOLLOW_HELP: &str = "\
+Prints one line for each change, and checkpoint lines between transactions. A checkpoint means that all changes up to its
+timestamp have been printed. To resume, discard the changes after the last checkpoint and pass it to --after.
+
+With --cursor, the cluster stores the last printed checkpoint about once a second, and holds back garbage collection
+there. After a crash, the changes since the stored checkpoint are printed again.
+
+TIME is a timestamp, or an RFC 3339 time such as 2030-01-31T12:00:00Z. The command retries through outages, and runs
+until --until, SIGINT, SIGTERM or a closed pipe. --timeout applies to each request.";
+
+/// Subcommands of `feed`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Feed {
+    /// Print changes as they are committed
+    #[command(after_help = FOLLOW_HELP)]
+    Follow(Follow),
+    /// Show the transaction or the ranges that hold a feed back
+    Status {
+        #[command(flatten)]
+        keys: Keys,
+    },
+    /// List the cursors with their lag
+    Cursors,
+    /// Delete a cursor, so that it no longer holds back garbage collection
+    DeleteCursor {
+        /// Name of the cursor, as listed by `cribwork feed cursors`
+        name: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Follow {
+    #[command(flatten)]
+    pub(crate) keys: Keys,
+    /// Start after this timestamp or time; an existing cursor keeps its position [default: now]
+    #[arg(long, value_name = "TIME", value_parser = parse::timestamp)]
+    pub(crate) after: Option<Timestamp>,
+    /// Print the changes up to and including this timestamp or time, then its checkpoint, and exit
+    #[arg(long, value_name = "TIME", value_parser = parse::timestamp)]
+    pub(crate) until: Option<Timestamp>,
+    /// Resume at this cursor, or create it; its previous consumer is fenced
+    #[arg(long, value_name = "NAME")]
+    pub(crate) cursor: Option<String>,
+    /// How far the cursor may lag and still hold back garbage collection [default for a new cursor: 24h]
+    #[arg(long, value_name = "DURATION", requires = "cursor", value_parser = parse::duration)]
+    pub(crate) max_lag: Option<Duration>,
+    /// Discard the cursor's position and keys, and create it again
+    #[arg(long, requires = "cursor")]
+    pub(crate) reset: bool,
+    // Parsed only so that the error can explain why there is no such feed.
+    #[arg(long, hide = true)]
+    pub(crate) raw: bool,
+}

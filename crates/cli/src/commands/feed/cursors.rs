@@ -1,0 +1,96 @@
+//! `feed cursors` and `feed delete-cursor`.
+
+use std::time::Duration;
+
+use comfy_table::Table;
+use cribwork_backup::{describe_spans, format_time};
+use cribwork_client::feed::CursorInfo;
+use cribwork_types::feed::NO_CURSOR_CODE;
+use serde::Serialize;
+
+use crate::args::Format;
+use crate::context::Context;
+use crate::output::failure::Failure;
+use crate::output::shapes::Acknowledged;
+use crate::output::{hex, print, print_fields, table};
+
+#[derive(Serialize)]
+struct Cursor {
+    name: String,
+    state: &'static str,
+    /// All changes up to this timestamp have been consumed.
+    checkpoint: u64,
+    time: String,
+    lag_ms: u64,
+    max_lag_ms: u64,
+    generation: u64,
+    spans: Vec<Span>,
+    /// The spans, for the table.
+    #[serde(skip)]
+    keys: String,
+}
+
+/// An empty end means unbounded.
+#[derive(Serialize)]
+struct Span {
+    start_hex: String,
+    end_hex: String,
+}
+
+impl From<CursorInfo> for Cursor {
+    fn from(info: CursorInfo) -> Self {
+        let checkpoint = info.position.complete_ts();
+        let spans = info.spans.iter();
+        Self {
+            state: match info.expired {
+                true => "expired",
+                false if info.lag > info.max_lag => "lagging",
+                false => "holding",
+            },
+            checkpoint: checkpoint.get(),
+            time: format_time(checkpoint),
+            lag_ms: info.lag.as_millis() as u64,
+            max_lag_ms: info.max_lag.as_millis() as u64,
+            generation: info.generation,
+            spans: spans
+                .map(|it| Span { start_hex: hex(&it.start), end_hex: hex(&it.end) })
+                .collect(),
+            keys: describe_spans(&info.spans),
+            name: info.name,
+        }
+    }
+}
+
+pub(super) async fn list(context: &Context) -> Result<(), Failure> {
+    let cursors = context.connect().await?.cursors().await?;
+    let cursors: Vec<Cursor> = cursors.into_iter().map(Cursor::from).collect();
+    print(context.global.output, &cursors, |cursors| cursors_table(cursors))
+}
+
+fn cursors_table(cursors: &[Cursor]) -> Table {
+    let duration = |ms| humantime::format_duration(Duration::from_millis(ms)).to_string();
+    let mut rows = table(["CURSOR", "STATE", "CHECKPOINT", "LAG", "MAX LAG", "GENERATION", "KEYS"]);
+    for it in cursors {
+        rows.add_row(vec![
+            it.name.clone(),
+            it.state.to_owned(),
+            it.checkpoint.to_string(),
+            duration(it.lag_ms),
+            duration(it.max_lag_ms),
+            it.generation.to_string(),
+            it.keys.clone(),
+        ]);
+    }
+    rows
+}
+
+pub(super) async fn delete(context: &Context, name: &str) -> Result<(), Failure> {
+    if !context.connect().await?.delete_cursor(name).await? {
+        let message = format!("cursor {name} does not exist");
+        return Err(Failure::new(NO_CURSOR_CODE, message, "`cribwork feed cursors` lists them"));
+    }
+    match context.global.output {
+        Format::Json => print_fields(Format::Json, &Acknowledged { acknowledged: true }),
+        Format::Table => Ok(()),
+    }
+}

@@ -1,0 +1,225 @@
+//! `feed follow`: passes a feed to the printer, and commits the printed checkpoints to the cursor.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use cribwork_client::ClientError;
+use cribwork_client::feed::{Cursor, CursorOptions, Feed, FeedEvent, FeedOptions, Position};
+use cribwork_types::{CodedError, KeyRange, RuntimeExt, Timestamp};
+use futures::FutureExt;
+use tokio::sync::watch;
+
+use super::printer::{self, Printed, Printer};
+use crate::args::Follow;
+use crate::commands::data::span::selected;
+use crate::context::Context;
+use crate::context::deadline::{Kind, within};
+use crate::context::signals::Signals;
+use crate::output::failure::Failure;
+use crate::output::{note, warn};
+
+const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a call that has exhausted the client's own retries.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Interval between warnings while the feed delivers nothing, not even checkpoints.
+const STALL_WARNING_INTERVAL: Duration = Duration::from_secs(15);
+/// How long a reader that has stopped reading may delay the exit.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The last checkpoint that has been flushed to stdout.
+type Flushed = watch::Receiver<Option<Timestamp>>;
+
+/// Why the command stops following.
+enum Ending {
+    /// The printer has ended, after `--until` or a failure of the feed or of stdout.
+    Printed(Result<(), Failure>),
+    CursorLost(ClientError),
+    Signal,
+}
+
+pub(super) async fn follow(context: &Context, flags: Follow) -> Result<(), Failure> {
+    if flags.raw {
+        let hint = "write the keys with `txn put` or in transactions, and omit --raw";
+        return Err(Failure::usage("raw keys have no history, so they have no change feed", hint));
+    }
+    let spans = selected(&flags.keys)?;
+    flags.after.map_or(Ok(()), |after| check_until(after, flags.until))?;
+    within(context, Kind::Stream, async {
+        let mut signals = Signals::take()?;
+        let (feed, mut cursor) = tokio::select! {
+            opened = open(context, &flags, spans) => opened?,
+            () = signals.next() => return Ok(()),
+        };
+        let (printer, mut printed) = printer::start(context);
+        let flushed = printed.checkpoint.clone();
+        let ending = tokio::select! {
+            outcome = print_all(context, feed, flags.until, printer, &mut printed) => Ending::Printed(outcome),
+            error = keep_committing(context, cursor.as_mut(), &flushed) => Ending::CursorLost(error),
+            () = signals.next() => Ending::Signal,
+        };
+        let outcome = match ending {
+            Ending::Printed(outcome) => outcome,
+            Ending::Signal => drain(context, printed).await,
+            Ending::CursorLost(error) => return drain(context, printed).await.and(Err(error.into())),
+        };
+        let Some(cursor) = &mut cursor else { return outcome };
+        tokio::select! {
+            committed = commit(cursor, &flushed) => outcome.and(committed.map_err(Failure::from)),
+            () = signals.next() => outcome,
+        }
+    })
+    .await
+}
+
+/// Lets the printer finish its queue, so that the output does not end within a line.
+async fn drain(context: &Context, mut printed: Printed) -> Result<(), Failure> {
+    context.runtime.timeout(DRAIN_TIMEOUT, printed.ended()).await.unwrap_or(Ok(()))
+}
+
+fn check_until(start: Timestamp, until: Option<Timestamp>) -> Result<(), Failure> {
+    match until.filter(|until| *until < start) {
+        Some(until) => Err(Failure::usage(
+            format!("--until {until} is before the start of the feed, {start}"),
+            "a feed starts at its cursor, at --after, or now; choose an earlier start or a later end",
+        )),
+        None => Ok(()),
+    }
+}
+
+async fn open(
+    context: &Context,
+    flags: &Follow,
+    spans: Vec<KeyRange>,
+) -> Result<(Feed, Option<Cursor>), Failure> {
+    let client = context.connect().await?;
+    let after = flags.after.map(Position::at);
+    let (options, cursor) = match &flags.cursor {
+        None => (FeedOptions { spans, after, unordered: false }, None),
+        Some(name) => {
+            let options =
+                CursorOptions { spans, after, max_lag: flags.max_lag, reset: flags.reset };
+            let cursor = retry(context, || client.open_cursor(name, options.clone())).await?;
+            let position = cursor.position();
+            if options.after.is_some_and(|after| after != *position) {
+                let text = format!("cursor {name} resumes at {position}; --after needs --reset");
+                note(&context.global, &text);
+            }
+            (cursor.feed_options(), Some(cursor))
+        }
+    };
+    let feed = retry(context, || client.feed(options.clone())).await?;
+    check_until(feed.position().ts, flags.until)?;
+    Ok((feed, cursor))
+}
+
+/// Repeats a call until it succeeds or fails permanently.
+async fn retry<T, F>(context: &Context, call: impl Fn() -> F) -> Result<T, ClientError>
+where
+    F: Future<Output = Result<T, ClientError>>,
+{
+    loop {
+        match call().await {
+            Ok(value) => return Ok(value),
+            Err(error) => pause_if_transient(context, error).await?,
+        }
+    }
+}
+
+async fn pause_if_transient(context: &Context, error: ClientError) -> Result<(), ClientError> {
+    // Every call of this command is safe to repeat after an unknown outcome.
+    if !error.is_retryable() && !matches!(error, ClientError::Unknown { .. }) {
+        return Err(error);
+    }
+    warn(&context.global, &format!("{error}; retrying"));
+    context.runtime.sleep(RETRY_DELAY).await;
+    Ok(())
+}
+
+/// Prints the feed until it ends or fails, or stdout does. Returns once the thread has written what it was given.
+async fn print_all(
+    context: &Context,
+    feed: Feed,
+    until: Option<Timestamp>,
+    printer: Printer,
+    printed: &mut Printed,
+) -> Result<(), Failure> {
+    let forwarded = forward(context, feed, until.unwrap_or(Timestamp::MAX), printer).await;
+    printed.ended().await?;
+    Ok(forwarded?)
+}
+
+async fn forward(
+    context: &Context,
+    mut feed: Feed,
+    until: Timestamp,
+    mut printer: Printer,
+) -> Result<(), ClientError> {
+    // A cursor that a program has committed may lie within a timestamp, which is no checkpoint.
+    let mut event = match feed.position() {
+        Position { ts, within: None } => FeedEvent::Checkpoint(*ts),
+        _ => next(context, &mut feed).await?,
+    };
+    while !reaches(&event, until) {
+        if !printer.print(event).await {
+            return Ok(());
+        }
+        event = next(context, &mut feed).await?;
+    }
+    printer.print(FeedEvent::Checkpoint(until)).await;
+    Ok(())
+}
+
+/// True if `event` shows that all changes up to `until` have been delivered.
+fn reaches(event: &FeedEvent, until: Timestamp) -> bool {
+    match event {
+        FeedEvent::Change(change) => change.commit_ts > until,
+        FeedEvent::Checkpoint(ts) => *ts >= until,
+    }
+}
+
+/// Waits for the next event, through outages.
+async fn next(context: &Context, feed: &mut Feed) -> Result<FeedEvent, ClientError> {
+    loop {
+        let mut event = pin!(feed.next());
+        // Most events have arrived already, and need no timer.
+        let mut received = event.as_mut().now_or_never();
+        loop {
+            match received {
+                Some(Ok(event)) => return Ok(event),
+                Some(Err(error)) => break pause_if_transient(context, error).await?,
+                None => {
+                    received =
+                        context.runtime.timeout(STALL_WARNING_INTERVAL, &mut event).await.ok()
+                }
+            }
+            if received.is_none() {
+                warn(&context.global, "the feed is not advancing; run `cribwork feed status`");
+            }
+        }
+    }
+}
+
+/// Commits periodically. Returns only after a permanent error, such as when another consumer has opened the cursor.
+async fn keep_committing(
+    context: &Context,
+    cursor: Option<&mut Cursor>,
+    flushed: &Flushed,
+) -> ClientError {
+    let Some(cursor) = cursor else { return std::future::pending().await };
+    loop {
+        context.runtime.sleep(COMMIT_INTERVAL).await;
+        if let Err(error) = commit(cursor, flushed).await
+            && let Err(error) = pause_if_transient(context, error).await
+        {
+            return error;
+        }
+    }
+}
+
+async fn commit(cursor: &mut Cursor, flushed: &Flushed) -> Result<(), ClientError> {
+    let position = flushed.borrow().map(Position::at);
+    match position.filter(|position| position > cursor.position()) {
+        Some(position) => cursor.commit(&position).await,
+        None => Ok(()),
+    }
+}

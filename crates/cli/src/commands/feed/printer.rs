@@ -1,0 +1,93 @@
+//! Writes events to stdout on a dedicated thread, so that a slow reader stalls neither the connections nor signals.
+
+use std::fs::File;
+use std::io::{BufWriter, ErrorKind, Write};
+use std::os::fd::AsFd;
+
+use cribwork_client::feed::FeedEvent;
+use cribwork_types::Timestamp;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::lines;
+use crate::args::Format;
+use crate::context::Context;
+use crate::output::failure::Failure;
+
+/// A batch ends at a checkpoint, or once its events have this size.
+const BATCH_BYTES_MAX: usize = 256 << 10;
+const QUEUED_BATCHES_MAX: usize = 4;
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// The input of the printing thread. Dropping it discards the unsent batch, which has no checkpoint.
+pub(super) struct Printer {
+    batches: mpsc::Sender<Vec<FeedEvent>>,
+    batch: Vec<FeedEvent>,
+    batch_bytes: usize,
+}
+
+/// What the printing thread reports.
+pub(super) struct Printed {
+    /// The last checkpoint that has been flushed.
+    pub(super) checkpoint: watch::Receiver<Option<Timestamp>>,
+    ended: oneshot::Receiver<std::io::Result<()>>,
+}
+
+pub(super) fn start(context: &Context) -> (Printer, Printed) {
+    let (batches, queue) = mpsc::channel(QUEUED_BATCHES_MAX);
+    let ((flushed, checkpoint), (end, ended)) = (watch::channel(None), oneshot::channel());
+    let format = context.global.output;
+    let worker = async move { drop(end.send(write_batches(queue, format, flushed).await)) };
+    context.runtime.spawn_worker("feed-printer", Box::pin(worker));
+    (Printer { batches, batch: Vec::new(), batch_bytes: 0 }, Printed { checkpoint, ended })
+}
+
+impl Printer {
+    /// Queues an event, and waits while the queue is full. Returns false if the thread has ended.
+    pub(super) async fn print(&mut self, event: FeedEvent) -> bool {
+        let ends_batch = match &event {
+            FeedEvent::Checkpoint(_) => true,
+            FeedEvent::Change(change) => {
+                let value_bytes = change.value.as_ref().map_or(0, |value| value.len());
+                self.batch_bytes += size_of::<FeedEvent>() + change.key.len() + value_bytes;
+                self.batch_bytes >= BATCH_BYTES_MAX
+            }
+        };
+        self.batch.push(event);
+        if !ends_batch {
+            return true;
+        }
+        self.batch_bytes = 0;
+        self.batches.send(std::mem::take(&mut self.batch)).await.is_ok()
+    }
+}
+
+impl Printed {
+    /// Waits until the thread has ended. It is not a failure if the reader has closed the pipe.
+    pub(super) async fn ended(&mut self) -> Result<(), Failure> {
+        match (&mut self.ended).await.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
+            Err(error) if error.kind() != ErrorKind::BrokenPipe => {
+                Err(Failure::system("stdout", &error))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Writes batches until the queue is closed. Blocks its thread.
+async fn write_batches(
+    mut queue: mpsc::Receiver<Vec<FeedEvent>>,
+    format: Format,
+    flushed: watch::Sender<Option<Timestamp>>,
+) -> std::io::Result<()> {
+    // `Stdout` would add its own line buffer.
+    let stdout = File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
+    let mut out = BufWriter::with_capacity(BUFFER_BYTES, stdout);
+    while let Some(batch) = queue.recv().await {
+        batch.iter().try_for_each(|event| lines::write(&mut out, format, event))?;
+        out.flush()?;
+        if let Some(FeedEvent::Checkpoint(ts)) = batch.last() {
+            flushed.send_replace(Some(*ts));
+        }
+    }
+    Ok(())
+}
