@@ -15,6 +15,7 @@ mod data;
 mod embedded;
 mod export;
 mod factor;
+mod feed;
 mod full_disk;
 mod garbage;
 mod growth;
