@@ -75,8 +75,9 @@ mutants: setup ## check that the simulator finds every mutant, and update docs/m
 	cargo run --profile sim -p cribwork-sim -- mutants \
 		$(or $(ARGS),--table docs/mutants.md --max-seeds 300 --duration 30s --jobs 2)
 
-nightly: setup ## thousands of seeds and every mutant: hours; exit code 2 if anything is wrong (ARGS="--jobs 8")
+nightly: setup ## thousands of seeds, every mutant and the long feed test: hours; exit code 2 if anything is wrong (ARGS="--jobs 8")
 	cargo run --profile sim -p cribwork-sim -- nightly --table docs/mutants.md $(ARGS)
+	FEED_SECONDS=300 RESTORES=20 $(MAKE) --no-print-directory clients ARGS=feed/test_bank.py
 
 chaos: setup ## faults on real processes under load, as root (ARGS="--duration 3m --kinds ..."; docs/reference/chaos.md)
 	@deploy/setup.sh chaos
@@ -100,7 +101,7 @@ verify: setup ## read-only checks: format, lints, layering, tidiness, documentat
 	cargo run --locked --quiet -p cribwork-xtask -- tidy
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --workspace
 
-lint: ## read-only checks of the shell, Python, Go and Java code in tests/clients, tests/upgrade and benches/peers
+lint: ## read-only checks of the shell, Python, Go and Java code in tests/clients, tests/upgrade, examples and benches/peers
 	tests/clients/lint.sh
 
 fix: setup ## apply rustfmt and clippy's automatic fixes

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs what the client tests need into CLIENTS_CACHE (see env.sh). A second run takes a few seconds.
-#   install.sh python|juicefs|go|ycsb|java|docs|backup|lint...
+#   install.sh python|juicefs|go|ycsb|java|docs|backup|feed|lint...
 #
 # A toolchain that is already on PATH is used as it is. A missing one comes from conda-forge if micromamba is there,
 # and otherwise from Debian's packages, which needs root.
@@ -84,6 +84,8 @@ install_backup() {
   pip_install --requirement "$clients/backup/requirements.txt"
 }
 
+install_feed() { pip_install --requirement "$clients/backup/requirements.txt"; }
+
 install_lint() {
   install_go
   provide shellcheck ShellCheck "shellcheck=0.11.0" "shellcheck"
@@ -95,9 +97,9 @@ install_python
 for part in "$@"; do
   case $part in
     python) ;;
-    juicefs | go | ycsb | java | docs | backup | lint) "install_$part" ;;
+    juicefs | go | ycsb | java | docs | backup | feed | lint) "install_$part" ;;
     *)
-      echo "usage: $0 python|juicefs|go|ycsb|java|docs|backup|lint..." >&2
+      echo "usage: $0 python|juicefs|go|ycsb|java|docs|backup|feed|lint..." >&2
       exit 64
       ;;
   esac

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lints the shell, Python, Go and Java code of the client tests, the upgrade tests and the peer comparison.
+# Lints the shell, Python, Go and Java code of the client tests, the upgrade tests, the examples and the peer comparison.
 # Changes nothing in the repository.
 set -euo pipefail
 # shellcheck source=tests/clients/env.sh
@@ -11,11 +11,13 @@ set -euo pipefail
 cd "$clients/../.."
 # python/check.sh and the other figure scripts are older than this check.
 mapfile -t scripts < <(find tests/clients tests/upgrade benches/peers -name '*.sh' -not -path tests/clients/python/check.sh)
-shellcheck --external-sources "${scripts[@]}" tests/figures/{backup,stall,scans}.sh .ci/run deploy/conda-rocksdb.sh examples/run.sh
+shellcheck --external-sources "${scripts[@]}" tests/figures/{backup,feed,stall,scans}.sh .ci/run deploy/conda-rocksdb.sh examples/run.sh
 
 cd "$clients"
 ruff check --quiet . ../upgrade ../../benches/peers
+ruff check --quiet --config pyproject.toml ../../examples
 ruff format --quiet --diff . ../upgrade ../../benches/peers
+ruff format --quiet --diff --config pyproject.toml ../../examples/*.py
 mypy
 
 for module in */go.mod ../../benches/peers/{dragonboat,relay}/go.mod; do
