@@ -5,8 +5,8 @@
 //! first, and every unsupported kind of fault is reported as skipped.
 //!
 //! A run starts the cluster and the workloads, then injects the faults that the seed selects, and checks that `cribwork
-//! health` reports each one. At the end the workloads check their histories, and the stopped nodes' stores are
-//! compared.
+//! health` reports each one. At the end the workloads check their histories, a change feed of the bank is
+//! checked, and the stopped nodes' stores are compared.
 //!
 //! The folders, lowest first:
 //!
@@ -28,6 +28,7 @@
 
 mod args;
 mod cluster;
+mod feed;
 mod kind;
 mod load;
 mod nemesis;

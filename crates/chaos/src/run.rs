@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::args::{Cli, Command, Format, Run};
 use crate::cluster::stores::compare;
 use crate::cluster::{Cluster, ClusterSpec, READY_LIMIT};
+use crate::feed::Feed;
 use crate::kind::{KINDS, Kind};
 use crate::load::{Load, LoadResult, history_path, options};
 use crate::nemesis::schedule::Schedule;
@@ -111,6 +112,7 @@ fn run(options: &Run, stop: &Stop) -> anyhow::Result<Verdict> {
     eprintln!("{} nodes are ready: {}", spec.nodes, cluster.endpoints());
 
     let mut findings = Findings { seed, nodes: spec.nodes, skipped, kinds, ..Findings::default() };
+    let feed = Feed::start(&cluster, &out).context("the feed")?;
     let mut loads = start_loads(&cluster, &spec, &out, options, seed)?;
     for load in &mut loads {
         load.wait_begun(stop)?;
@@ -126,6 +128,9 @@ fn run(options: &Run, stop: &Stop) -> anyhow::Result<Verdict> {
     let ended: anyhow::Result<Vec<LoadResult>> =
         loads.into_iter().map(|load| load.finish(stop, limit)).collect();
     findings.loads = ended?;
+    if let Err(error) = feed.finish(&cluster) {
+        findings.problems.push(format!("the feed: {error:#}"));
+    }
     findings.problems.extend(cluster.terminate());
     stop.check()?;
     compare_stores(&cluster, &mut findings);
