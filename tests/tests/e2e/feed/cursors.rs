@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{LIMIT, Rig, fails_with, json_lines, wait_for_checkpoint};
 
-const LAG_METRIC: &str = "cribwork_feed_cursor_lag_seconds";
+const LAG_METRIC: &str = "cribwork_cursor_lag_seconds";
 
 /// The only cursor, as `feed cursors` lists it.
 fn listed(rig: &Rig) -> Value {

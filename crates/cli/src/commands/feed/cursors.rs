@@ -69,7 +69,7 @@ pub(super) async fn list(context: &Context) -> Result<(), Failure> {
 
 fn cursors_table(cursors: &[Cursor]) -> Table {
     let duration = |ms| humantime::format_duration(Duration::from_millis(ms)).to_string();
-    let mut rows = table(["CURSOR", "STATE", "CHECKPOINT", "LAG", "MAX LAG", "GENERATION", "KEYS"]);
+    let mut rows = table(["CURSOR", "STATE", "CHECKPOINT", "LAG", "MAX LAG", "KEYS"]);
     for it in cursors {
         rows.add_row(vec![
             it.name.clone(),
@@ -77,7 +77,6 @@ fn cursors_table(cursors: &[Cursor]) -> Table {
             it.checkpoint.to_string(),
             duration(it.lag_ms),
             duration(it.max_lag_ms),
-            it.generation.to_string(),
             it.keys.clone(),
         ]);
     }
