@@ -1,4 +1,5 @@
-//! What a node's background workers need from the service: garbage collection, and sampling keys for splits.
+//! What a node's background workers need from the service: garbage collection, change feeds, and sampling keys
+//! for splits.
 //!
 //! GC cannot use the public RPCs alone. It has to order its work with the writes in flight, through the same latches
 //! and `max_ts` as the commands.
@@ -15,6 +16,7 @@ use cribwork_rpc::dialect::Dialect;
 use cribwork_types::{KeyRange, RangeDescriptor, RangeId, Timestamp, WriteBatch};
 
 use crate::api::service::KvService;
+use crate::concurrency::max_ts::ReadSet;
 use crate::request::context;
 use crate::request::failure::{self, Failure};
 pub use crate::request::load::key_form;
@@ -63,6 +65,20 @@ impl Maintenance {
     ) -> Result<(), MaintenanceError> {
         self.scheduler.raise_max_ts(ts).await.map_err(MaintenanceError)?;
         self.scheduler.drain(range).await.map_err(MaintenanceError)
+    }
+
+    /// Raises `max_ts` to `ts`, and waits for the in-memory locks in `spans`. A range that this store leads afterwards
+    /// has the records or the locks of every commit in `spans` at or below `ts`.
+    ///
+    /// # Errors
+    /// If `ts` is in the future, or a commit in flight has lost its quorum.
+    pub async fn prepare_read(
+        &self,
+        spans: &[KeySpan],
+        ts: Timestamp,
+    ) -> Result<(), MaintenanceError> {
+        let prepared = self.scheduler.prepare_read(RangeId::default(), ReadSet::Spans(spans), ts);
+        prepared.await.map_err(MaintenanceError)
     }
 
     /// Commits the locks of the transaction `start_ts` on `keys` (plain) at `commit_ts`, or rolls them back if that is

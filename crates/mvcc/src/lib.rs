@@ -22,7 +22,7 @@
 //! - `view`, [`memory_view`]: the storage interface, and an in-memory implementation;
 //! - `record/`: the formats of locks and write records;
 //! - `assertion`, `error`, `key_span`: shared types;
-//! - `reader/`: snapshot reads;
+//! - `reader/`: snapshot reads, and the changes in an interval of time;
 //! - `txn/`: the transactional commands;
 //! - `gc`: garbage collection;
 //! - [`raw`]: the raw API.
@@ -48,6 +48,7 @@ pub use compat::*;
 pub use error::{Conflict, ConflictReason, KeyError, MvccError};
 pub use gc::{CollectOutcome, CollectParams, CollectPosition, collect};
 pub use key_span::{KeySpan, destroy_range};
+pub use reader::changes::{Change, ChangeScan, scan_changes};
 pub use reader::get::{ReadItem, Reader};
 pub use reader::scan::ScanOptions;
 pub use record::lock::{Lock, LockInfo, LockKind, LockVerdict, ReadOptions};

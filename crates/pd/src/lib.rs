@@ -5,7 +5,7 @@
 //! Folders, lowest first. Each imports only from those before it.
 //!
 //! - `leader`: [`PlacementDriver`], with the placement leader's state and the forwarding of requests to that leader.
-//! - `api`: [`PdService`], the `pdpb.PD` service for TiKV's clients, and [`InternalKvClient`].
+//! - `api`: [`PdService`], the `pdpb.PD` service for TiKV's clients, [`CursorService`] and [`InternalKvClient`].
 //! - `admin`: [`AdminService`], the service behind the CLI.
 
 #![forbid(unsafe_code)]
@@ -16,7 +16,7 @@ mod api;
 mod leader;
 
 pub use admin::{AdminService, InitHook, PlacementView, UNREACHABLE, placement_view};
-pub use api::{InternalKvClient, PdService, Route};
+pub use api::{CursorService, InternalKvClient, Located, PdService, Route, TxnStatus};
 pub use leader::{
     AWAITS_INIT, DeadlockDetector, MetaRecovery, PlacementDriver, PlacementDriverParts,
     PlacementMetrics, PollFindings, RecoveredCluster, SPLIT_LOAD, SPLIT_SIZE_BYTES, StoreSummary,

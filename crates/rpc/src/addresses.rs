@@ -37,6 +37,11 @@ pub struct StoreInfo {
 }
 
 impl StoreInfo {
+    /// True if the store has left the cluster for good.
+    pub fn is_decommissioned(&self) -> bool {
+        self.state == StoreState::Decommissioned
+    }
+
     /// Parses a state's name. An unknown name, which a later build may send, counts as up.
     pub fn state_named(name: &str) -> StoreState {
         use StoreState::{Decommissioned, Decommissioning, Down, Draining, Up};

@@ -3,6 +3,7 @@
 //! Modules, lowest first:
 //!
 //! - `error`: [`ServerError`] and its encoding as a gRPC status.
+//! - [`feed_error`]: the errors of the change feed and its cursors.
 //! - [`units`]: parsers for durations, sizes, addresses and log levels.
 //! - [`dialect`]: which kind of client sent a request.
 //! - `clock`: [`HybridClock`], the node's wall clock, checked against its peers.
@@ -17,6 +18,7 @@ mod clock;
 pub mod connection_limiter;
 pub mod dialect;
 mod error;
+pub mod feed_error;
 
 pub mod units;
 

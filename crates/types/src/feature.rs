@@ -6,8 +6,9 @@
 //! driver tracks the minimum level of all stores, which never decreases. CockroachDB's cluster version and TiKV's
 //! feature gates work the same way.
 //!
-//! To add a kind of log entry, or a kind of row in the placement driver's tables, append a [`Feature`] and check it
-//! before the first proposal.
+//! To add a kind of log entry, or a kind of row in the placement driver's tables, add a constant to
+//! [`FeatureLevel`] and check it before the first proposal. [`Feature`] names only the first three, because programs
+//! may match on it exhaustively.
 
 use std::fmt;
 
@@ -43,8 +44,10 @@ impl Feature {
 pub struct FeatureLevel(pub u32);
 
 impl FeatureLevel {
+    /// The level of the change feed: the rows of cursors, and the log entry and record of destroyed history.
+    pub const FEED: FeatureLevel = FeatureLevel(Feature::ALL.len() as u32 + 1);
     /// The level of this build.
-    pub const OWN: FeatureLevel = FeatureLevel(Feature::ALL.len() as u32);
+    pub const OWN: FeatureLevel = Self::FEED;
 
     /// True if this level includes `feature`.
     pub const fn has(self, feature: Feature) -> bool {

@@ -110,6 +110,10 @@ quirks! {
     SlowDisk = "slow-disk", 1 in 4,
     /// Flow control allows so few bytes that writes wait or are refused.
     WritesPaced = "writes-paced", 1 in 3,
+    /// The journal holds only a few records, so feeds often scan.
+    SmallJournal = "small-journal", 1 in 1,
+    /// A feed's window, pages and responses hold only a few changes.
+    SmallFeedWindow = "small-feed-window", 1 in 1,
 }
 
 /// Longest injected delay, in milliseconds: two leases.

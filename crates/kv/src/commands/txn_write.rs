@@ -4,9 +4,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use cribwork_mvcc::{
-    Assertion, AssertionLevel, CheckTxnStatusParams, CommitMode, KeyCheck, PrewriteMutation,
-    PrewriteOp, PrewriteOutcome, PrewriteParams, StatusAction, StatusOutcome, TxnStatus,
-    check_final_primary, check_txn_status, cleanup, commit, destroy_range, heartbeat,
+    Assertion, AssertionLevel, CheckTxnStatusParams, CommitMode, KeyCheck, KeySpan,
+    PrewriteMutation, PrewriteOp, PrewriteOutcome, PrewriteParams, StatusAction, StatusOutcome,
+    TxnStatus, check_final_primary, check_txn_status, cleanup, commit, destroy_range, heartbeat,
     prewrite_bounded, rollback,
 };
 use cribwork_proto::kvrpcpb::prewrite_request::PessimisticAction;
@@ -420,7 +420,12 @@ impl Command for DeleteRangeRequest {
         checks::key(&self.start_key)?;
         checks::key(&self.end_key)?;
         let keys = KeyRange { start: self.start_key, end: self.end_key };
-        let write = scheduler.write(self.context.as_ref(), Locking::Span, |snapshot| {
+        if scheduler.multi.features().is_none() {
+            return Err(scheduler.busy("the store has not learned the cluster's feature level yet"));
+        }
+        scheduler.sync_max_ts(self.context.as_ref()).await?;
+        let locking = Locking::Span(KeySpan::of(&keys));
+        let write = scheduler.write(self.context.as_ref(), locking, |snapshot| {
             // As in TiKV, `notify_only` deletes nothing.
             let batch = match self.notify_only {
                 true => WriteBatch::new(),

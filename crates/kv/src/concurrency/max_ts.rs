@@ -11,6 +11,8 @@
 //!
 //! Whichever of the two first steps happens first, the other side observes it.
 //!
+//! `DeleteRange` takes its timestamp in the same way, with an in-memory lock on its span. Change feeds rely on that.
+//!
 //! Earlier leaders of a range, and of any range merged into it, served reads that this store has not seen. Their
 //! timestamps were allocated before this leadership began. So the first such prewrite in each term and epoch version
 //! *syncs* `max_ts`: it fetches a new timestamp, which is above all of them.
@@ -49,8 +51,15 @@ pub(crate) struct MaxTs {
     synced: DashMap<RangeId, TermVersion>,
     /// Number of live [`MemoryLock`] values.
     count: AtomicUsize,
-    /// The locked keys, encoded.
-    locks: Mutex<BTreeMap<Vec<u8>, LockedKey>>,
+    locks: Mutex<Locks>,
+}
+
+#[derive(Default)]
+struct Locks {
+    /// By encoded key.
+    keys: BTreeMap<Vec<u8>, LockedKey>,
+    /// The spans that are being destroyed; at most one for each range.
+    spans: BTreeMap<RangeId, (KeySpan, LockedKey)>,
 }
 
 /// A key whose commit is in flight.
@@ -64,6 +73,8 @@ struct LockedKey {
 pub(crate) struct MemoryLock {
     max_ts: Arc<MaxTs>,
     keys: Vec<Vec<u8>>,
+    /// The range, if this locks a span instead of keys.
+    span_of: Option<RangeId>,
     /// The earliest timestamp at which the transaction may commit.
     pub(crate) commit_ts: Timestamp,
     /// The term and version in which `commit_ts` is valid; `None` if the range is not synced.
@@ -77,6 +88,16 @@ pub(crate) enum ReadSet<'a> {
     Keys(&'a [Bytes]),
     /// Intervals of keys.
     Spans(&'a [KeySpan]),
+}
+
+impl ReadSet<'_> {
+    fn overlaps(self, span: &KeySpan) -> bool {
+        let span = span.encoded();
+        match self {
+            ReadSet::Keys(keys) => keys.iter().any(|plain| span.contains(&key::encode(plain))),
+            ReadSet::Spans(spans) => spans.iter().any(|read| read.encoded().overlaps(span)),
+        }
+    }
 }
 
 impl MaxTs {
@@ -121,10 +142,27 @@ impl MaxTs {
         let newest = if mutant!(CommitBelowReaders) { Timestamp::ZERO } else { newest };
         let commit_ts = newest.next().max(at_least);
         for key in &keys {
-            locks.insert(key.clone(), LockedKey { commit_ts, readers: Vec::new() });
+            locks.keys.insert(key.clone(), LockedKey { commit_ts, readers: Vec::new() });
         }
         drop(locks);
-        MemoryLock { max_ts: self.clone(), keys, commit_ts, term_version }
+        MemoryLock { max_ts: self.clone(), keys, span_of: None, commit_ts, term_version }
+    }
+
+    /// As [`Self::lock_keys`], for a span that is about to be destroyed. The caller holds the range's span lock.
+    pub(crate) fn lock_span(
+        self: &Arc<Self>,
+        range: RangeId,
+        span: KeySpan,
+        at_least: Timestamp,
+    ) -> MemoryLock {
+        let term_version = self.synced.get(&range).map(|term_version| *term_version);
+        self.count.fetch_add(1, Ordering::SeqCst);
+        let mut locks = self.locks.lock();
+        let commit_ts = Timestamp(self.newest.load(Ordering::SeqCst)).next().max(at_least);
+        locks.spans.insert(range, (span, LockedKey { commit_ts, readers: Vec::new() }));
+        drop(locks);
+        let (max_ts, span_of) = (self.clone(), Some(range));
+        MemoryLock { max_ts, keys: Vec::new(), span_of, commit_ts, term_version }
     }
 
     /// True if a read at `ts` would miss a commit in flight. A read at `Timestamp::MAX` is never blocked: for it, a
@@ -138,16 +176,23 @@ impl MaxTs {
         if idle || ts == Timestamp::MAX || mutant!(ReadersPassCommits) {
             return None;
         }
-        let mut locks = self.locks.lock();
+        let Locks { keys: locks, spans } = &mut *self.locks.lock();
         let blocking = match read_set {
             ReadSet::Keys(keys) => {
                 let mut encoded = keys.iter().map(|plain| key::encode(plain));
                 encoded.find(|key| locks.get(key).is_some_and(|it| it.commit_ts <= ts))
             }
-            ReadSet::Spans(spans) => spans.iter().find_map(|span| first_in(&locks, span, ts)),
+            ReadSet::Spans(spans) => spans.iter().find_map(|span| first_in(locks, span, ts)),
+        };
+        let lock = match blocking {
+            Some(key) => locks.get_mut(&key)?,
+            None => {
+                let mut spans = spans.values_mut();
+                &mut spans.find(|(span, it)| it.commit_ts <= ts && read_set.overlaps(span))?.1
+            }
         };
         let (reader, woken) = oneshot::channel();
-        locks.get_mut(&blocking?)?.readers.push(reader);
+        lock.readers.push(reader);
         Some(woken)
     }
 
@@ -193,7 +238,10 @@ impl Drop for MemoryLock {
     fn drop(&mut self) {
         let mut locks = self.max_ts.locks.lock();
         for key in &self.keys {
-            locks.remove(key);
+            locks.keys.remove(key);
+        }
+        if let Some(range) = self.span_of {
+            locks.spans.remove(&range);
         }
         self.max_ts.count.fetch_sub(1, Ordering::SeqCst);
     }
@@ -249,6 +297,20 @@ mod tests {
         let woken = max_ts.blocker(ReadSet::Keys(&all), Timestamp(20)).unwrap();
         drop(memory_lock);
         assert!(woken.now_or_never().is_some() && !blocks(&["b", "d"], 20));
+    }
+
+    #[test]
+    fn a_span_that_is_being_destroyed_blocks_later_reads_of_its_keys() {
+        let max_ts = Arc::new(MaxTs::default());
+        max_ts.raise(Timestamp(30));
+        let span = |start: &'static str, end: &'static str| KeySpan::of(&KeyRange::new(start, end));
+        let memory_lock = max_ts.lock_span(RANGE, span("b", "d"), Timestamp(20));
+        assert_eq!(memory_lock.commit_ts, Timestamp(31));
+        let blocks = |name, ts| max_ts.is_blocked(ReadSet::Keys(&keys(&[name])), Timestamp(ts));
+        assert!(blocks("c", 31) && !blocks("c", 30) && !blocks("d", 31));
+        assert!(max_ts.is_blocked(ReadSet::Spans(&[span("a", "c")]), Timestamp(31)));
+        drop(memory_lock);
+        assert!(!blocks("c", 31));
     }
 
     #[test]

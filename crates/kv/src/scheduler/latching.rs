@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_multiraft::WriteToken;
+use cribwork_mvcc::KeySpan;
 use cribwork_types::mutant;
 use cribwork_types::{Cf, RangeId, RuntimeExt, Timestamp};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
@@ -34,8 +35,9 @@ pub(crate) enum Locking {
     /// As `TxnKeys`, plus in-memory locks on these keys (plain), for async commit and 1PC. The commit timestamp is
     /// above `max_ts` and not below the given one.
     MemoryLocks(Vec<Bytes>, Timestamp),
-    /// The span lock in exclusive mode, which excludes all transactional writes of the range.
-    Span,
+    /// The span lock in exclusive mode, which excludes all transactional writes of the range, and an in-memory lock on
+    /// the span that is to be destroyed. Its timestamp is above all reads and commits of the span.
+    Span(KeySpan),
 }
 
 /// Latches on transactional keys (plain).
@@ -60,6 +62,11 @@ impl LatchGuard {
     /// True if the write holds neither latches nor the span lock.
     pub(super) fn is_empty(&self) -> bool {
         self.keys.is_none() && self.shared.is_none() && self.exclusive.is_none()
+    }
+
+    /// The timestamp at which the write destroys history, if it holds [`Locking::Span`].
+    pub(super) fn destroys_at(&self) -> Option<Timestamp> {
+        self.exclusive.as_ref().and(self.memory_lock.as_ref()).map(|lock| lock.commit_ts)
     }
 
     /// True if another command waits for this guard to be dropped.
@@ -95,9 +102,14 @@ impl Scheduler {
         let span = || self.spans.of(range);
         let slots = match locking {
             Locking::Nothing => return Ok(guard),
-            Locking::Span => {
+            Locking::Span(destroyed) => {
                 guard.exclusive =
                     Some(Box::pin(self.lock_exclusive(range, span(), SPAN_WAIT)).await?);
+                let fresh = Box::pin(self.runtime.timeout(SPAN_WAIT, self.ranges.tso(1))).await;
+                let fresh = fresh.ok().and_then(Result::ok);
+                let fresh =
+                    fresh.ok_or_else(|| self.busy("the placement driver does not respond"))?;
+                guard.memory_lock = Some(self.max_ts.lock_span(range, destroyed, fresh));
                 return Ok(guard);
             }
             Locking::RawKeys(slots) => slots,

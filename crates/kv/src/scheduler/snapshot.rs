@@ -50,7 +50,7 @@ impl Scheduler {
 
     /// Raises `max_ts` and waits for in-memory locks. A snapshot taken afterwards has the records or the locks of every
     /// commit at or below `ts`.
-    pub(super) async fn prepare_read(
+    pub(crate) async fn prepare_read(
         &self,
         range: RangeId,
         read_set: ReadSet<'_>,

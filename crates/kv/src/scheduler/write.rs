@@ -187,12 +187,13 @@ impl Scheduler {
         target.replica.load().count(batch.size_bytes(), || load::written(&batch));
         guard.release = self.lock_waits.released(target.replica.range_id(), &batch);
         hold_up(Quirk::HeldWrite, &*self.runtime).await;
-        let proposed = match urgency {
+        let proposed = match (guard.destroys_at(), urgency) {
+            (Some(ts), _) => Box::pin(target.replica.propose_destroy(&token, batch, ts)).await,
             // A write that releases a lock with waiters is never deferred.
-            Urgency::Deferred if guard.release.is_none() => {
+            (None, Urgency::Deferred) if guard.release.is_none() => {
                 target.replica.propose_deferred(&token, batch, || guard.has_waiters()).await
             }
-            Urgency::Immediate | Urgency::Deferred => target.replica.propose(&token, batch).await,
+            (None, _) => target.replica.propose(&token, batch).await,
         };
         match proposed {
             Ok(_) if mutant!(FullAfterAll) => {

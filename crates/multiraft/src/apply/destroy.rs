@@ -47,6 +47,7 @@ pub(crate) fn destroy(applier: &Arc<Applier>, replica: &Arc<Replica>) -> Result<
         }
     }
     write_tombstone(&mut batch, range, replica.replica_id());
+    applier.context.journal.invalidate();
     applier.context.engine.write(&batch)?;
     applier.registry.forget(replica);
     replica.proposals().pending().lose(u64::MAX, "the replica was removed");

@@ -78,7 +78,7 @@ fn replace(
     snapshot: RangeSnapshot,
 ) -> Result<Option<Installation>, RaftError> {
     let (range, old) = (replica.range_id(), replica.descriptor());
-    let RangeSnapshot { descriptor, merging, safe_point, data } = snapshot;
+    let RangeSnapshot { descriptor, merging, safe_point, destroyed, data } = snapshot;
     may_replace(applier, replica, &descriptor)?;
     let mut batch = WriteBatch::new();
     let mut replaced = if replica.is_initialised() { data_spans(&old) } else { Vec::new() };
@@ -93,7 +93,7 @@ fn replace(
     for source in &absorbed {
         tombstone::write_tombstone(&mut batch, source.range_id(), source.replica_id());
     }
-    let mut applied = AppliedRecord { merging, safe_point, ..applied };
+    let mut applied = AppliedRecord { merging, safe_point, destroyed, ..applied };
     if mutant!(SnapshotKeepsMembers) && replica.is_initialised() {
         applied.members = replica.applied_record().members;
     }
@@ -113,6 +113,7 @@ fn replace(
             (installation, false)
         }
     };
+    applier.context.journal.invalidate();
     applier.context.engine.write(&batch)?;
     absorbed.iter().for_each(|source| merge::retire_source(applier, source, range));
     let rest = match is_whole {
@@ -135,6 +136,10 @@ fn replace(
 fn publish(applier: &Arc<Applier>, replica: &Arc<Replica>, installation: Installation) {
     let Installation { record, applied, .. } = installation;
     applier.context.metrics.snapshots_installed.inc();
+    if !mutant!(JournalIgnoresSnapshots) {
+        replica.history_state().note_arrival(applier.context.journal.invalidate());
+    }
+    replica.history_state().note_destroyed(&applied.destroyed);
     if let Some(at) = applied.position {
         replica.proposals().pending().lose(at.term, "a snapshot replaced the log");
     }

@@ -210,7 +210,7 @@ fn write(
         return Ok(());
     }
     applier.context.metrics.apply_rounds.inc();
-    if let Err(error) = applier.context.engine.write(&batch) {
+    if let Err(error) = applier.context.journal.write(&batch) {
         tracing::error!(%error, "cannot write applied entries: this node stops serving");
         let failed = RaftError::Engine(error.to_string());
         for ready in prepared {
@@ -259,7 +259,7 @@ fn publish(applier: &Arc<Applier>, ready: Prepared) {
             (false, Some(incarnation)) => InitialRole::Follow(Some(incarnation)),
             (false, None) => InitialRole::Wait,
         };
-        applier.registry.add_replica(replica.host(), &seed, applied, begin);
+        applier.registry.add_replica(replica.host(), &seed, applied, begin, Some(&replica));
     }
     for (number, outcomes) in outcomes {
         replica.proposals().pending().decide(number, outcomes);
@@ -312,6 +312,7 @@ fn prepare(
         }
     }
     replica.applied().raise_safe_point(working.state.applied.safe_point);
+    replica.history_state().note_destroyed(&working.state.applied.destroyed);
     let range = replica.range_id();
     if !mutants::write_applied_apart(&*applier.context.engine, range, &working.state.applied) {
         batch.put(Cf::State, keys::applied(range), working.state.applied.encode());
@@ -388,6 +389,7 @@ impl Working<'_> {
                     self.state.descriptor.id
                 );
                 self.replica.activity().note_deletions(&write);
+                self.replica.history_state().note_write(&write);
                 batch.append(write);
             }
             Ok(Effect::Split(split)) => return self.split(*split, batch),
@@ -404,7 +406,10 @@ impl Working<'_> {
                 let target = self.state.descriptor.id;
                 self.absorbed = merge::tombstone_source(self.applier, target, &right, batch)?;
                 if let Some(source) = &self.absorbed {
-                    self.state.raise_safe_point(source.applied_record().safe_point);
+                    self.state.absorb_history(&source.applied_record());
+                    if !mutant!(MergeForgetsCommits) {
+                        self.replica.history_state().inherit(source.history_state());
+                    }
                 }
                 self.changed = true;
             }

@@ -5,12 +5,14 @@
 //! * [`group_commit`]: starts the proposal batches of all ranges together.
 //! * [`election_limiter`], [`rate_limiter`]: limits on concurrent elections and on snapshot bandwidth.
 //! * [`disk_usage`]: which stores have full disks.
+//! * [`journal`]: recent commits and current locks, for change feeds.
 //! * [`range_sets`]: snapshot installations in flight, and inconsistent replicas.
 //! * [`quiesce_policy`], [`scan`]: when replicas quiesce, and how often all of them are scanned.
 
 pub(crate) mod disk_usage;
 pub(crate) mod election_limiter;
 pub(crate) mod group_commit;
+pub(crate) mod journal;
 pub(crate) mod parts;
 pub(crate) mod pending_rpcs;
 pub(crate) mod quiesce_policy;
@@ -33,6 +35,7 @@ use parking_lot::Mutex;
 use crate::context::disk_usage::DiskUsages;
 use crate::context::election_limiter::ElectionLimiter;
 use crate::context::group_commit::GroupCommit;
+use crate::context::journal::Journal;
 use crate::context::parts::{NodeParts, Sender};
 use crate::context::pending_rpcs::PendingRpcs;
 use crate::context::quiesce_policy::QuiescePolicy;
@@ -61,6 +64,7 @@ pub(crate) struct StoreContext {
     pub(crate) elections: ElectionLimiter,
     pub(crate) disks: DiskUsages,
     pub(crate) installations: Installations,
+    pub(crate) journal: Journal,
     pub(crate) inconsistent: InconsistentReplicas,
     /// A random number that identifies this run of the process in proposals and liveness heartbeats.
     pub(crate) incarnation: u64,
@@ -68,7 +72,7 @@ pub(crate) struct StoreContext {
     leaders_changed: AtomicBool,
     /// The last read of any range, in milliseconds of the runtime clock.
     last_read_ms: AtomicU64,
-    /// The [`FeatureLevel`] that all stores are known to support.
+    /// The [`FeatureLevel`] that all stores are known to support, plus one; 0 until it is known.
     features: AtomicU32,
     /// The ranges whose replicas have a Raft instance.
     active: Mutex<BTreeSet<RangeId>>,
@@ -93,6 +97,7 @@ impl StoreContext {
                 options.tail_cache_bytes_max,
                 ENTRY_CACHES_BYTES_MAX,
             )),
+            journal: Journal::new(parts.engine.clone(), clock()),
             started_at: parts.runtime.now(),
             options,
             engine: parts.engine,
@@ -138,7 +143,7 @@ impl StoreContext {
     }
 
     pub(crate) fn raise_features(&self, level: FeatureLevel) {
-        self.features.fetch_max(level.0, Ordering::Relaxed);
+        self.features.fetch_max(level.0.saturating_add(1), Ordering::Relaxed);
     }
 
     /// Makes the next tick scan all replicas for missing leaders.
@@ -199,7 +204,12 @@ impl StoreContext {
 
     /// True if every store of the cluster can read what `feature` writes.
     pub(crate) fn has(&self, feature: Feature) -> bool {
-        FeatureLevel(self.features.load(Ordering::Relaxed)).has(feature)
+        self.features().is_some_and(|level| level.has(feature))
+    }
+
+    /// The cluster's feature level, once this process has learned it.
+    pub(crate) fn features(&self) -> Option<FeatureLevel> {
+        self.features.load(Ordering::Relaxed).checked_sub(1).map(FeatureLevel)
     }
 
     /// True if a read was served recently, so that there may be leader leases to renew.

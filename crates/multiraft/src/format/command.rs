@@ -5,7 +5,7 @@
 //! entry   = version u8, proposer incarnation u64, proposal u64, command*
 //! command = kind u8, term u64, conf_ver u64, version u64, body
 //! body    = write: WriteBatch | split: key, right id, leader store, (store, replica)* | barrier | checksum
-//!         | safe point: timestamp | conditional delete: rows
+//!         | safe point: timestamp | conditional delete: rows | destroy: timestamp, WriteBatch
 //!         | prepare source, prepare target: merge id, other range and its version
 //!         | commit merge: merge id, right descriptor | roll back merge: merge id, epoch
 //! ```
@@ -31,6 +31,7 @@ const COMMIT_MERGE: u8 = 7;
 const ROLLBACK_MERGE: u8 = 8;
 const SAFE_POINT: u8 = 9;
 const CONDITIONAL_DELETE: u8 = 10;
+const DESTROY: u8 = 11;
 
 /// Identifies one proposal in one incarnation of one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -91,6 +92,8 @@ pub(crate) enum Body {
     SafePoint(Timestamp),
     /// Deletes each row that is unchanged since the leader read it.
     ConditionalDelete(Vec<ConditionalDelete>),
+    /// A write whose range deletions destroy history at this timestamp. It needs `FeatureLevel::FEED`.
+    Destroy(Timestamp, WriteBatch),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,6 +121,7 @@ impl Command {
             Body::RollbackMerge { .. } => ROLLBACK_MERGE,
             Body::SafePoint(_) => SAFE_POINT,
             Body::ConditionalDelete(_) => CONDITIONAL_DELETE,
+            Body::Destroy(..) => DESTROY,
         });
         out.put_u64(self.evaluated.term);
         out.put_u64(self.evaluated.epoch.conf_ver);
@@ -152,6 +156,10 @@ impl Command {
             }
             Body::SafePoint(ts) => out.put_u64(ts.get()),
             Body::ConditionalDelete(rows) => conditional_delete::encode_into(rows, &mut out),
+            Body::Destroy(ts, batch) => {
+                out.put_u64(ts.get());
+                batch.encode_into(&mut out);
+            }
         }
         out.freeze()
     }
@@ -165,6 +173,8 @@ impl Command {
             | Body::CommitMerge { .. }
             | Body::RollbackMerge { .. } => Some(Feature::Merge),
             Body::SafePoint(_) | Body::ConditionalDelete(_) => Some(Feature::GarbageCollection),
+            // `Replica::propose_destroy` checks its level.
+            Body::Destroy(..) => None,
         }
     }
 
@@ -206,6 +216,7 @@ impl Command {
             }
             SAFE_POINT => Body::SafePoint(Timestamp(reader.u64()?)),
             CONDITIONAL_DELETE => Body::ConditionalDelete(conditional_delete::decode(reader)?),
+            DESTROY => Body::Destroy(Timestamp(reader.u64()?), WriteBatch::decode(reader)?),
             // A newer build wrote this. Skipping it would make this replica differ from the others.
             _ => return Err(reader.malformed("unknown command")),
         };
@@ -266,6 +277,7 @@ mod tests {
             Body::CommitMerge { merge: 3, right },
             Body::RollbackMerge { merge: 3, planned: evaluated.epoch },
             Body::SafePoint(Timestamp(7)),
+            Body::Destroy(Timestamp(8), WriteBatch::new()),
             Body::ConditionalDelete(vec![ConditionalDelete {
                 cf: Cf::Raw,
                 key: "k".into(),

@@ -49,6 +49,7 @@ fn commands() -> Vec<Command> {
         Body::Split(split),
         Body::Barrier,
         Body::SafePoint(Timestamp(5)),
+        Body::Destroy(Timestamp(6), WriteBatch::new()),
         Body::ConditionalDelete(vec![stale]),
     ];
     bodies.map(|body| Command { evaluated, body }).into()
@@ -138,7 +139,17 @@ fn replica_records() {
 fn applied_records() {
     let merging = Merging { id: 7, with: RangeId(9), with_version: 3, side: MergeSide::Source };
     let merging = AppliedRecord { merging: Some(merging), ..applied() };
-    let collected = AppliedRecord { safe_point: Timestamp(6), ..merging.clone() };
+    let collected = AppliedRecord {
+        safe_point: Timestamp(6),
+        destroyed: Some(
+            crate::format::destroyed::Destroyed {
+                ts: Timestamp(7),
+                span: cribwork_types::KeyRange::new("a", "b"),
+            }
+            .into(),
+        ),
+        ..merging.clone()
+    };
     let seeds = [AppliedRecord::default(), applied(), merging, collected].map(|it| it.encode());
     target("applied_records").seeds(seeds).repair(seal).run(|bytes| {
         let decoded = AppliedRecord::decode(Bytes::copy_from_slice(bytes));

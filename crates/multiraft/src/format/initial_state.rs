@@ -5,9 +5,12 @@
 //! leader can exist in that term. All this is written before any instance is built, because openraft cannot handle
 //! state that changes underneath it.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use cribwork_types::{Cf, ReplicaId, Timestamp, WriteBatch};
 
+use crate::format::destroyed::Destroyed;
 use crate::format::log_id::{HardState, LogId};
 use crate::format::records::{AppliedRecord, Members, Payload, ReplicaRecord};
 use crate::format::{keys, records};
@@ -22,6 +25,8 @@ pub(crate) struct InitialState {
     pub(crate) keep_vote: bool,
     /// The GC safe point of the range's initial data.
     pub(crate) safe_point: Timestamp,
+    /// The destroyed history of that data.
+    pub(crate) destroyed: Option<Arc<Destroyed>>,
 }
 
 /// The role in which a new replica starts.
@@ -59,6 +64,7 @@ impl InitialState {
             members: members.into(),
             merging: None,
             safe_point: self.safe_point,
+            destroyed: self.destroyed.clone(),
         };
         batch.put(Cf::State, keys::applied(range), applied.encode());
         batch.put(Cf::State, keys::replica(range), self.record.encode());

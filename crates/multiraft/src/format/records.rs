@@ -8,6 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_types::codec::{Reader, put_bytes};
 use cribwork_types::{CodecError, RangeDescriptor, RangeId, ReplicaId, StoreId, Timestamp};
 
+use crate::format::destroyed::Destroyed;
 use crate::format::log_id::{HardState, LogId};
 
 const VERSION: u8 = 1;
@@ -16,6 +17,7 @@ const VERSION: u8 = 1;
 const TARGET: u8 = 1;
 const SOURCE: u8 = 2;
 const SAFE_POINT: u8 = 3;
+const DESTROYED: u8 = 4;
 
 /// Frames `body`: `version u8, crc32c u32, body`.
 pub(crate) fn seal(body: &[u8]) -> Bytes {
@@ -218,6 +220,8 @@ pub(crate) struct AppliedRecord {
     /// The GC safe point. At or below it, only the newest version of a key is sure to exist. Zero if nothing was
     /// collected.
     pub(crate) safe_point: Timestamp,
+    /// The history that was destroyed above the safe point.
+    pub(crate) destroyed: Option<Arc<Destroyed>>,
 }
 
 /// A prepared merge.
@@ -263,6 +267,10 @@ impl AppliedRecord {
             body.put_u8(SAFE_POINT);
             body.put_u64(self.safe_point.get());
         }
+        if let Some(destroyed) = &self.destroyed {
+            body.put_u8(DESTROYED);
+            destroyed.encode_into(&mut body);
+        }
         seal(&body)
     }
 
@@ -271,9 +279,13 @@ impl AppliedRecord {
         let position = LogId::decode_option(&mut reader)?;
         let members_at = LogId::decode_option(&mut reader)?;
         let members = Arc::new(Members::decode(&mut reader)?);
-        let (mut merging, mut safe_point) = (None, Timestamp::ZERO);
+        let (mut merging, mut safe_point, mut destroyed) = (None, Timestamp::ZERO, None);
         while reader.remaining() > 0 {
             match reader.u8()? {
+                DESTROYED => {
+                    destroyed = Some(Arc::new(Destroyed::decode(&mut reader)?));
+                    break;
+                }
                 SAFE_POINT if safe_point == Timestamp::ZERO => safe_point = reader.u64()?.into(),
                 side if merging.is_none() && safe_point == Timestamp::ZERO => {
                     merging = Some(Merging::decode(side, &mut reader)?);
@@ -285,7 +297,8 @@ impl AppliedRecord {
                 return Err(reader.malformed("a safe point of zero"));
             }
         }
-        Ok(Self { position, members_at, members, merging, safe_point })
+        reader.finish()?;
+        Ok(Self { position, members_at, members, merging, safe_point, destroyed })
     }
 }
 

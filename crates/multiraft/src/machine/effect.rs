@@ -12,6 +12,7 @@ use cribwork_types::{
 
 use crate::format::command::{Body, Command, SplitCommand};
 use crate::format::conditional_delete::ConditionalDelete;
+use crate::format::destroyed::Destroyed;
 use crate::format::initial_state::InitialState;
 use crate::format::log_id::LogId;
 use crate::format::membership::with_members;
@@ -51,6 +52,8 @@ pub(crate) struct SplitEffect {
     pub(crate) term: u64,
     /// The GC safe point of both sides.
     pub(crate) safe_point: Timestamp,
+    /// The destroyed history of both sides.
+    pub(crate) destroyed: Option<Arc<Destroyed>>,
 }
 
 impl SplitEffect {
@@ -59,8 +62,15 @@ impl SplitEffect {
         let (mine, first) = (self.right.replica_on(store)?, self.right.replica_on(self.leader)?);
         let record =
             ReplicaRecord { id: mine.id, initialised: true, descriptor: self.right.clone() };
-        let safe_point = self.safe_point;
-        Some(InitialState { record, leader: first.id, term: self.term, keep_vote, safe_point })
+        let (safe_point, destroyed) = (self.safe_point, self.destroyed.clone());
+        Some(InitialState {
+            record,
+            leader: first.id,
+            term: self.term,
+            keep_vote,
+            safe_point,
+            destroyed,
+        })
     }
 }
 
@@ -94,7 +104,10 @@ impl RangeState {
         let stale = match &body {
             Body::Write(_) if mutant!(SkipEpochCheck) => false,
             // A write evaluated before a freeze also has the version from before it.
-            Body::Write(_) | Body::SafePoint(_) | Body::ConditionalDelete(_) => {
+            Body::Write(_)
+            | Body::SafePoint(_)
+            | Body::ConditionalDelete(_)
+            | Body::Destroy(..) => {
                 evaluated.epoch.version != now.version || self.applied.is_frozen()
             }
             Body::Split(_) => evaluated.epoch != now,
@@ -111,6 +124,11 @@ impl RangeState {
         }
         match body {
             Body::Write(write) => Ok(Effect::Write(write)),
+            Body::Destroy(ts, write) => {
+                let earlier = self.applied.destroyed.take();
+                self.applied.destroyed = Destroyed::join(earlier, Destroyed::by(&write, ts));
+                Ok(Effect::Write(write))
+            }
             Body::ConditionalDelete(rows) => Ok(Effect::ConditionalDelete(rows)),
             Body::SafePoint(ts) => {
                 self.raise_safe_point(ts);
@@ -130,9 +148,17 @@ impl RangeState {
         }
     }
 
-    /// Raises the GC safe point. After a merge, the higher of the two applies to the whole range.
-    pub(crate) fn raise_safe_point(&mut self, to: Timestamp) {
-        self.applied.safe_point = self.applied.safe_point.max(to);
+    fn raise_safe_point(&mut self, to: Timestamp) {
+        let safe_point = self.applied.safe_point.max(to);
+        self.applied.safe_point = safe_point;
+        self.applied.destroyed.take_if(|destroyed| destroyed.ts <= safe_point);
+    }
+
+    /// Takes over the GC safe point and the destroyed history of a merge source. They apply to the whole range.
+    pub(crate) fn absorb_history(&mut self, source: &AppliedRecord) {
+        let own = self.applied.destroyed.take();
+        self.applied.destroyed = Destroyed::join(own, source.destroyed.clone());
+        self.raise_safe_point(source.safe_point);
     }
 
     fn takes_part_in(&self, merge: u64) -> bool {
@@ -212,7 +238,14 @@ impl RangeState {
         };
         self.descriptor = Arc::new(left.clone());
         let (leader, term) = (split.leader, position.term);
-        let safe_point = self.applied.safe_point;
-        Ok(Effect::Split(Box::new(SplitEffect { left, right, leader, term, safe_point })))
+        let (safe_point, destroyed) = (self.applied.safe_point, self.applied.destroyed.clone());
+        Ok(Effect::Split(Box::new(SplitEffect {
+            left,
+            right,
+            leader,
+            term,
+            safe_point,
+            destroyed,
+        })))
     }
 }

@@ -225,7 +225,7 @@ impl<'a> Held<'a> {
                                 let gone = self.replicas.remove(&right.id);
                                 match gone.filter(|it| it.state.applied.is_frozen()) {
                                     Some(gone) => {
-                                        state.raise_safe_point(gone.state.applied.safe_point);
+                                        state.absorb_history(&gone.state.applied);
                                         tombstone::write_tombstone(
                                             &mut batch,
                                             right.id,
@@ -464,8 +464,14 @@ mod tests {
         };
         let record = ReplicaRecord { id: ReplicaId(store), initialised: true, descriptor };
         let safe_point = Timestamp::ZERO;
-        let seed =
-            InitialState { record, leader: ReplicaId(1), term: 1, keep_vote: false, safe_point };
+        let seed = InitialState {
+            record,
+            leader: ReplicaId(1),
+            term: 1,
+            keep_vote: false,
+            safe_point,
+            destroyed: None,
+        };
         let mut batch = WriteBatch::new();
         let mut applied = seed.write(&mut batch);
         for (term, index) in terms.iter().copied().zip(1..) {

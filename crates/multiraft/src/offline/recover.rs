@@ -386,6 +386,7 @@ impl<'a> Recovery<'a> {
                 term: 1,
                 keep_vote: false,
                 safe_point: Timestamp::ZERO,
+                destroyed: None,
             };
             seed.write(batch);
             let (goes_on, loss) = (Continuation::Empty, Loss::Everything);
@@ -421,6 +422,7 @@ fn changes_ranges(body: &Body) -> bool {
         | Body::Barrier
         | Body::Checksum
         | Body::SafePoint(_)
+        | Body::Destroy(..)
         | Body::ConditionalDelete(_) => false,
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use cribwork_router::RangeMap;
-use cribwork_types::{RangeDescriptor, RangeId};
+use cribwork_types::{RangeDescriptor, RangeId, mutant};
 use dashmap::DashMap;
 use parking_lot::{Mutex, RwLock};
 
@@ -133,16 +133,21 @@ impl Registry {
         }
     }
 
-    /// Registers a replica whose initial state is written, and starts it in the given role.
+    /// Registers a replica whose initial state is written, and starts it in the given role. `parent` is the
+    /// replica that it was split from.
     pub(crate) fn add_replica(
         &self,
         host: &Arc<dyn Host>,
         seed: &InitialState,
         applied: AppliedRecord,
         begin: InitialRole,
+        parent: Option<&Replica>,
     ) {
         // This runs before another task can wake the replica.
         let prepare = |replica: &Arc<Replica>| {
+            if let Some(parent) = parent.filter(|_| !mutant!(SplitForgetsCommits)) {
+                replica.history_state().inherit(parent.history_state());
+            }
             if !seed.keep_vote {
                 replica.leadership().recall_leader(seed.vote());
             }

@@ -46,6 +46,7 @@ use crate::replica::load::LoadMeter;
 use crate::replica::state::activity::{Activity, Event};
 use crate::replica::state::applied::AppliedState;
 use crate::replica::state::backlog::Backlog;
+use crate::replica::state::history::{History, HistoryState};
 use crate::replica::state::leadership::Leadership;
 use crate::replica::state::lifecycle::Lifecycle;
 use crate::replica::state::proposals::Proposals;
@@ -98,6 +99,7 @@ pub struct Replica {
     lifecycle: Lifecycle,
     retention: LogRetention,
     activity: Activity,
+    history: HistoryState,
 }
 
 impl Replica {
@@ -113,6 +115,7 @@ impl Replica {
             range: record.descriptor.id,
             id: record.id,
             leadership: Leadership::new(record.id),
+            history: HistoryState::new(applied.destroyed.clone()),
             applied: AppliedState::new(record, applied),
             proposals: Proposals::default(),
             backlog: Backlog::default(),
@@ -152,6 +155,10 @@ impl Replica {
 
     pub(crate) fn activity(&self) -> &Activity {
         &self.activity
+    }
+
+    pub(crate) fn history_state(&self) -> &HistoryState {
+        &self.history
     }
 
     pub(crate) fn context(&self) -> &Arc<StoreContext> {
@@ -225,6 +232,12 @@ impl Replica {
     /// that a read at this timestamp or later needs.
     pub fn safe_point(&self) -> Timestamp {
         self.applied.safe_point()
+    }
+
+    /// What a change feed needs to know about this replica. It covers every engine snapshot taken before this call, as
+    /// long as the range's version is unchanged.
+    pub fn history(&self) -> History {
+        self.history.get(self.safe_point())
     }
 
     /// Rows deleted here since the process started, whether or not they existed. A range deletion counts as many rows.

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use cribwork_types::limits::ENTRY_BYTES_MAX;
 use cribwork_types::mutant;
 use cribwork_types::quirk::{Quirk, strikes};
-use cribwork_types::{BoxFuture, RuntimeExt, Timestamp, WriteBatch};
+use cribwork_types::{BoxFuture, FeatureLevel, RuntimeExt, Timestamp, WriteBatch};
 use tokio::sync::oneshot;
 
 use crate::error::RaftError;
@@ -95,6 +95,28 @@ impl Replica {
         to: Timestamp,
     ) -> Result<Applied, RaftError> {
         self.propose_body(token, Body::SafePoint(to)).await
+    }
+
+    /// As [`Replica::propose`], for a batch whose range deletions destroy history at `ts`. The range records that for
+    /// change feeds, if the cluster supports them.
+    ///
+    /// # Errors
+    /// As [`Replica::propose`]. [`RaftError::Refused`] until this process has learned the cluster's feature level.
+    pub async fn propose_destroy(
+        self: &Arc<Self>,
+        token: &WriteToken,
+        batch: WriteBatch,
+        ts: Timestamp,
+    ) -> Result<Applied, RaftError> {
+        let body = match self.context.features() {
+            Some(level) if level >= FeatureLevel::FEED => Body::Destroy(ts, batch),
+            Some(_) => Body::Write(batch),
+            None => {
+                let why = "the cluster's feature level is not known yet".to_owned();
+                return Err(RaftError::Refused { range: self.range_id(), why });
+            }
+        };
+        self.propose_body(token, body).await
     }
 
     /// Deletes those of `rows` that have not been overwritten since they were read.

@@ -29,6 +29,7 @@ use tokio::sync::Semaphore;
 
 use crate::context::rate_limiter::RateLimiter;
 use crate::error::RaftError;
+use crate::format::destroyed::Destroyed;
 use crate::format::records::{AppliedRecord, Merging};
 use crate::options::{MultiRaftOptions, SNAPSHOTS_SENT_MAX};
 use crate::registry::Registry;
@@ -43,6 +44,8 @@ pub(crate) struct RangeSnapshot {
     pub(crate) merging: Option<Merging>,
     /// The GC safe point of the data.
     pub(crate) safe_point: Timestamp,
+    /// The destroyed history of the data.
+    pub(crate) destroyed: Option<Arc<Destroyed>>,
     pub(crate) data: SnapshotData,
 }
 
@@ -84,7 +87,8 @@ impl RangeSnapshot {
     pub(crate) fn take(replica: &Replica) -> Result<Option<(AppliedRecord, Self)>, RaftError> {
         Ok(replica.applied_view()?.map(|(applied, descriptor, view)| {
             let (merging, safe_point) = (applied.merging, applied.safe_point);
-            (applied, Self { descriptor, merging, safe_point, data: SnapshotData::Local(view) })
+            let (destroyed, data) = (applied.destroyed.clone(), SnapshotData::Local(view));
+            (applied, Self { descriptor, merging, safe_point, destroyed, data })
         }))
     }
 

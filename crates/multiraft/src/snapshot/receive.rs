@@ -191,7 +191,8 @@ impl Arriving {
             Some(staging) => SnapshotData::Staged(staging),
             None => SnapshotData::Received(self.batch),
         };
-        let data = RangeSnapshot { descriptor, merging, safe_point, data };
+        let destroyed = applied.destroyed.clone();
+        let data = RangeSnapshot { descriptor, merging, safe_point, destroyed, data };
         Complete { header, applied, data }
     }
 }

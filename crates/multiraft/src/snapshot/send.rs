@@ -65,9 +65,10 @@ pub(crate) async fn send(
     let (call, answer) = context.rpcs.open_slow(store);
     let _open = OpenCall { context, call };
 
-    // openraft's snapshot metadata has no merge state or safe point.
+    // openraft's snapshot metadata has no merge state, safe point or destroyed history.
     let (merging, safe_point) = (snapshot.merging, snapshot.safe_point);
-    let applied = AppliedRecord { merging, safe_point, ..applied.clone() };
+    let destroyed = snapshot.destroyed.clone();
+    let applied = AppliedRecord { merging, safe_point, destroyed, ..applied.clone() };
     let head =
         encode_head(&Head { call, header, applied, descriptor: snapshot.descriptor.clone() });
     // Send the offer alone first, so that no data goes to a member that is down or refuses.

@@ -2,12 +2,14 @@
 //!
 //! * [`start`], [`shutdown`], [`settings`]: opening, stopping and configuring the store.
 //! * [`inbound`], [`leader_discovery`]: messages from peers.
+//! * [`journal`]: recent commits, for change feeds.
 //! * [`ticker`], [`campaign_queue`]: periodic work for all replicas.
 //! * [`removal`], [`consistency_check`], [`replication`]: stale replicas, checksums and replication progress.
 
 pub(crate) mod campaign_queue;
 pub(crate) mod consistency_check;
 pub(crate) mod inbound;
+pub(crate) mod journal;
 pub(crate) mod leader_discovery;
 pub(crate) mod removal;
 pub(crate) mod replication;

@@ -16,6 +16,11 @@ impl MultiRaft {
         self.node.context.raise_features(level);
     }
 
+    /// The cluster's feature level, once this process has learned it.
+    pub fn features(&self) -> Option<FeatureLevel> {
+        self.node.context.features()
+    }
+
     /// Sets how long a replica that was written to must be idle before it quiesces (at least two leases). Zero means
     /// never, unless there are more instances than [`crate::MultiRaftOptions::live_idle_max`].
     pub fn set_quiesce_after(&self, after: Duration) {

@@ -139,6 +139,7 @@ impl MultiRaft {
                 term: 1,
                 keep_vote: false,
                 safe_point: Timestamp::ZERO,
+                destroyed: None,
             };
             let applied = seed.write(&mut batch);
             let begin = match mine.id == leader.id {
@@ -153,7 +154,7 @@ impl MultiRaft {
         }
         self.node.context.writer.write_durable(batch).await?;
         for (seed, applied, begin) in made {
-            self.node.registry.add_replica(&self.node.as_host(), &seed, applied, begin);
+            self.node.registry.add_replica(&self.node.as_host(), &seed, applied, begin, None);
         }
         Ok(())
     }

@@ -169,7 +169,8 @@ async fn a_split_keeps_a_vote_that_was_given_before() {
         let (id, descriptor) = (ReplicaId(72), of(RANGE, 71, 72));
         let record = ReplicaRecord { id, initialised: true, descriptor };
         let (leader, safe_point) = (ReplicaId(71), Timestamp::ZERO);
-        InitialState { record, leader, term, keep_vote: false, safe_point }.write(&mut batch);
+        InitialState { record, leader, term, keep_vote: false, safe_point, destroyed: None }
+            .write(&mut batch);
         if has_replica {
             let (id, descriptor) = (ReplicaId(82), of(right, 81, 82));
             put_record(&mut batch, &ReplicaRecord { id, initialised: false, descriptor });

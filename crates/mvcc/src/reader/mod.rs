@@ -4,6 +4,7 @@
 //! - `get`: point reads.
 //! - `scan`: scans.
 
+pub(crate) mod changes;
 pub(crate) mod get;
 pub(crate) mod scan;
 pub(crate) mod versions;

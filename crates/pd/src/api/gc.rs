@@ -35,7 +35,9 @@ pub(super) async fn advance_txn_safe_point(
     let blocker_description = match lowest.filter(|barrier| barrier.barrier_ts < target) {
         _ if new_txn_safe_point >= target => String::new(),
         Some(barrier) => format!("GC barrier {:?} at {}", barrier.barrier_id, barrier.barrier_ts),
-        None => "the target is above the newest timestamp".to_owned(),
+        None => {
+            "a cursor of the change feed, or the target is above the newest timestamp".to_owned()
+        }
     };
     Ok(pdpb::AdvanceTxnSafePointResponse {
         header: header(driver),

@@ -9,7 +9,7 @@ use cribwork_proto::pdpb::pd_server::Pd;
 use cribwork_proto::pdpb::{GetRegionRequest, ScanRegionsRequest};
 use cribwork_proto::tikvpb::tikv_client::TikvClient;
 use cribwork_rpc::ServerError;
-use cribwork_types::{KeyRange, Runtime, RuntimeExt, StoreId, Timestamp};
+use cribwork_types::{KeyRange, RangeId, Runtime, RuntimeExt, StoreId, Timestamp};
 use tonic::Request;
 use tonic::transport::Channel;
 
@@ -33,6 +33,17 @@ pub struct Route {
     pub context: Context,
     /// The range's encoded end key; empty for the last range.
     pub end: Bytes,
+}
+
+/// A range according to the directory.
+#[non_exhaustive]
+pub struct Located {
+    /// Its id.
+    pub range: RangeId,
+    /// Its encoded bounds.
+    pub span: KeyRange,
+    /// The store of its leader, if one is known.
+    pub leader: Option<StoreId>,
 }
 
 impl InternalKvClient {
@@ -66,6 +77,19 @@ impl InternalKvClient {
             ..Context::default()
         };
         Ok(Route { client, context, end: region.end_key })
+    }
+
+    /// Looks up the range that contains the stored key `key`, without connecting to it.
+    pub async fn locate(&self, key: &Bytes) -> Result<Located, ServerError> {
+        let request = GetRegionRequest { region_key: key.clone(), ..GetRegionRequest::default() };
+        let pd = PdService::new(self.driver.clone());
+        let found = pd.get_region(Request::new(request)).await?.into_inner();
+        let region = found.region.ok_or(ServerError::DirectoryGap)?;
+        Ok(Located {
+            range: RangeId(region.id),
+            span: KeyRange { start: region.start_key, end: region.end_key },
+            leader: found.leader.map(|peer| StoreId(peer.store_id)),
+        })
     }
 
     /// The start keys of the ranges that begin inside the encoded `span`, in order, up to the limit of one scan.

@@ -9,9 +9,12 @@
 //! | `gc` | PD's GC state calls |
 //! | `service` | The gRPC service: cluster id check and forwarding |
 //! | `kv_client` | Sends key-value requests from this node to the leader of any range |
+//! | `txn_status` | Checks the status of a transaction at its primary key |
+//! | `cursors` | The `Cursors` service of the change feed |
 //! | `splits` | `SplitRegions` |
 //! | `etcd` | The few etcd calls that client-go makes |
 
+mod cursors;
 mod etcd;
 #[cfg(test)]
 mod fuzz;
@@ -22,6 +25,9 @@ mod service;
 mod splits;
 #[cfg(test)]
 mod tests;
+mod txn_status;
 
-pub use kv_client::{InternalKvClient, Route};
+pub use cursors::CursorService;
+pub use kv_client::{InternalKvClient, Located, Route};
 pub use service::PdService;
+pub use txn_status::TxnStatus;

@@ -11,7 +11,7 @@ use super::state::LeaderState;
 
 impl LeaderState {
     /// The last reported feature level of each store that is not decommissioned.
-    fn known(&self) -> impl Iterator<Item = (StoreId, Option<FeatureLevel>)> {
+    pub(super) fn known(&self) -> impl Iterator<Item = (StoreId, Option<FeatureLevel>)> {
         let is_current = |info: &&StoreInfo| info.state != StoreState::Decommissioned;
         let stores = self.stores.values().filter(is_current);
         stores

@@ -1,7 +1,7 @@
 //! The GC safe point: how far garbage collection may go.
 //!
 //! ```text
-//!  target: now - GC life time (`retention`), or a client's request; limited by service safe points
+//!  target: now - GC life time (`retention`), or a client's request; limited by services and cursors
 //!     | heartbeat response
 //!     v
 //!  each range's leader resolves the locks up to the target, and reports when none are left
@@ -86,10 +86,11 @@ impl ResolveProgress {
     }
 }
 
-/// The lowest unexpired service safe point.
+/// The lowest unexpired service safe point or cursor.
 fn min_service_safe_point(state: &LeaderState, now_ms: u64) -> Timestamp {
     let live = state.services.iter().filter(|point| point.expires_ms > now_ms);
-    live.map(|point| Timestamp(point.safe_point)).min().unwrap_or(Timestamp::MAX)
+    let held = live.map(|point| Timestamp(point.safe_point)).chain(state.cursor_hold(now_ms));
+    held.min().unwrap_or(Timestamp::MAX)
 }
 
 /// The new safe point if `to` is requested. It stays below every timestamp that may still be issued.

@@ -8,7 +8,10 @@ use cribwork_engine::EngineSnapshot;
 use cribwork_placement::IdAllocator;
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::codec::{Reader, put_bytes};
-use cribwork_types::{Cf, CodecError, FeatureLevel, KeyRange, RangeDescriptor, RangeId, StoreId};
+use cribwork_types::feed::Position;
+use cribwork_types::{
+    Cf, CodecError, FeatureLevel, KeyRange, RangeDescriptor, RangeId, SpanSet, StoreId, Timestamp,
+};
 
 #[cfg(test)]
 mod fuzz;
@@ -27,6 +30,8 @@ const SETTINGS: u8 = b'f';
 const MERGE: u8 = b'm';
 /// Written only once every store supports this kind of row, according to the [`FeatureLevel`].
 const FEATURES: u8 = b'v';
+/// Needs [`FeatureLevel::FEED`].
+const CURSOR: u8 = b'u';
 
 /// A row to write: its key and value. `None` deletes the row.
 pub(super) type Row = (Vec<u8>, Option<Bytes>);
@@ -222,6 +227,49 @@ fn read_service(key: &[u8], bytes: Bytes) -> Result<ServiceSafePoint, CodecError
     Ok(ServiceSafePoint { service: Bytes::copy_from_slice(&key[1..]), expires_ms, safe_point })
 }
 
+/// A named cursor of the change feed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct CursorRow {
+    /// User keys.
+    pub(super) spans: SpanSet,
+    pub(super) position: Position,
+    pub(super) generation: u64,
+    pub(super) max_lag_ms: u64,
+}
+
+/// A cursor, or its deletion.
+pub(super) fn cursor(name: &str, row: Option<&CursorRow>) -> Row {
+    let encode = |row: &CursorRow| {
+        let mut out = BytesMut::new();
+        out.put_u8(VERSION);
+        let (start_ts, key) = row.position.within.clone().unwrap_or_default();
+        for number in [row.generation, row.max_lag_ms, row.position.ts.get(), start_ts.get()] {
+            out.put_u64(number);
+        }
+        put_bytes(&mut out, &key);
+        for span in row.spans.spans() {
+            put_bytes(&mut out, &span.start);
+            put_bytes(&mut out, &span.end);
+        }
+        out.freeze()
+    };
+    ([&[CURSOR], name.as_bytes()].concat(), row.map(encode))
+}
+
+fn read_cursor(key: &[u8], bytes: Bytes) -> Result<(String, CursorRow), CodecError> {
+    let mut reader = Reader::new("cursor row", bytes);
+    reader.version(VERSION)?;
+    let name = String::from_utf8(key[1..].to_vec()).map_err(|_| reader.malformed("not UTF-8"))?;
+    let (generation, max_lag_ms, ts) = (reader.u64()?, reader.u64()?, Timestamp(reader.u64()?));
+    let within = Some((Timestamp(reader.u64()?), reader.bytes()?));
+    let position = Position { ts, within: within.filter(|it| it.0 != Timestamp::ZERO) };
+    let mut spans = Vec::new();
+    while reader.remaining() > 0 {
+        spans.push(KeyRange { start: reader.bytes()?, end: reader.bytes()? });
+    }
+    Ok((name, CursorRow { spans: spans.into_iter().collect(), position, generation, max_lag_ms }))
+}
+
 fn text(reader: &mut Reader) -> Result<String, CodecError> {
     String::from_utf8(reader.bytes()?.to_vec()).map_err(|_| reader.malformed("not UTF-8"))
 }
@@ -243,6 +291,7 @@ pub(super) struct Stored {
     pub(super) window_ms: Option<u64>,
     pub(super) safe_point: u64,
     pub(super) services: Vec<ServiceSafePoint>,
+    pub(super) cursors: BTreeMap<String, CursorRow>,
     pub(super) stores: Vec<StoreInfo>,
     /// The process instance that registered each store.
     pub(super) registered_by: BTreeMap<StoreId, u64>,
@@ -272,6 +321,10 @@ impl Stored {
     pub(super) fn row(&mut self, key: &[u8], value: Bytes) -> Result<(), CodecError> {
         const WHAT: &str = "placement row";
         let kind = *key.first().ok_or(CodecError::Truncated { what: WHAT })?;
+        if kind == CURSOR {
+            self.cursors.extend([read_cursor(key, value)?]);
+            return Ok(());
+        }
         if kind == SERVICE {
             self.services.push(read_service(key, value)?);
             return Ok(());

@@ -4,6 +4,8 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+use super::cursor_metrics::CursorMetrics;
+
 /// The placement driver's metrics, one set per node.
 #[derive(Clone, Debug, Default)]
 pub struct PlacementMetrics {
@@ -21,6 +23,7 @@ pub struct PlacementMetrics {
     pub(super) clock_refused: Counter,
     pub(super) slow_disks: Gauge,
     pub(super) leading: Gauge,
+    pub(super) cursors: CursorMetrics,
 }
 
 impl PlacementMetrics {
@@ -56,6 +59,7 @@ impl PlacementMetrics {
         registry.register("cribwork_placement_slow_disks", help, m.slow_disks.clone());
         let help = "1 while this node is the placement leader";
         registry.register("cribwork_placement_leading", help, m.leading.clone());
+        m.cursors.register(registry);
         m
     }
 }

@@ -24,11 +24,14 @@
 //! | `inconsistent_replicas` | Replaces replicas that failed a consistency check |
 //! | `admin_ops`, `explain` | Operations that administrators request, and `cribwork explain` |
 //! | `gc_safe_point`, `retention` | The GC safe point, and how long old versions are kept |
+//! | `cursors`, `cursor_metrics` | The change feed's named cursors |
 //! | `deadlock` | The deadlock detector |
 //! | `recovery` | Rewrites the tables in a loss-of-quorum recovery |
 //! | `metrics` | Metrics |
 
 mod admin_ops;
+mod cursor_metrics;
+mod cursors;
 mod deadlock;
 mod explain;
 mod external_ts;
@@ -234,6 +237,7 @@ impl PlacementDriver {
     /// Runs the periodic work that is due.
     async fn tick(&self) {
         self.check_clock();
+        self.report_cursors();
         if !self.serves() {
             self.parts().metrics.slow_disks.set(0);
             if self.inner.state.lock().take().is_some() {

@@ -112,6 +112,7 @@ impl MetaRecovery {
         if stored.features != FeatureLevel::default() {
             all.push(meta_storage::features(stored.features));
         }
+        // Cursors are left out: the recovered cluster may have lost changes that their consumers have seen.
         all.extend(stored.services.iter().map(meta_storage::service));
         all.extend(
             stored.registered_by.iter().map(|(store, by)| meta_storage::registration(*store, *by)),

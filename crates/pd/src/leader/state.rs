@@ -13,7 +13,7 @@ use cribwork_types::{Cf, FeatureLevel, RangeId, ReplicaId, StoreId, WriteBatch};
 
 use super::PlacementDriver;
 use super::gc_safe_point::ResolveProgress;
-use super::meta_storage::{self, MergeRow, Row, ServiceSafePoint, Stored};
+use super::meta_storage::{self, CursorRow, MergeRow, Row, ServiceSafePoint, Stored};
 use super::queries::PollFindings;
 use super::scatter::Scattering;
 use super::settings::Settings;
@@ -98,6 +98,7 @@ pub(super) struct LeaderState {
     tso_advanced: Duration,
     pub(super) safe_point: u64,
     pub(super) services: Vec<ServiceSafePoint>,
+    pub(super) cursors: BTreeMap<String, CursorRow>,
     /// When client-go last polled the GC safe point, by the runtime clock.
     pub(super) gc_polled_at: Option<Duration>,
     /// How far each range has resolved its locks.
@@ -163,6 +164,7 @@ impl LeaderState {
             tso_advanced: now,
             safe_point: stored.safe_point,
             services: stored.services,
+            cursors: stored.cursors,
             gc_polled_at: None,
             resolve_progress: ResolveProgress::default(),
             stores: stored.stores.into_iter().map(|store| (store.id, store)).collect(),

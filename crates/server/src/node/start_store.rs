@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use cribwork_engine::{LogWriter, LogWriterMetrics, LogWriterOptions, StoreIdentity};
+use cribwork_feed::{FeedMetrics, FeedParts, FeedService};
 use cribwork_kv::gateway::Forwarder;
 use cribwork_kv::maintenance::Maintenance;
 use cribwork_kv::{KvMetrics, KvParts, KvService, LockWaits};
 use cribwork_multiraft::{MultiRaft, MultiRaftMetrics, NodeParts, Observer};
 use cribwork_pd::{
-    AdminService, InternalKvClient, PdService, PlacementDriver, PlacementDriverParts,
-    PlacementMetrics,
+    AdminService, CursorService, InternalKvClient, PdService, PlacementDriver,
+    PlacementDriverParts, PlacementMetrics,
 };
 use cribwork_placement::BootstrapPlan;
 use cribwork_proto::cribwork::lineage::lineage_server::LineageServer;
@@ -105,6 +106,7 @@ pub(crate) async fn start(
     });
     open_gates(node, &kv, &pd);
     let parts = Started { multi, pd, ranges, queue, kv: kv.clone(), writer };
+    start_feed(node, &identity, &parts);
     let heartbeat = start_heartbeat(node, &identity, &parts);
     let checker = start_consistency_checker(node, &identity, &parts);
     let Started { multi, pd, ranges, writer, .. } = parts;
@@ -145,6 +147,25 @@ struct Started {
     queue: Arc<ReportQueue>,
     kv: KvService,
     writer: LogWriter,
+}
+
+/// Starts serving change feeds and their cursors.
+fn start_feed(node: &NodeState, identity: &StoreIdentity, parts: &Started) {
+    let cursors = CursorService::new(parts.pd.clone());
+    let feed = FeedService::new(FeedParts {
+        store: identity.store,
+        cluster: identity.cluster,
+        multi: parts.multi.clone(),
+        kv: Maintenance::new(&parts.kv),
+        client: InternalKvClient::new(parts.pd.clone()),
+        cursors: cursors.clone(),
+        addresses: node.addresses.clone(),
+        peers: node.peers.clone(),
+        runtime: node.runtime.clone(),
+        stop: node.stop.clone(),
+        metrics: FeedMetrics::register(&mut node.registry.lock()),
+    });
+    node.gates.open_feed(feed, cursors);
 }
 
 /// Starts garbage collection, and the compactions that reclaim its disk space.

@@ -5,10 +5,14 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
+use cribwork_feed::FeedService;
 use cribwork_kv::KvService;
 use cribwork_kv::gateway::{Forwarder, Gateway};
-use cribwork_pd::{AdminService, PdService};
+use cribwork_pd::{AdminService, CursorService, PdService};
 use cribwork_proto::cribwork::admin::admin_server::AdminServer;
+use cribwork_proto::cribwork::feed::changes_server::ChangesServer;
+use cribwork_proto::cribwork::feed::cursors_server::CursorsServer;
+use cribwork_proto::cribwork::feed::feed_server::FeedServer;
 use cribwork_proto::cribwork::lineage::lineage_server::LineageServer;
 use cribwork_proto::cribwork::peer::peer_server::PeerServer;
 use cribwork_proto::cribwork::txn::txn_server::TxnServer;
@@ -117,9 +121,19 @@ pub(crate) struct Gates {
     pub(crate) etcd_kv: Gate<KvServer<PdService>>,
     pub(crate) etcd_cluster: Gate<ClusterServer<PdService>>,
     pub(crate) admin: Gate<AdminServer<AdminService>>,
+    pub(crate) feed: Gate<FeedServer<FeedService>>,
+    pub(crate) changes: Gate<ChangesServer<FeedService>>,
+    pub(crate) cursors: Gate<CursorsServer<CursorService>>,
 }
 
 impl Gates {
+    /// Opens the gates of the change feed.
+    pub(crate) fn open_feed(&self, feed: FeedService, cursors: CursorService) {
+        self.feed.open(FeedServer::new(feed.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX));
+        self.changes.open(ChangesServer::new(feed).max_decoding_message_size(MESSAGE_BYTES_MAX));
+        self.cursors.open(CursorsServer::new(cursors));
+    }
+
     /// Opens the gates of the client-facing services.
     pub(crate) fn open(
         &self,

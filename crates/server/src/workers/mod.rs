@@ -6,7 +6,7 @@
 //! - `range_loads`, `load_split`: request rates, and splits by load.
 //! - `disk_usage`: stops new data while the disk is almost full.
 //! - `consistency_check`: compares the checksums of a range's replicas.
-//! - `gc`: garbage collection. It uses `txn_status` to resolve old locks.
+//! - `gc`: garbage collection.
 //! - `local_ranges`: splits, merge steps, leadership transfers and conf changes on local ranges.
 //! - `async_commit_recovery`, `destroy_range`: requests of the key-value service that span ranges.
 
@@ -23,4 +23,3 @@ pub(crate) mod range_sizes;
 pub(crate) mod report_queue;
 pub(crate) mod split_check;
 mod stale_replicas;
-mod txn_status;

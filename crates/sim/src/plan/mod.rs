@@ -116,8 +116,9 @@ const RARE: [FaultKind; 9] = [
 /// Buggify sites that are left out of the main draw. `Plan::add_rare` enables them together.
 const COLD_CACHE: [Quirk; 2] = [Quirk::CacheMiss, Quirk::SlowDisk];
 
-/// Buggify sites that only scenarios enable.
-const SCENARIOS_ONLY: [Quirk; 1] = [Quirk::WritesPaced];
+/// Buggify sites that only scenarios and the seeds with feeds enable.
+const SCENARIOS_ONLY: [Quirk; 3] =
+    [Quirk::WritesPaced, Quirk::SmallJournal, Quirk::SmallFeedWindow];
 
 impl FaultKind {
     /// All fault kinds.

@@ -29,7 +29,6 @@ pub const REGION_ALLOWED: &[(&str, &str)] = &[
         "speaks the wire format to range leaders",
     ),
     ("crates/server/src/workers/destroy_range.rs", "speaks the wire format to range leaders"),
-    ("crates/server/src/workers/txn_status.rs", "speaks the wire format to range leaders"),
     ("crates/client/src/", "speaks the wire format to nodes"),
     ("crates/embedded/src/connector.rs", "speaks the wire format to nodes in the same process"),
     ("crates/sim/src/client_go", "models a foreign client that speaks the wire format"),

@@ -41,7 +41,8 @@ fn store(store: u64, ranges: &[RangeDescriptor]) -> Arc<MemoryEngine> {
         let id = range.replica_on(StoreId(store)).unwrap().id;
         let record = ReplicaRecord { id, initialised: true, descriptor: range.clone() };
         let (leader, safe_point) = (range.replicas[0].id, Timestamp::ZERO);
-        InitialState { record, leader, term: 1, keep_vote: false, safe_point }.write(&mut batch);
+        InitialState { record, leader, term: 1, keep_vote: false, safe_point, destroyed: None }
+            .write(&mut batch);
     }
     let engine = MemoryEngine::new();
     engine.write(&batch).unwrap();

@@ -28,6 +28,7 @@ async fn a_snapshot_that_ends_within_the_log_only_tells_what_is_committed() {
         descriptor: (*replica.descriptor()).clone(),
         merging: None,
         safe_point: Timestamp::ZERO,
+        destroyed: None,
         data: SnapshotData::Received(WriteBatch::new()),
     };
     let applied = AppliedRecord { position: Some(at(2)), ..AppliedRecord::default() };

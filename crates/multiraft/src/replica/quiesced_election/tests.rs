@@ -19,7 +19,8 @@ fn disk() -> Arc<MemoryEngine> {
     let record = ReplicaRecord { id: ReplicaId(2), initialised: true, descriptor };
     let (leader, safe_point) = (ReplicaId(1), Timestamp::ZERO);
     let (engine, mut batch) = (MemoryEngine::new(), WriteBatch::new());
-    InitialState { record, leader, term: END.term, keep_vote: false, safe_point }.write(&mut batch);
+    InitialState { record, leader, term: END.term, keep_vote: false, safe_point, destroyed: None }
+        .write(&mut batch);
     engine.write(&batch).unwrap();
     engine.sync().unwrap();
     engine

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use cribwork_kv::maintenance::{MaintenanceError, View, txn_span};
 use cribwork_multiraft::Replica;
 use cribwork_mvcc::{LockInfo, scan_locks};
+use cribwork_pd::TxnStatus;
 use cribwork_types::mutant;
 use cribwork_types::{RuntimeExt, Timestamp};
 
 use super::Collector;
-use crate::workers::txn_status::{TxnStatus, check_txn_status};
 
 /// Maximum number of locks per scan.
 const LOCKS_MAX: usize = 256;
@@ -47,7 +47,7 @@ impl Collector {
         }
         let now = self.parts.client.now().await?;
         for ((start_ts, _), locks) in txns {
-            let status = check_txn_status(&self.parts.client, &locks[0], now).await?;
+            let status = self.parts.client.check_txn_status(&locks[0], now, false).await?;
             let TxnStatus::Decided(commit_ts) = status else {
                 continue;
             };

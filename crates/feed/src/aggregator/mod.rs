@@ -1,0 +1,13 @@
+//! The node that serves a feed: it asks the stores, and orders what they return.
+//!
+//! * `stores`: calls to one store, local or remote.
+//! * `plan`: what a round's responses allow the feed to send. Pure.
+//! * `window`: sorts changes in bounded memory. Pure.
+//! * `round`: collects responses until they cover the feed's spans.
+//! * `follow`: the loop of one feed.
+
+pub(crate) mod follow;
+mod plan;
+pub(crate) mod round;
+pub(crate) mod stores;
+mod window;

@@ -1,0 +1,120 @@
+//! The gRPC services: `Feed` for consumers, and `Changes` for other nodes.
+
+use std::sync::Arc;
+
+use cribwork_proto::cribwork::feed as wire;
+use cribwork_proto::cribwork::feed::changes_server::Changes;
+use cribwork_proto::cribwork::feed::cursors_server::Cursors;
+use cribwork_proto::cribwork::feed::feed_server::Feed;
+use cribwork_rpc::ServerError;
+use cribwork_rpc::feed_error::{check_position, requested_spans};
+use cribwork_types::FeatureLevel;
+use cribwork_types::feed::Position;
+use futures::future::{Either, select};
+use tokio::sync::{Semaphore, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+use crate::aggregator::follow::Follower;
+use crate::aggregator::round::Rounds;
+use crate::aggregator::stores::Stores;
+use crate::parts::FeedParts;
+use crate::store::ChangeSource;
+
+/// Maximum number of feeds that one node serves.
+const FEEDS_MAX: usize = 64;
+
+/// Serves `cribwork.feed.Feed` and `cribwork.feed.Changes`. Cheap to clone.
+#[derive(Clone)]
+pub struct FeedService {
+    stores: Stores,
+    feeds: Arc<Semaphore>,
+}
+
+impl FeedService {
+    /// Creates the service. It does nothing until a request arrives.
+    pub fn new(parts: FeedParts) -> Self {
+        let stores = Stores(ChangeSource::new(Arc::new(parts)));
+        Self { stores, feeds: Arc::new(Semaphore::new(FEEDS_MAX)) }
+    }
+
+    /// Checks a request for the user keys in `spans`, and prepares its rounds.
+    async fn rounds(&self, spans: &[wire::Span]) -> Result<Rounds, Status> {
+        let (parts, spans) = (self.stores.parts(), requested_spans(spans)?);
+        if parts.multi.features() < Some(FeatureLevel::FEED) {
+            // This store may not have heard yet. If the cluster really lacks the level, the placement leader says why.
+            parts.cursors.list(Request::new(wire::ListRequest {})).await?;
+        }
+        Ok(Rounds::new(self.stores.clone(), &spans))
+    }
+}
+
+#[tonic::async_trait]
+impl Feed for FeedService {
+    type FollowStream = ReceiverStream<Result<wire::FollowResponse, Status>>;
+
+    async fn follow(
+        &self,
+        request: Request<wire::FollowRequest>,
+    ) -> Result<Response<Self::FollowStream>, Status> {
+        let (parts, request) = (self.stores.0.parts.clone(), request.into_inner());
+        parts.check_cluster(request.cluster_id)?;
+        let rounds = self.rounds(&request.spans).await?;
+        let after = request.after.map(Position::from);
+        if let Some(after) = &after {
+            check_position(after, parts.client.now().await?)?;
+        }
+        let permit = self.feeds.clone().try_acquire_owned();
+        let permit =
+            permit.map_err(|_| ServerError::Busy { what: "the node's list of open feeds" })?;
+        let (responses, receiver) = mpsc::channel(1);
+        let follower = Follower::new(rounds, request.unordered, responses.clone());
+        parts.runtime.clone().spawn(Box::pin(async move {
+            parts.metrics.open.inc();
+            let serve = async {
+                let run = Box::pin(follower.run(after));
+                if let Either::Left((Err(error), _)) =
+                    select(run, Box::pin(responses.closed())).await
+                {
+                    // The send fails if the consumer has gone.
+                    drop(responses.send(Err(error.status())).await);
+                }
+            };
+            parts.stop.run_until_cancelled(serve).await;
+            parts.metrics.open.dec();
+            drop(permit);
+        }));
+        Ok(Response::new(ReceiverStream::new(receiver)))
+    }
+
+    async fn status(
+        &self,
+        request: Request<wire::StatusRequest>,
+    ) -> Result<Response<wire::StatusResponse>, Status> {
+        Ok(Response::new(self.rounds(&request.get_ref().spans).await?.status().await?))
+    }
+}
+
+#[tonic::async_trait]
+impl Changes for FeedService {
+    async fn resolve(
+        &self,
+        request: Request<wire::ResolveRequest>,
+    ) -> Result<Response<wire::ResolveResponse>, Status> {
+        Ok(Response::new(self.stores.0.resolve(request.into_inner()).await?))
+    }
+
+    async fn scan(
+        &self,
+        request: Request<wire::ScanRequest>,
+    ) -> Result<Response<wire::ScanResponse>, Status> {
+        Ok(Response::new(self.stores.0.clone().scan(request.into_inner()).await?))
+    }
+
+    async fn wait(
+        &self,
+        request: Request<wire::WaitRequest>,
+    ) -> Result<Response<wire::WaitResponse>, Status> {
+        Ok(Response::new(self.stores.0.wait(request.into_inner()).await))
+    }
+}

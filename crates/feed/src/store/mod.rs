@@ -1,0 +1,106 @@
+//! What a store does for the feeds of all nodes.
+//!
+//! * `arrivals`: bounds the commits that the journal has not seen.
+//! * `old_locks`: resolves or pushes the transactions that hold feeds back.
+//! * `resolve`: how far the local leaders are resolved, and their changes from the journal.
+//! * `scan`: changes from disk.
+
+mod arrivals;
+mod old_locks;
+mod resolve;
+mod scan;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cribwork_multiraft::History;
+use cribwork_mvcc::Change;
+use cribwork_proto::cribwork::feed as wire;
+use cribwork_rpc::ServerError;
+use cribwork_rpc::feed_error::FeedError;
+use cribwork_types::{KeyRange, RuntimeExt, SpanSet, Timestamp, key, mutant};
+use tokio::sync::Semaphore;
+
+use self::arrivals::Arrivals;
+use self::old_locks::OldLocks;
+use crate::parts::FeedParts;
+
+/// How long a `Wait` call stays open without a commit.
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
+/// Pages that a store scans at a time. The feeds take turns.
+const SCANS_MAX: usize = 2;
+
+/// Serves `cribwork.feed.Changes`.
+pub(crate) struct ChangeSource {
+    pub(crate) parts: Arc<FeedParts>,
+    arrivals: Arrivals,
+    old_locks: Arc<OldLocks>,
+    scans: Semaphore,
+}
+
+impl ChangeSource {
+    pub(crate) fn new(parts: Arc<FeedParts>) -> Arc<Self> {
+        let (old_locks, scans) = (OldLocks::new(parts.clone()), Semaphore::new(SCANS_MAX));
+        Arc::new(Self { parts, arrivals: Arrivals::default(), old_locks, scans })
+    }
+
+    pub(crate) async fn wait(&self, request: wire::WaitRequest) -> wire::WaitResponse {
+        let (spans, after) = (span_set(request.spans), Timestamp(request.after));
+        let changed = self.parts.multi.journal_changed(spans, after);
+        let changed = self.parts.stop.run_until_cancelled(changed);
+        wire::WaitResponse {
+            changed: matches!(self.parts.runtime.timeout(WAIT_MAX, changed).await, Ok(Some(()))),
+        }
+    }
+}
+
+pub(crate) fn span_set(spans: Vec<wire::Span>) -> SpanSet {
+    spans.into_iter().map(KeyRange::from).collect()
+}
+
+pub(crate) fn wire_spans(spans: &SpanSet) -> Vec<wire::Span> {
+    spans.spans().iter().cloned().map(Into::into).collect()
+}
+
+fn wire_change(change: Change) -> wire::Change {
+    wire::Change {
+        key: change.key,
+        deleted: change.value.is_none(),
+        value: change.value.unwrap_or_default(),
+        start_ts: change.start_ts.get(),
+        commit_ts: change.commit_ts.get(),
+        last: false,
+    }
+}
+
+/// When history was last destroyed in the part of `spans` that lies within `bounds`, and where.
+fn destroyed_in(
+    history: &History,
+    spans: &SpanSet,
+    bounds: &KeyRange,
+) -> Option<(Timestamp, KeyRange)> {
+    let destroyed = history.destroyed.as_ref()?;
+    let span = destroyed.span.intersection(bounds);
+    spans.overlaps(&span).then_some((destroyed.ts, span))
+}
+
+/// Fails unless the range with these `bounds` still has every change of `spans` above `from`.
+fn check_history(
+    history: &History,
+    spans: &SpanSet,
+    bounds: &KeyRange,
+    from: Timestamp,
+) -> Result<(), ServerError> {
+    if from < history.safe_point && !mutant!(FeedBelowSafePoint) {
+        return Err(FeedError::TooOld { position: from, safe_point: history.safe_point }.into());
+    }
+    match destroyed_in(history, spans, bounds) {
+        Some((ts, span)) if from < ts && !mutant!(FeedPassesDestroyed) => {
+            // An empty bound does not decode, and stays empty.
+            let [start, end] =
+                [span.start, span.end].map(|it| key::decode(&it).unwrap_or_default());
+            Err(FeedError::Destroyed { keys: KeyRange::new(start, end), ts, position: from }.into())
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,269 @@
+//! The journal: the recent commit records and the current locks of a store, in memory, for change feeds.
+//!
+//! Without it, a feed would have to scan every changed range in every round. It records only while feeds use it. It
+//! belongs to the store and is keyed by rows, so splits, merges and leader changes do not affect it. Followers record
+//! too, which lets a feed go on after a failover without a scan.
+//!
+//! Invariant: one lock covers the apply task's engine write and the journal's update. A [`JournalView`] therefore
+//! matches its engine snapshot exactly, apart from data that arrived in a Raft snapshot.
+
+mod locks;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cribwork_engine::{Engine, EngineError, EngineSnapshot};
+use cribwork_types::quirk::{Quirk, at_work};
+use cribwork_types::{Cf, Mutation, Runtime, SpanSet, Timestamp, WriteBatch, key, mutant};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use self::locks::Locks;
+pub use self::locks::{JOURNAL_LOCKS_MAX, LockScan};
+
+/// The memory of all commit records. The oldest are dropped first.
+const BYTES_MAX: usize = 64 << 20;
+/// The same, under [`Quirk::SmallJournal`].
+const SMALL_BYTES_MAX: usize = 2048;
+/// The memory of a record besides its key and value.
+const ROW_OVERHEAD: usize = 160;
+/// Recording stops this long after the last use.
+const IDLE_MAX: Duration = Duration::from_secs(600);
+/// A view ends at the next timestamp after this many records, so that it does not hold up the apply task.
+const VIEW_ROWS: usize = 8 * 1024;
+/// After this many, it ends even within a timestamp.
+const VIEW_ROWS_MAX: usize = 64 * 1024;
+/// Maximum number of callers that wait for a commit.
+const WAITERS_MAX: usize = 4096;
+
+/// A stored key and its value.
+pub type StoredRow = (Bytes, Bytes);
+
+/// The journal and the engine at one instant.
+pub struct JournalView {
+    /// The engine.
+    pub snapshot: Arc<dyn EngineSnapshot>,
+    /// See [`MultiRaft::journal_generation`](crate::MultiRaft::journal_generation).
+    pub generation: u64,
+    /// The requested records of the `write` column family, by timestamp; `None` if the journal does not reach back that
+    /// far.
+    pub commits: Option<Vec<StoredRow>>,
+    /// `commits` is complete up to this timestamp, and has nothing above it.
+    pub complete_to: Timestamp,
+    /// The locks in the requested spans. If the journal does not know them, the caller scans `snapshot` for all locks of
+    /// the store, and passes them to [`MultiRaft::seed_journal_locks`](crate::MultiRaft::seed_journal_locks).
+    pub locks: Result<Vec<StoredRow>, LockScan>,
+}
+
+/// The timestamp of a put into the `write` column family.
+fn commit_ts(mutation: &Mutation) -> Option<Timestamp> {
+    let Mutation::Put { cf: Cf::Write, key, .. } = mutation else { return None };
+    key::split_versioned(key).ok().map(|(_, ts)| ts)
+}
+
+/// The highest timestamp among the records that `batch` puts into the `write` column family.
+pub(crate) fn newest_commit(batch: &WriteBatch) -> Option<Timestamp> {
+    batch.mutations.iter().filter_map(commit_ts).max()
+}
+
+/// A copy in one allocation. A slice of the original would keep its whole log entry in memory.
+fn copy_row(key: &[u8], value: &[u8]) -> StoredRow {
+    let mut value = Bytes::from([key, value].concat());
+    (value.split_to(key.len()), value)
+}
+
+/// The journal of a store.
+pub(crate) struct Journal {
+    engine: Arc<dyn Engine>,
+    runtime: Arc<dyn Runtime>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    generation: u64,
+    /// The newest commit that this process has applied.
+    newest: Timestamp,
+    /// The number of the last [`LockScan`].
+    lock_scans: u64,
+    recording: Option<Recording>,
+}
+
+#[derive(Default)]
+struct Recording {
+    /// Every applied record above this timestamp is in `commits`.
+    floor: Timestamp,
+    commits: BTreeMap<(Timestamp, Bytes), Bytes>,
+    bytes: usize,
+    locks: Locks,
+    waiters: Vec<Waiter>,
+    used_at: Duration,
+}
+
+struct Waiter {
+    spans: SpanSet,
+    /// Dropping it wakes the caller.
+    wake: oneshot::Sender<()>,
+}
+
+impl Journal {
+    pub(crate) fn new(engine: Arc<dyn Engine>, runtime: Arc<dyn Runtime>) -> Self {
+        Self { engine, runtime, state: Mutex::default() }
+    }
+
+    /// Writes an apply batch to the engine, and records it.
+    pub(crate) fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
+        let mut state = self.state.lock();
+        self.engine.write(batch)?;
+        state.newest = state.newest.max(newest_commit(batch).unwrap_or_default());
+        let Some(recording) = &mut state.recording else { return Ok(()) };
+        if self.runtime.now().saturating_sub(recording.used_at) > IDLE_MAX {
+            state.recording = None;
+            return Ok(());
+        }
+        recording.record(batch);
+        let removes = |it: &Mutation| matches!(it, Mutation::DeleteRange { cf: Cf::Lock, .. });
+        if batch.mutations.iter().any(removes) {
+            state.invalidate();
+        }
+        Ok(())
+    }
+
+    /// Notes that a replica's data is about to be, or has been, replaced or removed outside [`Self::write`]. Returns the
+    /// new generation.
+    pub(crate) fn invalidate(&self) -> u64 {
+        let mut state = self.state.lock();
+        state.invalidate();
+        state.generation
+    }
+
+    /// Starts recording if necessary, and returns the generation.
+    pub(crate) fn start(&self) -> u64 {
+        let mut state = self.state.lock();
+        state.recording(self.runtime.now());
+        state.generation
+    }
+
+    /// The memory of the commit records.
+    pub(crate) fn bytes(&self) -> usize {
+        self.state.lock().recording.as_ref().map_or(0, |recording| recording.bytes)
+    }
+
+    /// The locks in `spans`, and their records above `from` and at or below `to`.
+    pub(crate) fn view(&self, spans: &SpanSet, from: Timestamp, to: Timestamp) -> JournalView {
+        let mut state = self.state.lock();
+        state.lock_scans += 1;
+        let (generation, scan) = (state.generation, LockScan(state.lock_scans));
+        let recording = state.recording(self.runtime.now());
+        let (commits, complete_to) = match from >= recording.floor {
+            true => {
+                let (commits, complete_to) = recording.commits_in(spans, from, to);
+                (Some(commits), complete_to)
+            }
+            false => (None, to),
+        };
+        let locks = recording.locks.within(spans, scan);
+        JournalView { snapshot: self.engine.snapshot(), generation, commits, complete_to, locks }
+    }
+
+    pub(crate) fn seed_locks(&self, scan: LockScan, found: &[StoredRow]) {
+        if let Some(recording) = &mut self.state.lock().recording {
+            recording.locks.seed(scan, found);
+        }
+    }
+
+    /// Completes once `spans` may have a record above `after`. It may complete without one.
+    pub(crate) fn changed(&self, spans: SpanSet, after: Timestamp) -> oneshot::Receiver<()> {
+        let (wake, woken) = oneshot::channel();
+        let mut state = self.state.lock();
+        let recording = state.recording(self.runtime.now());
+        let (commits, complete_to) = recording.commits_in(&spans, after, Timestamp::MAX);
+        recording.waiters.retain(|waiter| !waiter.wake.is_closed());
+        let is_quiet =
+            after >= recording.floor && commits.is_empty() && complete_to == Timestamp::MAX;
+        if is_quiet && recording.waiters.len() < WAITERS_MAX {
+            recording.waiters.push(Waiter { spans, wake });
+        }
+        woken
+    }
+}
+
+impl State {
+    fn recording(&mut self, now: Duration) -> &mut Recording {
+        let floor = self.newest;
+        let recording =
+            self.recording.get_or_insert_with(|| Recording { floor, ..Recording::default() });
+        recording.used_at = now;
+        recording
+    }
+
+    fn invalidate(&mut self) {
+        self.generation += 1;
+        if let Some(recording) = &mut self.recording {
+            recording.locks = Locks::default();
+        }
+    }
+}
+
+impl Recording {
+    fn record(&mut self, batch: &WriteBatch) {
+        for mutation in &batch.mutations {
+            match (mutation, commit_ts(mutation)) {
+                (Mutation::Put { key, value, .. }, Some(ts)) => self.add_commit(ts, key, value),
+                (Mutation::Put { cf: Cf::Lock, key, value }, _) => self.locks.put(key, value),
+                (Mutation::Delete { cf: Cf::Lock, key }, _) => self.locks.delete(key),
+                _ => {}
+            }
+        }
+        let bytes_max = if at_work(Quirk::SmallJournal) { SMALL_BYTES_MAX } else { BYTES_MAX };
+        while self.bytes > bytes_max
+            && let Some(((ts, key), value)) = self.commits.pop_first()
+        {
+            self.bytes -= ROW_OVERHEAD + key.len() + value.len();
+            if !mutant!(JournalFloorStays) {
+                self.floor = self.floor.max(ts);
+            }
+        }
+    }
+
+    fn add_commit(&mut self, ts: Timestamp, key: &[u8], value: &[u8]) {
+        self.waiters.retain(|waiter| !waiter.spans.contains(key));
+        let overhead = ROW_OVERHEAD + key.len();
+        self.bytes += overhead + value.len();
+        let (key, value) = copy_row(key, value);
+        if let Some(old) = self.commits.insert((ts, key), value) {
+            self.bytes -= overhead + old.len();
+        }
+    }
+
+    /// Returns the records, and the timestamp up to which they are complete.
+    fn commits_in(
+        &self,
+        spans: &SpanSet,
+        from: Timestamp,
+        to: Timestamp,
+    ) -> (Vec<StoredRow>, Timestamp) {
+        let (mut rows, mut previous, mut whole) = (Vec::new(), from, 0);
+        let newer = self.commits.range((from.next(), Bytes::new())..);
+        for (examined, ((ts, key), value)) in newer.take_while(|((ts, _), _)| *ts <= to).enumerate()
+        {
+            if *ts != previous {
+                (previous, whole) = (*ts, rows.len());
+                if examined >= VIEW_ROWS {
+                    return (rows, ts.prev());
+                }
+            } else if examined >= VIEW_ROWS_MAX {
+                rows.truncate(whole);
+                return (rows, ts.prev());
+            }
+            if spans.contains(key) {
+                rows.push((key.clone(), value.clone()));
+            }
+        }
+        (rows, to)
+    }
+}

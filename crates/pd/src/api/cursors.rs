@@ -1,0 +1,116 @@
+//! The `Cursors` service. Every call runs on the placement leader.
+
+use std::time::Duration;
+
+use cribwork_multiraft::RaftError;
+use cribwork_proto::cribwork::feed::cursors_client::CursorsClient;
+use cribwork_proto::cribwork::feed::cursors_server::Cursors;
+use cribwork_proto::cribwork::feed::{
+    CommitRequest, Cursor, DeleteRequest, DeleteResponse, ListRequest, ListResponse, OpenRequest,
+};
+use cribwork_rpc::ServerError;
+use cribwork_rpc::feed_error::FeedError;
+use cribwork_types::BoxFuture;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+
+use crate::leader::{PlacementDriver, forwarded, is_forwarded};
+
+/// Timeout of a forwarded call.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
+/// The size limit of a forwarded response: the largest list of cursors.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
+
+/// Serves `cribwork.feed.Cursors` on any node.
+#[derive(Clone)]
+pub struct CursorService {
+    driver: PlacementDriver,
+}
+
+impl CursorService {
+    /// Creates the service on top of the node's placement driver.
+    pub fn new(driver: PlacementDriver) -> Self {
+        Self { driver }
+    }
+
+    async fn serve<Q, R, L, F>(
+        &self,
+        request: Request<Q>,
+        local: fn(PlacementDriver, Q) -> L,
+        remote: fn(CursorsClient<Channel>, Request<Q>) -> F,
+    ) -> Result<Response<R>, Status>
+    where
+        Q: Clone + Send + Sync + 'static,
+        R: Send + 'static,
+        L: Future<Output = Result<R, ServerError>> + Send + 'static,
+        F: Future<Output = Result<Response<R>, Status>> + Send + 'static,
+    {
+        let (was_forwarded, query) = (is_forwarded(&request), request.into_inner());
+        let here = || -> BoxFuture<Result<R, ServerError>> {
+            // In a task of its own: a change that is cancelled midway would leave the leader's cache out of date.
+            let (done, outcome) = tokio::sync::oneshot::channel();
+            let work = local(self.driver.clone(), query.clone());
+            self.driver.parts().runtime.spawn(Box::pin(async move { drop(done.send(work.await)) }));
+            Box::pin(async move { outcome.await.unwrap_or(Err(ServerError::Shutdown)) })
+        };
+        let there = |address: String| -> BoxFuture<Result<R, ServerError>> {
+            let (driver, query) = (self.driver.clone(), query.clone());
+            Box::pin(async move {
+                let client = CursorsClient::new(driver.parts().peers.channel(&address).await?);
+                let client = client.max_decoding_message_size(RESPONSE_BYTES_MAX);
+                Ok(remote(client, forwarded(query)).await?.into_inner())
+            })
+        };
+        match self.driver.route_slow(was_forwarded, FORWARD_TIMEOUT, here, there).await {
+            // The calls are idempotent, so the client may retry one whose outcome is unknown.
+            Err(ServerError::Raft(error @ RaftError::Undetermined { .. })) => {
+                Err(ServerError::from(FeedError::Unavailable(error.to_string())).status())
+            }
+            result => Ok(Response::new(result?)),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Cursors for CursorService {
+    async fn open(&self, request: Request<OpenRequest>) -> Result<Response<Cursor>, Status> {
+        self.serve(
+            request,
+            |driver, query| async move { driver.open_cursor(query).await },
+            |mut client, request| async move { client.open(request).await },
+        )
+        .await
+    }
+
+    async fn commit(&self, request: Request<CommitRequest>) -> Result<Response<Cursor>, Status> {
+        self.serve(
+            request,
+            |driver, query| async move { driver.commit_cursor(query).await },
+            |mut client, request| async move { client.commit(request).await },
+        )
+        .await
+    }
+
+    async fn list(&self, request: Request<ListRequest>) -> Result<Response<ListResponse>, Status> {
+        self.serve(
+            request,
+            |driver, _| async move { Ok(ListResponse { cursors: driver.list_cursors().await? }) },
+            |mut client, request| async move { client.list(request).await },
+        )
+        .await
+    }
+
+    async fn delete(
+        &self,
+        request: Request<DeleteRequest>,
+    ) -> Result<Response<DeleteResponse>, Status> {
+        self.serve(
+            request,
+            |driver, query| async move {
+                Ok(DeleteResponse { existed: driver.delete_cursor(&query.name).await? })
+            },
+            |mut client, request| async move { client.delete(request).await },
+        )
+        .await
+    }
+}

@@ -1,0 +1,90 @@
+//! Looks up the status of a transaction at its primary key, for garbage collection and change feeds.
+
+use cribwork_mvcc::LockInfo;
+use cribwork_proto::kvrpcpb::{Action, CheckTxnStatusRequest, CheckTxnStatusResponse};
+use cribwork_rpc::ServerError;
+use cribwork_types::{Timestamp, key};
+
+use super::kv_client::InternalKvClient;
+
+/// The status of a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TxnStatus {
+    /// Not known to be finished: its client may still commit it.
+    Pending,
+    /// Not finished, and its primary lock no longer lets it commit at or below the requested timestamp.
+    Pushed,
+    /// Committed at this timestamp, or rolled back if `None`.
+    Decided(Option<Timestamp>),
+}
+
+impl InternalKvClient {
+    /// Returns the status of the transaction that holds `lock`. Makes one attempt; the caller retries.
+    ///
+    /// The check rolls the transaction back if its primary lock has expired at `now`. With `push`, it tries to move the
+    /// commit above `now`, as a reader does.
+    ///
+    /// # Errors
+    /// [`ServerError`] if the primary's leader does not respond.
+    pub async fn check_txn_status(
+        &self,
+        lock: &LockInfo,
+        now: Timestamp,
+        push: bool,
+    ) -> Result<TxnStatus, ServerError> {
+        let expiry_ms = lock.lock_version.physical_ms().saturating_add(lock.ttl_ms);
+        let mut request = CheckTxnStatusRequest {
+            primary_key: lock.primary.clone(),
+            lock_ts: lock.lock_version.get(),
+            caller_start_ts: if push { now.get() } else { 0 },
+            current_ts: now.get(),
+            // The primary may be prewritten last, so a missing one means a rollback only once this lock has expired.
+            rollback_if_not_exist: expiry_ms < now.physical_ms(),
+            verify_is_primary: true,
+            ..CheckTxnStatusRequest::default()
+        };
+        let call = async {
+            let mut route = self.route(&key::encode(&lock.primary).into()).await?;
+            request.context = Some(route.context);
+            Ok(route.client.kv_check_txn_status(request).await?.into_inner())
+        };
+        Ok(status_of(&self.with_timeout(call).await?))
+    }
+}
+
+/// Interprets a response. Anything but a definite outcome counts as pending.
+fn status_of(response: &CheckTxnStatusResponse) -> TxnStatus {
+    // A locked primary decides nothing: with async commit, the transaction may already be committed.
+    let locked = response.lock_ttl > 0 || response.lock_info.is_some();
+    if response.region_error.is_some() || response.error.is_some() {
+        return TxnStatus::Pending;
+    }
+    if locked {
+        let pushed = response.action == Action::MinCommitTsPushed as i32;
+        return if pushed { TxnStatus::Pushed } else { TxnStatus::Pending };
+    }
+    TxnStatus::Decided((response.commit_version > 0).then_some(Timestamp(response.commit_version)))
+}
+
+#[cfg(test)]
+mod tests {
+    use cribwork_proto::kvrpcpb;
+
+    use super::*;
+
+    #[test]
+    fn only_a_definite_response_decides() {
+        let response = CheckTxnStatusResponse::default;
+        assert_eq!(status_of(&response()), TxnStatus::Decided(None));
+        let committed = CheckTxnStatusResponse { commit_version: 7, ..response() };
+        assert_eq!(status_of(&committed), TxnStatus::Decided(Some(Timestamp(7))));
+        let pending = [
+            CheckTxnStatusResponse { lock_ttl: 1, ..response() },
+            CheckTxnStatusResponse { lock_info: Some(kvrpcpb::LockInfo::default()), ..response() },
+            CheckTxnStatusResponse { error: Some(Box::default()), ..response() },
+            CheckTxnStatusResponse { region_error: Some(Box::default()), ..response() },
+        ];
+        assert!(pending.iter().all(|response| status_of(response) == TxnStatus::Pending));
+    }
+}

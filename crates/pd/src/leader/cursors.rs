@@ -1,0 +1,215 @@
+//! Named cursors: feed positions in the placement driver's tables, which hold back the GC safe point.
+//!
+//! A cursor holds the safe point only while its lag is within its limit, because a hold keeps garbage in the whole
+//! cluster. It has *expired* once the safe point has passed it. Both follow from the row, so expiry writes nothing.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cribwork_proto::cribwork::feed;
+use cribwork_rpc::ServerError;
+use cribwork_rpc::feed_error::{FeedError, check_position, requested_spans};
+use cribwork_types::feed::Position;
+use cribwork_types::{FeatureLevel, SpanSet, Timestamp, mutant};
+
+use super::PlacementDriver;
+use super::meta_storage::{self, CursorRow};
+use super::state::LeaderState;
+
+/// Maximum number of cursors.
+const CURSORS_MAX: usize = 1024;
+/// Maximum length of a name, in bytes.
+const NAME_BYTES_MAX: usize = 128;
+/// Maximum bytes of the bounds of one cursor's spans.
+const SPAN_BYTES_MAX: usize = 32 << 10;
+/// The default limit of a cursor's lag.
+const MAX_LAG: Duration = Duration::from_secs(24 * 3600);
+
+fn check_name(name: &str) -> Result<(), ServerError> {
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._/-".contains(&byte);
+    match (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(allowed) {
+        true => Ok(()),
+        false => Err(ServerError::Invalid(format!(
+            "a cursor's name must have 1 to {NAME_BYTES_MAX} ASCII letters, digits and the characters . _ / -"
+        ))),
+    }
+}
+
+fn cursor_spans(spans: &[feed::Span]) -> Result<SpanSet, ServerError> {
+    let spans = requested_spans(spans)?;
+    let bytes: usize = spans.spans().iter().map(|span| span.start.len() + span.end.len()).sum();
+    match bytes <= SPAN_BYTES_MAX {
+        true => Ok(spans),
+        false => Err(ServerError::Invalid(format!(
+            "the cursor's spans have {bytes} bytes, at most {SPAN_BYTES_MAX} are allowed"
+        ))),
+    }
+}
+
+impl CursorRow {
+    fn lag_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.position.ts.physical_ms())
+    }
+}
+
+impl LeaderState {
+    /// The lowest timestamp that a cursor holds.
+    pub(super) fn cursor_hold(&self, now_ms: u64) -> Option<Timestamp> {
+        let holds = |row: &&CursorRow| {
+            row.lag_ms(now_ms) <= row.max_lag_ms
+                && !self.has_expired(row)
+                && !mutant!(CursorHoldsNothing)
+        };
+        self.cursors.values().filter(holds).map(|row| row.position.complete_ts()).min()
+    }
+
+    fn has_expired(&self, row: &CursorRow) -> bool {
+        row.position.complete_ts().get() < self.safe_point
+    }
+
+    fn describe(&self, name: &str, row: &CursorRow, now_ms: u64) -> feed::Cursor {
+        feed::Cursor {
+            name: name.to_owned(),
+            spans: row.spans.spans().iter().cloned().map(Into::into).collect(),
+            position: Some(row.position.clone().into()),
+            generation: row.generation,
+            max_lag_ms: row.max_lag_ms,
+            lag_ms: row.lag_ms(now_ms),
+            expired: self.has_expired(row),
+        }
+    }
+
+    /// The row of a cursor that is opened at `now`, a new timestamp.
+    fn opened(
+        &self,
+        request: &feed::OpenRequest,
+        now: Timestamp,
+    ) -> Result<CursorRow, ServerError> {
+        let (spans, old) = (cursor_spans(&request.spans)?, self.cursors.get(&request.name));
+        let mut row = match old.filter(|_| !request.reset) {
+            Some(old) if !request.spans.is_empty() && old.spans != spans => {
+                let why = format!(
+                    "the cursor {} follows other keys; reset it to change them",
+                    request.name
+                );
+                return Err(ServerError::Invalid(why));
+            }
+            Some(old) => old.clone(),
+            None if old.is_none() && self.cursors.len() >= CURSORS_MAX => {
+                let why = format!("there are already {CURSORS_MAX} cursors; delete one");
+                return Err(ServerError::Invalid(why));
+            }
+            None => {
+                let position = request.after.clone().map_or(Position::at(now), Into::into);
+                check_position(&position, now)?;
+                CursorRow { spans, position, generation: 0, max_lag_ms: MAX_LAG.as_millis() as u64 }
+            }
+        };
+        if self.has_expired(&row) {
+            let (position, safe_point) = (row.position.complete_ts(), Timestamp(self.safe_point));
+            return Err(FeedError::TooOld { position, safe_point }.into());
+        }
+        // A timestamp, so that a cursor that is deleted and created again does not repeat a generation.
+        row.generation = now.get().max(old.map_or(0, |old| old.generation + 1));
+        if request.max_lag_ms != 0 {
+            row.max_lag_ms = request.max_lag_ms;
+        }
+        Ok(row)
+    }
+
+    /// Rejects feed requests until every store supports them.
+    fn check_feeds(&self) -> Result<(), FeedError> {
+        if self.features >= FeatureLevel::FEED {
+            return Ok(());
+        }
+        let is_old = |level: Option<FeatureLevel>| level.is_some_and(|it| it < FeatureLevel::FEED);
+        Err(match self.known().find(|(_, level)| is_old(*level)) {
+            Some((store, _)) => {
+                FeedError::Unsupported(format!("store {store} runs an older build"))
+            }
+            None if self.settings.holds_features() => {
+                FeedError::Unsupported("hold_features is on".to_owned())
+            }
+            None => FeedError::Unavailable(
+                "not all stores have reported their feature level yet".to_owned(),
+            ),
+        })
+    }
+}
+
+impl PlacementDriver {
+    pub(crate) async fn open_cursor(
+        &self,
+        request: feed::OpenRequest,
+    ) -> Result<feed::Cursor, ServerError> {
+        check_name(&request.name)?;
+        let now = self.take_timestamps(1).await?;
+        self.write_cursor(&request.name, |state| state.opened(&request, now)).await
+    }
+
+    pub(crate) async fn commit_cursor(
+        &self,
+        request: feed::CommitRequest,
+    ) -> Result<feed::Cursor, ServerError> {
+        let feed::CommitRequest { name, generation, position } = request;
+        check_name(&name)?;
+        let position = Position::from(position.unwrap_or_default());
+        check_position(&position, self.take_timestamps(1).await?)?;
+        let moved = |state: &LeaderState| {
+            let old = state.cursors.get(&name).ok_or_else(|| FeedError::NoCursor(name.clone()))?;
+            if old.generation != generation && !mutant!(CursorUnfenced) {
+                return Err(FeedError::Fenced(name.clone()).into());
+            }
+            Ok(CursorRow { position: position.max(old.position.clone()), ..old.clone() })
+        };
+        self.write_cursor(&name, moved).await
+    }
+
+    /// Stores the row that `plan` returns. It is written even if it is unchanged, which proves this node's leadership.
+    async fn write_cursor(
+        &self,
+        name: &str,
+        plan: impl FnOnce(&LeaderState) -> Result<CursorRow, ServerError>,
+    ) -> Result<feed::Cursor, ServerError> {
+        let plan = |state: &LeaderState| {
+            state.check_feeds()?;
+            let row = plan(state)?;
+            Ok((vec![meta_storage::cursor(name, Some(&row))], row))
+        };
+        let store = |state: &mut LeaderState, row: &CursorRow| {
+            state.cursors.insert(name.to_owned(), row.clone());
+        };
+        let (row, now_ms) = (self.change(plan, store).await?, self.time_ms());
+        self.with_state(|state| state.describe(name, &row, now_ms))
+    }
+
+    pub(crate) async fn list_cursors(&self) -> Result<Vec<feed::Cursor>, ServerError> {
+        // Proves that this node still leads.
+        let now_ms = self.take_timestamps(1).await?.physical_ms();
+        self.with_state(|state| {
+            state.check_feeds()?;
+            Ok(state.cursors.iter().map(|(name, row)| state.describe(name, row, now_ms)).collect())
+        })?
+    }
+
+    /// Returns whether the cursor existed.
+    pub(crate) async fn delete_cursor(&self, name: &str) -> Result<bool, ServerError> {
+        check_name(name)?;
+        let plan = |state: &LeaderState| {
+            Ok((vec![meta_storage::cursor(name, None)], state.cursors.contains_key(name)))
+        };
+        self.change(plan, |state, _| drop(state.cursors.remove(name))).await
+    }
+
+    /// Updates the metrics of the cursors. Only the placement leader has any.
+    pub(super) fn report_cursors(&self) {
+        let now_ms = self.time_ms();
+        let lags = self.with_state(|state| {
+            let lag =
+                |row: &CursorRow| (row.lag_ms(now_ms), row.max_lag_ms, state.has_expired(row));
+            state.cursors.iter().map(|(name, row)| (name.clone(), lag(row))).collect()
+        });
+        let lags: BTreeMap<String, _> = lags.unwrap_or_default();
+        self.parts().metrics.cursors.set(lags);
+    }
+}

@@ -1,0 +1,144 @@
+//! The errors of the change feed and its cursors, and the checks that both make.
+
+use cribwork_proto::cribwork::feed::Span;
+use cribwork_types::feed::{
+    DESTROYED_CODE, FENCED_CODE, NO_CURSOR_CODE, Position, SPANS_MAX, TOO_OLD_CODE,
+    UNSUPPORTED_CODE,
+};
+use cribwork_types::limits::KEY_BYTES_MAX;
+use cribwork_types::{CodedError, KeyRange, SpanSet, Timestamp};
+use tonic::Code;
+
+use crate::error::ServerError;
+
+/// Why a feed or cursor request failed.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum FeedError {
+    /// Garbage collection has passed the position.
+    #[error("position {position} is below the GC safe point {safe_point}")]
+    TooOld {
+        /// The timestamp above which the history is needed.
+        position: Timestamp,
+        /// The safe point.
+        safe_point: Timestamp,
+    },
+    /// Versions after the position were deleted without a record.
+    #[error("the history of keys in {keys} was destroyed at {ts}, after position {position}")]
+    Destroyed {
+        /// User keys.
+        keys: KeyRange,
+        /// When they were destroyed.
+        ts: Timestamp,
+        /// The timestamp above which the history is needed.
+        position: Timestamp,
+    },
+    /// Another consumer has opened the cursor with this name.
+    #[error("another consumer has opened the cursor {0}")]
+    Fenced(String),
+    /// No cursor has this name.
+    #[error("the cursor {0} does not exist")]
+    NoCursor(String),
+    /// The cluster's feature level is too low, for this reason.
+    #[error("the change feed cannot be used until all nodes support it; {0}")]
+    Unsupported(String),
+    /// This node cannot make progress now, for this reason.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl CodedError for FeedError {
+    fn code(&self) -> &'static str {
+        match self {
+            Self::TooOld { .. } => TOO_OLD_CODE,
+            Self::Destroyed { .. } => DESTROYED_CODE,
+            Self::Fenced(_) => FENCED_CODE,
+            Self::NoCursor(_) => NO_CURSOR_CODE,
+            Self::Unsupported(_) => UNSUPPORTED_CODE,
+            Self::Unavailable(_) => "CW-FEED-UNAVAILABLE",
+        }
+    }
+
+    fn is_retryable(&self) -> bool {
+        matches!(self, Self::Unavailable(_))
+    }
+
+    fn hint(&self) -> &'static str {
+        match self {
+            Self::TooOld { .. } => {
+                "start again from a new snapshot, and reset the cursor if there is one; a cursor \
+                 keeps the history while its consumer is away"
+            }
+            Self::Destroyed { .. } => {
+                "start again from a new snapshot, and reset the cursor if there is one"
+            }
+            Self::Fenced(_) => "stop this consumer, or give each consumer its own cursor",
+            Self::NoCursor(_) => "list the cursors with `cribwork feed cursors`",
+            Self::Unsupported(_) => "upgrade all nodes, and turn hold_features off",
+            Self::Unavailable(_) => "retry at another node, and check `cribwork feed status`",
+        }
+    }
+}
+
+impl From<FeedError> for ServerError {
+    /// Uses the variant that carries its own code, as an error from another node does.
+    fn from(error: FeedError) -> Self {
+        let grpc = match error {
+            FeedError::TooOld { .. } | FeedError::Destroyed { .. } => Code::OutOfRange,
+            FeedError::Fenced(_) | FeedError::Unsupported(_) => Code::FailedPrecondition,
+            FeedError::NoCursor(_) => Code::NotFound,
+            FeedError::Unavailable(_) => Code::Unavailable,
+        };
+        let (code, hint) = (error.code().to_owned(), error.hint().to_owned());
+        ServerError::Remote { grpc, code, message: error.to_string(), hint }
+    }
+}
+
+fn check_key(key: &[u8]) -> Result<(), ServerError> {
+    // The end of a span over one key is one byte longer than the key.
+    match key.len() <= KEY_BYTES_MAX + 1 {
+        true => Ok(()),
+        false => Err(ServerError::Invalid(format!(
+            "a key has {} bytes, at most {KEY_BYTES_MAX} are allowed",
+            key.len()
+        ))),
+    }
+}
+
+/// The user keys that a request names. No spans mean all keys.
+///
+/// # Errors
+/// [`ServerError::Invalid`] for too many spans, a long key or an empty span.
+pub fn requested_spans(spans: &[Span]) -> Result<SpanSet, ServerError> {
+    if spans.len() > SPANS_MAX {
+        let why = format!("the request has {} spans, at most {SPANS_MAX} are allowed", spans.len());
+        return Err(ServerError::Invalid(why));
+    }
+    let checked = |span: &Span| {
+        check_key(&span.start).and(check_key(&span.end))?;
+        let span = KeyRange::from(span.clone());
+        match span.is_empty() {
+            true => Err(ServerError::Invalid(format!("the span {span} has no keys"))),
+            false => Ok(span),
+        }
+    };
+    match spans {
+        [] => Ok(SpanSet::from_iter([KeyRange::all()])),
+        spans => spans.iter().map(checked).collect(),
+    }
+}
+
+/// Checks a position against `now`, a new timestamp.
+///
+/// # Errors
+/// [`ServerError::Invalid`] for a position in the future, which would skip changes.
+pub fn check_position(position: &Position, now: Timestamp) -> Result<(), ServerError> {
+    position.within.iter().try_for_each(|(_, key)| check_key(key))?;
+    match position.ts <= now {
+        true => Ok(()),
+        false => Err(ServerError::Invalid(format!(
+            "position {} is in the future: the cluster's time is {now}",
+            position.ts
+        ))),
+    }
+}
