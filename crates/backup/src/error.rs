@@ -66,6 +66,23 @@ pub enum BackupError {
     /// Garbage collection has passed the snapshot.
     #[error("the snapshot at {0} is below the cluster's GC safe point")]
     SnapshotGone(Timestamp),
+    /// Keys were destroyed, without versions, after the snapshot of a backup that was reading them.
+    #[error("keys were destroyed at {0} while the backup was reading them")]
+    Destroyed(Timestamp),
+    /// The cluster has no change feed.
+    #[error("increments need the change feed, which not every node of the cluster supports")]
+    NoFeed,
+    /// The cluster refuses to create the chain's cursor.
+    #[error("increments need a cursor, which the cluster has refused")]
+    NoCursor,
+    /// The temporary file of a merge failed.
+    #[error("cannot merge the increments in {directory}: {why}")]
+    Scratch {
+        /// The directory of the file.
+        directory: String,
+        /// The cause.
+        why: String,
+    },
     /// The target of a restore has data.
     #[error("the target is not empty: it has the {keyspace} key \"{}\"", .key.escape_ascii())]
     NotEmpty {
@@ -122,6 +139,10 @@ impl CodedError for BackupError {
             Self::TooLarge => "CW-BACKUP-TOO-LARGE",
             Self::Concurrent => "CW-BACKUP-CONCURRENT",
             Self::SnapshotGone(_) => "CW-BACKUP-SNAPSHOT-GONE",
+            Self::Destroyed(_) => "CW-BACKUP-DESTROYED",
+            Self::NoFeed => "CW-BACKUP-NO-FEED",
+            Self::NoCursor => "CW-BACKUP-NO-CURSOR",
+            Self::Scratch { .. } => "CW-BACKUP-TEMP-DIR",
             Self::NotEmpty { .. } => "CW-BACKUP-NOT-EMPTY",
             Self::Unfinished(_) => "CW-BACKUP-UNFINISHED",
             Self::Superseded => "CW-BACKUP-SUPERSEDED",
@@ -132,7 +153,9 @@ impl CodedError for BackupError {
     fn is_retryable(&self) -> bool {
         match self {
             Self::Client(error) => error.is_retryable(),
-            Self::Storage { error: StorageError::Unknown(_), .. } | Self::Concurrent => true,
+            Self::Storage { error: StorageError::Unknown(_), .. }
+            | Self::Concurrent
+            | Self::Destroyed(_) => true,
             _ => false,
         }
     }
@@ -152,6 +175,18 @@ impl CodedError for BackupError {
             Self::TooLarge => "back up fewer keys to each location, with --prefix or --span",
             Self::Concurrent => "check `cribwork backup list`, and run one backup at a time",
             Self::SnapshotGone(_) => "old snapshots stay readable only for gc_life_time",
+            Self::Destroyed(_) => {
+                "run the backup again, after UnsafeDestroyRange or KvDeleteRange has ended"
+            }
+            Self::NoCursor => {
+                "delete unused cursors of `cribwork feed cursors`, or select fewer spans"
+            }
+            Self::NoFeed => {
+                "upgrade all nodes; until then, `cribwork backup create` takes full backups"
+            }
+            Self::Scratch { .. } => {
+                "pass --temp-dir with a directory that has room for twice the increments"
+            }
             Self::NotEmpty { .. } => {
                 "restore into a new cluster, delete the keys first, or select other keys with --prefix or --span"
             }

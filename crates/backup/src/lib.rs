@@ -1,4 +1,4 @@
-//! Full backups of a cluster, and restores. Both run as an ordinary client: nodes never see the backup's storage.
+//! Full and incremental backups of a cluster, and restores. All run as an ordinary client: nodes never see the backup's storage.
 //!
 //! A [`Repository`] is one location with a chain of numbered backups. `docs/backup.md` is the user's guide, and
 //! `docs/reference/backup-format.md` specifies the files.
@@ -9,16 +9,20 @@
 //! * `storage/`: the [`Storage`] trait, over memory, a directory or S3.
 //! * `error`, `progress`, `rate_limit`: errors, progress reports and pacing.
 //! * `cluster/`: scans, retries, and the record of an unfinished restore.
-//! * `repository`: reads and extends the chain.
-//! * `create`, `verify`, `prune`, `restore/`: the operations.
+//! * `repository`: reads and writes the files of the chain.
+//! * `chain/`: how backups continue each other, and which times they cover.
+//! * `merge/`: the state at one time, from a full backup and its increments.
+//! * `create/`, `verify`, `prune`, `restore/`: the operations.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may unwrap"))]
 
+mod chain;
 mod cluster;
 mod create;
 mod error;
 mod format;
+mod merge;
 mod progress;
 mod prune;
 mod rate_limit;
@@ -29,15 +33,17 @@ mod storage;
 mod tests;
 mod verify;
 
+pub use chain::{Check, Entry, Interval, RestorePoint, Selection, Survey};
 pub use cluster::{RESTORE_KEY, UnfinishedRestore, cancel_restore, unfinished_restore};
-pub use create::CreateOptions;
+pub use create::{CreateOptions, Created, FollowEvent, FollowOptions, FullReason};
 pub use error::BackupError;
 pub use format::{
-    DataFile, Digest, FORMAT, Keyspace, Manifest, Part, Row, describe_spans, format_time,
+    DataFile, Digest, FORMAT, Increment, Keyspace, Manifest, Part, Row, describe_spans,
+    describe_ts, format_time,
 };
 pub use progress::{Progress, Stage};
 pub use prune::{PruneOptions, Pruned};
-pub use repository::{Repository, RestorePoint};
+pub use repository::{Repository, Scratch};
 pub use restore::{RestoreOptions, Restored};
 #[cfg(feature = "object-store")]
 pub use storage::{Access, LocationError, S3Options, open};

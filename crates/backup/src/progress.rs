@@ -7,6 +7,8 @@ pub enum Stage {
     BackUp,
     /// Reading and checking data files.
     Verify,
+    /// Reading increments, and merging their changes.
+    Merge,
     /// Writing keys to the cluster.
     Restore,
     /// Comparing the cluster's keys with the backup.

@@ -1,11 +1,12 @@
 //! Deletes old backups, and the files of runs that never finished.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use cribwork_types::mutant;
 
+use crate::chain::Check;
 use crate::error::BackupError;
 use crate::format::names;
 use crate::repository::Repository;
@@ -15,7 +16,7 @@ use crate::storage::FileInfo;
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Options of [`Repository::prune`]. A backup is deleted only if every given rule allows it. Without rules, none is.
-/// The newest backup always stays.
+/// The newest backup always stays, and so do the full backup and the increments that a remaining increment builds on.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PruneOptions {
     /// Keep this many of the newest backups.
@@ -43,13 +44,16 @@ pub struct Pruned {
 struct Known {
     run: String,
     time_ms: u64,
+    /// The full backup that it builds on, or its own number.
+    full: u64,
 }
 
 impl Repository {
     /// Deletes backups from the old end of the chain, and the files of abandoned runs.
     ///
     /// # Errors
-    /// [`BackupError`]. Nothing is deleted if a backup that would stay has a damaged manifest or lacks a file.
+    /// [`BackupError`]. Nothing is deleted if a backup that would stay has a damaged manifest, lacks a file, or
+    /// does not continue the backup before it.
     pub async fn prune(&self, options: PruneOptions) -> Result<Pruned, BackupError> {
         // Files are listed first. A run that finishes in between then has its manifest in the chain.
         let mut runs: BTreeMap<String, Vec<FileInfo>> = BTreeMap::new();
@@ -65,22 +69,30 @@ impl Repository {
         }
         for number in &numbers {
             backups.push(match self.manifest(*number).await {
-                Ok(it) => Some(Known { time_ms: it.ts().physical_ms(), run: it.run }),
+                Ok(it) => Some(Known {
+                    time_ms: it.ts().physical_ms(),
+                    full: it.full_number(),
+                    run: it.run,
+                }),
                 Err(error) if error.is_defect() => None,
                 Err(error) => return Err(error),
             });
         }
         let now_ms = self.runtime.wall_ms();
-        let (deleted, kept) = numbers.split_at(count_to_delete(&backups, options, now_ms));
-        for number in kept {
-            let manifest = self.manifest(*number).await?;
-            self.check_presence(&manifest).await?;
-            runs.remove(&manifest.run);
+        let allowed = count_to_delete(&backups, options, now_ms);
+        // An increment needs everything from its full backup on, unless an earlier call has deleted that.
+        let full = backups[allowed].as_ref().and_then(|it| numbers.binary_search(&it.full).ok());
+        let (deleted, kept) = numbers.split_at(full.unwrap_or(allowed));
+        let survey = self.survey_of(kept.to_vec(), Check::Presence, |entry| {
+            runs.remove(&entry.manifest.run);
+        });
+        if let Some(problem) = survey.await?.problems.into_iter().next() {
+            return Err(problem);
         }
         let idle_since_ms = now_ms.saturating_sub(ABANDONED_AFTER.as_millis() as u64);
+        let finished: BTreeSet<&String> = backups.iter().flatten().map(|it| &it.run).collect();
         runs.retain(|run, files| {
-            backups.iter().flatten().any(|backup| backup.run == *run)
-                || files.iter().all(|file| file.modified_ms < idle_since_ms)
+            finished.contains(run) || files.iter().all(|file| file.modified_ms < idle_since_ms)
         });
         let files: Vec<FileInfo> = runs.into_values().flatten().collect();
         let chain = deleted.iter().flat_map(|it| [names::checksum(*it), names::manifest(*it)]);

@@ -4,20 +4,24 @@
 //! order. So every manifest has its data, and a checksum file without a manifest proves that the manifest was lost.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cribwork_types::{Runtime, Timestamp, mutant};
+use cribwork_types::{Runtime, mutant};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::error::BackupError;
+use crate::format::changes::{self, Bounds};
 use crate::format::rows::{self, Row};
-use crate::format::{MANIFEST_BYTES_MAX, Manifest, ManifestError, Part, format_time, names};
-use crate::progress::Progress;
+use crate::format::{DataFile, MANIFEST_BYTES_MAX, Manifest, ManifestError, Part, names, sha256};
+use crate::progress::{Progress, Stage};
 use crate::storage::{FileInfo, Storage, StorageError};
 
 /// Files that an operation handles at a time. Together with the size limit of a file, this bounds its memory.
-const CONCURRENT_FILES: usize = 4;
+pub(crate) const CONCURRENT_FILES: usize = 4;
+/// The limit of [`Scratch::sort_bytes`].
+pub(crate) const SORT_BYTES_MAX: u64 = 64 << 20;
 const CHECKSUM_FILE_BYTES_MAX: u64 = 1024;
 
 /// A location with a chain of numbered backups of one cluster.
@@ -26,29 +30,38 @@ pub struct Repository {
     pub(crate) storage: Arc<dyn Storage>,
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) progress: Arc<dyn Progress>,
+    pub(crate) scratch: Scratch,
 }
 
-/// Selects a backup.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum RestorePoint {
-    /// The newest backup. If that is damaged, an older one is not used instead.
-    #[default]
-    Latest,
-    /// The backup with this timestamp.
-    Timestamp(Timestamp),
-    /// The backup that was taken in this Unix millisecond.
-    TimeMs(u64),
+/// Where and in how much memory increments are merged.
+#[derive(Clone, Debug)]
+pub struct Scratch {
+    /// The directory for temporary files, which have no names and vanish with the process. `None` keeps them in memory.
+    pub directory: Option<PathBuf>,
+    /// The memory in which changes are sorted before they go to a temporary file; at most 64 MiB.
+    pub sort_bytes: u64,
+}
+
+impl Default for Scratch {
+    fn default() -> Self {
+        Self { directory: Some(std::env::temp_dir()), sort_bytes: SORT_BYTES_MAX }
+    }
 }
 
 impl Repository {
     /// Creates a repository that reports no progress.
     pub fn new(storage: Arc<dyn Storage>, runtime: Arc<dyn Runtime>) -> Self {
-        Self { storage, runtime, progress: Arc::new(()) }
+        Self { storage, runtime, progress: Arc::new(()), scratch: Scratch::default() }
     }
 
     /// Reports the progress of its operations to `progress`.
     pub fn with_progress(self, progress: Arc<dyn Progress>) -> Self {
         Self { progress, ..self }
+    }
+
+    /// Merges increments in `scratch`, instead of the system's directory for temporary files.
+    pub fn with_scratch(self, scratch: Scratch) -> Self {
+        Self { scratch, ..self }
     }
 
     /// The numbers of the backups, ascending. A gap is represented by its first number, whose manifest is missing.
@@ -69,6 +82,14 @@ impl Repository {
     /// # Errors
     /// [`BackupError`] if it is missing, damaged or of a newer format.
     pub async fn manifest(&self, number: u64) -> Result<Manifest, BackupError> {
+        Ok(self.manifest_and_hash(number).await?.0)
+    }
+
+    /// Like [`Self::manifest`], with the SHA-256 of the file.
+    pub(crate) async fn manifest_and_hash(
+        &self,
+        number: u64,
+    ) -> Result<(Manifest, String), BackupError> {
         let name = names::manifest(number);
         let content = self.read(&name, MANIFEST_BYTES_MAX).await?;
         let manifest = Manifest::decode(&content, number).map_err(|error| match error {
@@ -83,45 +104,9 @@ impl Repository {
                 Err(BackupError::damaged(&checksum, format!("it does not match {name}")))
             }
             // The writer may have stopped right after the manifest.
-            Ok(_) | Err(BackupError::Missing { .. }) => Ok(manifest),
+            Ok(_) | Err(BackupError::Missing { .. }) => Ok((manifest, sha256(&content))),
             Err(error) => Err(error),
         }
-    }
-
-    /// Returns the manifest of the backup at `point`.
-    ///
-    /// # Errors
-    /// [`BackupError::NotCovered`] if there is none. If a manifest is unreadable and no other matches, its error.
-    pub async fn find(&self, point: RestorePoint) -> Result<Manifest, BackupError> {
-        let numbers = self.numbers().await?;
-        let newest = *numbers.last().ok_or(BackupError::Empty)?;
-        let (first, last, wanted) = match point {
-            RestorePoint::Latest => return self.manifest(newest).await,
-            RestorePoint::Timestamp(ts) => (ts, ts, ts.to_string()),
-            RestorePoint::TimeMs(ms) => {
-                let first = Timestamp::new(ms.min(Timestamp::MAX.physical_ms()), 0);
-                let last = Timestamp(first.get() + (Timestamp::LOGICAL_LIMIT - 1));
-                (first, last, format_time(first))
-            }
-        };
-        let (mut unreadable, mut before, mut after) = (None, None, None);
-        for number in numbers.into_iter().rev() {
-            match self.manifest(number).await {
-                Ok(manifest) if manifest.ts() > last => after = Some(manifest.ts()),
-                Ok(manifest) if manifest.ts() >= first => return Ok(manifest),
-                Ok(manifest) => {
-                    before = Some(manifest.ts());
-                    break;
-                }
-                Err(error) => unreadable = Some(error),
-            }
-        }
-        let nearest = [("before", before), ("after", after)].map(|(side, ts)| match ts {
-            Some(ts) => format!("the nearest {side} it is at {ts} ({})", format_time(ts)),
-            None => format!("there is none {side} it"),
-        });
-        let why = format!("no backup was taken at {wanted}: {}", nearest.join(", and "));
-        Err(unreadable.unwrap_or(BackupError::NotCovered(why)))
     }
 
     /// Reads the rows of one part, and checks them against the manifest.
@@ -135,11 +120,40 @@ impl Repository {
             .map_err(|why| BackupError::damaged(&file.name, why))
     }
 
+    /// Reads every file of one backup, and checks its hash, its order, its bounds and its digest.
+    ///
+    /// # Errors
+    /// [`BackupError`] for the first file that fails.
+    pub async fn verify(&self, manifest: &Manifest) -> Result<(), BackupError> {
+        self.check_presence(manifest).await?;
+        self.progress.begin(Stage::Verify, Some(manifest.files().map(|file| file.bytes).sum()));
+        concurrently(&manifest.parts, |part| self.verify_part(part)).await?;
+        let bounds = manifest.bounds();
+        concurrently(manifest.change_files(), |it| self.verify_changes(it, &bounds)).await.map(drop)
+    }
+
+    async fn verify_part(&self, part: &Part) -> Result<(), BackupError> {
+        self.rows(part).await?;
+        self.progress.advance(part.file.as_ref().map_or(0, |file| file.bytes));
+        Ok(())
+    }
+
+    async fn verify_changes(&self, file: &DataFile, bounds: &Bounds) -> Result<(), BackupError> {
+        let content = self.read(&file.name, rows::FILE_BYTES_MAX as u64).await?;
+        changes::decode(&content, file, bounds)
+            .map_err(|why| BackupError::damaged(&file.name, why))?;
+        self.progress.advance(file.bytes);
+        Ok(())
+    }
+
     /// Checks that the data files of a backup exist and have the right sizes, without reading them.
     ///
     /// # Errors
     /// [`BackupError`] for the first that does not.
     pub async fn check_presence(&self, manifest: &Manifest) -> Result<(), BackupError> {
+        if manifest.files().next().is_none() {
+            return Ok(());
+        }
         let listed = self.list(&names::run_directory(&manifest.run)).await?;
         let sizes: BTreeMap<String, u64> =
             listed.into_iter().map(|it| (it.name, it.size)).collect();
@@ -151,8 +165,9 @@ impl Repository {
         })
     }
 
-    /// Writes a manifest, which completes its backup. Of two writers of one number, only the first succeeds.
-    pub(crate) async fn commit(&self, manifest: &Manifest) -> Result<(), BackupError> {
+    /// Writes a manifest, which completes its backup, and returns its SHA-256. Of two writers of one number, only the
+    /// first succeeds.
+    pub(crate) async fn commit(&self, manifest: &Manifest) -> Result<String, BackupError> {
         let (name, content) = (names::manifest(manifest.number), Bytes::from(manifest.encode()));
         if content.len() as u64 > MANIFEST_BYTES_MAX {
             return Err(BackupError::TooLarge);
@@ -167,7 +182,7 @@ impl Repository {
         if let Err(error) = self.write(&names::checksum(manifest.number), line.into()).await {
             tracing::warn!(%error, "the backup is complete, but has no checksum file");
         }
-        Ok(())
+        Ok(sha256(&content))
     }
 
     /// Creates a file. If the outcome is unknown, or a retry found the file, reads it to see whether it is this one.
@@ -199,7 +214,7 @@ impl Repository {
         self.storage.delete(name).await.map_err(|error| BackupError::storage("delete", name, error))
     }
 
-    async fn read(&self, name: &str, bytes_max: u64) -> Result<Bytes, BackupError> {
+    pub(crate) async fn read(&self, name: &str, bytes_max: u64) -> Result<Bytes, BackupError> {
         self.storage.read(name, bytes_max).await.map_err(|error| match error {
             StorageError::NotFound => BackupError::Missing { name: name.to_owned() },
             StorageError::TooLarge(_) => BackupError::damaged(name, error.to_string()),

@@ -47,10 +47,7 @@ async fn replace(repository: &Repository, name: &str, content: Vec<u8>) {
 }
 
 async fn verify_all(repository: &Repository) -> Result<(), BackupError> {
-    for number in repository.numbers().await? {
-        repository.verify(&repository.manifest(number).await?).await?;
-    }
-    Ok(())
+    repository.survey(Check::Content, |_| {}).await?.problems.into_iter().next().map_or(Ok(()), Err)
 }
 
 /// Writes the data of a backup with one key, taken `number` hours after the epoch.
@@ -64,7 +61,18 @@ async fn uncommitted(repository: &Repository, number: u64) -> Manifest {
         Keyspace::ALL.map(|keyspace| Part { keyspace, span: KeyRange::all(), file: None });
     parts[0].file = Some(file);
     let (spans, settings, parts) = (vec![KeyRange::all()], Default::default(), parts.into());
-    Manifest { format: FORMAT, number, cluster_id: 1, timestamp, run, spans, settings, parts }
+    Manifest {
+        format: 1,
+        number,
+        cluster_id: 1,
+        timestamp,
+        run,
+        spans,
+        settings,
+        parts,
+        cursor: None,
+        increment: None,
+    }
 }
 
 async fn chain(length: u64) -> (Repository, Arc<ManualRuntime>) {
@@ -82,7 +90,7 @@ fn keep(count: usize) -> PruneOptions {
 #[tokio::test]
 async fn format_1_stays_readable() {
     let repository = format_1().await;
-    let manifest = repository.find(RestorePoint::Latest).await.unwrap();
+    let manifest = repository.select(RestorePoint::Latest).await.unwrap().backup;
     let mut rows = Vec::new();
     for part in &manifest.parts {
         let of_part = repository.rows(part).await.unwrap().into_iter();
@@ -128,7 +136,7 @@ async fn a_lost_manifest_is_not_taken_for_a_shorter_chain() {
         let (repository, name) = (chain(3).await.0, names::manifest(number));
         repository.delete(&name).await.unwrap();
         assert_eq!(verify_all(&repository).await, Err(BackupError::Missing { name }));
-        assert_eq!(repository.find(RestorePoint::Latest).await.is_ok(), number < 3);
+        assert_eq!(repository.select(RestorePoint::Latest).await.is_ok(), number < 3);
     }
     let (repository, name) = (chain(3).await.0, names::manifest(2));
     repository.delete(&name).await.unwrap();
@@ -145,7 +153,7 @@ async fn a_manifest_with_a_valid_checksum_is_still_validated() {
         repository.write(&names::manifest(1), manifest.encode().into()).await.unwrap();
         repository.manifest(1).await.unwrap_err().to_string()
     };
-    assert!(error(&|it| it.format = 2).await.contains("format 2, which is newer"));
+    assert!(error(&|it| it.format = 3).await.contains("format 3, which is newer"));
     assert!(error(&|it| it.number = 2).await.contains("manifest of backup 2"));
     assert!(error(&|it| it.parts.truncate(3)).await.contains("do not cover"));
     assert!(error(&|it| it.run = "../x".to_owned()).await.contains("run is invalid"));
@@ -165,13 +173,13 @@ async fn of_two_writers_of_one_number_only_the_first_succeeds() {
     let first = repository.manifest(1).await.unwrap();
     let second = Manifest { cluster_id: 2, ..first.clone() };
     assert_eq!(repository.commit(&second).await, Err(BackupError::Concurrent));
-    assert_eq!(repository.commit(&first).await, Ok(()), "a retry finds its own manifest");
+    assert_eq!(repository.commit(&first).await.map(drop), Ok(()), "a retry finds its own manifest");
 }
 
 #[tokio::test]
 async fn a_restore_point_selects_exactly_one_backup() {
     let (repository, _) = chain(3).await;
-    let find = async |point| repository.find(point).await.map(|it| it.number);
+    let find = async |point| repository.select(point).await.map(|it| it.backup.number);
     let second = Timestamp::new(2 * HOUR_MS, 7);
     assert_eq!(find(RestorePoint::Timestamp(second)).await, Ok(2));
     assert_eq!(find(RestorePoint::TimeMs(HOUR_MS)).await, Ok(1));

@@ -200,6 +200,8 @@ mod tests {
             "backup list gs://bucket",
             "backup create a --span b a",
             "backup create a --rate-limit 0",
+            "backup create a --no-cursor --max-lag 1h",
+            "backup follow a --interval 0s",
             "backup prune a --keep 0",
             "feed follow --raw",
             "feed follow --reset",

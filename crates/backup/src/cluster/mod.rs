@@ -20,7 +20,7 @@ pub(crate) use self::compare::Expected;
 pub use self::restore_record::{
     RESTORE_KEY, UnfinishedRestore, cancel_restore, unfinished_restore,
 };
-use self::retry::Backoff;
+pub(crate) use self::retry::{Backoff, is_transient};
 pub(crate) use self::scan::Scan;
 use crate::error::BackupError;
 

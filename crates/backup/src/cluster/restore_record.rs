@@ -15,7 +15,7 @@ pub const RESTORE_KEY: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xffcribwork/re
 /// A restore that has begun and has neither finished nor been cancelled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnfinishedRestore {
-    /// The timestamp of the backup.
+    /// The timestamp that is being restored.
     pub timestamp: u64,
     /// The keys that are being restored.
     #[serde(with = "spans::many")]
@@ -41,9 +41,9 @@ impl UnfinishedRestore {
         })
     }
 
-    /// True if both restore the same keys from the same backup.
+    /// True if both restore the same keys from the same backup, to the same timestamp.
     pub(crate) fn is_same_restore(&self, other: &Self) -> bool {
-        self.run == other.run && self.spans == other.spans
+        self.run == other.run && self.timestamp == other.timestamp && self.spans == other.spans
     }
 
     pub(crate) fn overlaps(&self, spans: &[KeyRange]) -> bool {

@@ -10,22 +10,26 @@ const ATTEMPTS_MAX: u32 = 6;
 /// The first pause. Each further one is twice as long.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// True if an idempotent request that failed with `error` may succeed later.
+pub(crate) fn is_transient(error: &ClientError) -> bool {
+    error.is_retryable() || matches!(error, ClientError::Unknown { .. })
+}
+
 /// Counts the failures of one request.
 #[derive(Default)]
-pub(super) struct Backoff {
+pub(crate) struct Backoff {
     failures: u32,
 }
 
 impl Backoff {
     /// Pauses before the next attempt, or returns `error` if there should be none.
-    pub(super) async fn wait(
+    pub(crate) async fn wait(
         &mut self,
         runtime: &dyn Runtime,
         error: ClientError,
     ) -> Result<(), ClientError> {
         self.failures += 1;
-        let is_transient = error.is_retryable() || matches!(error, ClientError::Unknown { .. });
-        if !is_transient || self.failures == ATTEMPTS_MAX {
+        if !is_transient(&error) || self.failures == ATTEMPTS_MAX {
             return Err(error);
         }
         tracing::info!(%error, "retrying");

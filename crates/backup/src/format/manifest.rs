@@ -6,8 +6,9 @@ use std::fmt;
 use cribwork_types::{KeyRange, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::changes::Bounds;
 use super::rows::{FILE_BYTES_MAX, FILE_ROWS_MAX};
-use super::{Digest, FORMAT, names, sha256, spans};
+use super::{Digest, FORMAT, FULL_FORMAT, names, sha256, spans};
 
 /// The limit of a manifest. It bounds the memory of a command, and allows about 2 TiB of data with keys of 50 bytes.
 pub(crate) const MANIFEST_BYTES_MAX: u64 = 64 << 20;
@@ -34,6 +35,9 @@ pub enum Keyspace {
 impl Keyspace {
     /// All of them, in the order of a manifest.
     pub const ALL: [Self; 4] = [Self::Txn, Self::RawDefault, Self::RawLock, Self::RawWrite];
+
+    /// Those of raw keys.
+    pub(crate) const RAW: [Self; 3] = [Self::RawDefault, Self::RawLock, Self::RawWrite];
 
     /// The column family of the raw API; `None` for transactional keys.
     pub(crate) fn family(self) -> Option<&'static str> {
@@ -65,17 +69,39 @@ pub struct Manifest {
     pub number: u64,
     /// The source cluster.
     pub cluster_id: u64,
-    /// The timestamp of the snapshot of transactional keys.
+    /// The timestamp of the snapshot of transactional keys, or the end of an increment.
     pub timestamp: u64,
     /// The name of the directory with the data files.
     pub run: String,
     /// The keys that were backed up, as disjoint spans in key order.
     #[serde(with = "spans::many")]
     pub spans: Vec<KeyRange>,
-    /// The source's cluster settings. A restore does not apply them.
+    /// The source's cluster settings, if the backup has raw keys. A restore does not apply them.
     pub settings: BTreeMap<String, String>,
-    /// The parts of each keyspace tile `spans`, so a lost part cannot pass for an absence of data.
+    /// The parts of each copied keyspace tile `spans`, so a lost part cannot pass for an absence of data.
     pub parts: Vec<Part>,
+    /// The cursor that keeps the changes after `timestamp` in the source.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+    /// `None` for a full backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub increment: Option<Increment>,
+}
+
+/// The changes of transactional keys since the backup before.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Increment {
+    /// The timestamp of the backup before. The changes committed above it.
+    pub from: u64,
+    /// The number of the full backup that the increments build on.
+    pub full: u64,
+    /// The SHA-256 of the manifest before.
+    pub previous_sha256: String,
+    /// True if the manifest's parts hold a copy of all raw keys.
+    pub has_raw: bool,
+    /// The change files. Their keys may overlap, and a version may be in several.
+    pub files: Vec<DataFile>,
 }
 
 /// An interval of one keyspace.
@@ -125,25 +151,52 @@ pub(crate) enum ManifestError {
 }
 
 impl Manifest {
-    /// The timestamp of the snapshot.
+    /// The timestamp of the snapshot, or the end of an increment.
     pub fn ts(&self) -> Timestamp {
         Timestamp(self.timestamp)
     }
 
-    /// The data files.
-    pub fn files(&self) -> impl Iterator<Item = &DataFile> {
-        self.parts.iter().filter_map(|part| part.file.as_ref())
+    /// The number of the full backup that a restore of this backup starts with.
+    pub fn full_number(&self) -> u64 {
+        self.increment.as_ref().map_or(self.number, |increment| increment.full)
     }
 
-    /// The digest of the transactional keys.
+    /// True if the backup has a copy of the raw keys.
+    pub fn has_raw(&self) -> bool {
+        self.increment.as_ref().is_none_or(|increment| increment.has_raw)
+    }
+
+    /// The data files, including the change files.
+    pub fn files(&self) -> impl Iterator<Item = &DataFile> {
+        self.parts.iter().filter_map(|part| part.file.as_ref()).chain(self.change_files())
+    }
+
+    /// The change files. A full backup has none.
+    pub fn change_files(&self) -> &[DataFile] {
+        self.increment.as_ref().map_or(&[], |increment| &increment.files)
+    }
+
+    /// What the change files may hold.
+    pub(crate) fn bounds(&self) -> Bounds {
+        let from = self.increment.as_ref().map_or(self.timestamp, |increment| increment.from);
+        Bounds { spans: self.spans.clone(), from: Timestamp(from), to: self.ts() }
+    }
+
+    /// The digest of the transactional keys of a full backup. That of an increment is empty.
     pub fn txn_digest(&self) -> Digest {
         let parts = self.parts.iter().filter(|part| part.keyspace == Keyspace::Txn);
         parts.filter_map(|part| Some(part.file.as_ref()?.digest)).sum()
     }
 
+    /// The number of transactional keys, or of versions in an increment.
+    pub fn txn_rows(&self) -> u64 {
+        self.files().map(|file| file.rows).sum::<u64>() - self.raw_rows()
+    }
+
     /// The number of raw keys.
     pub fn raw_rows(&self) -> u64 {
-        self.files().map(|file| file.rows).sum::<u64>() - self.txn_digest().rows
+        let parts = self.parts.iter().filter(|part| part.keyspace != Keyspace::Txn);
+        parts.filter_map(|part| Some(part.file.as_ref()?.rows)).sum()
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -186,26 +239,44 @@ impl Manifest {
         if self.spans.is_empty() || spans::normalize(&self.spans) != self.spans {
             return Err("its spans are empty, unordered or overlapping".to_owned());
         }
+        if self.cursor.as_ref().is_some_and(|name| !names::is_cursor(name)) {
+            return Err("its cursor is not one of a backup".to_owned());
+        }
+        if (self.format == FULL_FORMAT) != self.increment.is_none() {
+            return Err(format!("its fields are not those of format {}", self.format));
+        }
+        if let Some(increment) = &self.increment
+            && (increment.from >= self.timestamp || !(1..number).contains(&increment.full))
+        {
+            return Err("its interval or its full backup is impossible".to_owned());
+        }
         for keyspace in Keyspace::ALL {
+            let is_copied = match keyspace {
+                Keyspace::Txn => self.increment.is_none(),
+                _ => self.has_raw(),
+            };
             let parts = self.parts.iter().filter(|part| part.keyspace == keyspace);
-            if !spans::tiles(&self.spans, parts.map(|part| &part.span)) {
+            let copied = if is_copied { &self.spans[..] } else { &[] };
+            if !spans::tiles(copied, parts.map(|part| &part.span)) {
                 return Err(format!("its parts do not cover the {keyspace} keys exactly once"));
             }
         }
         for part in &self.parts {
             let Some(file) = &part.file else { continue };
-            if !names::is_data_file_of(&self.run, &file.name) {
-                return Err(format!("the file name {:?} is outside the backup", file.name));
-            }
-            let fits = file.size.max(file.bytes) <= FILE_BYTES_MAX as u64
-                && (file.digest.rows..=FILE_ROWS_MAX).contains(&file.rows)
-                && file.digest.bytes <= file.bytes
-                && (part.keyspace != Keyspace::Txn || file.digest.rows == file.rows);
-            if !fits {
-                return Err(format!("the totals of {} are impossible", file.name));
-            }
+            self.validate_file(file, part.keyspace == Keyspace::Txn)?;
         }
-        Ok(())
+        self.change_files().iter().try_for_each(|file| self.validate_file(file, false))
+    }
+
+    fn validate_file(&self, file: &DataFile, digest_covers_all: bool) -> Result<(), String> {
+        if !names::is_data_file_of(&self.run, &file.name) {
+            return Err(format!("the file name {:?} is outside the backup", file.name));
+        }
+        let fits = file.size.max(file.bytes) <= FILE_BYTES_MAX as u64
+            && (file.digest.rows..=FILE_ROWS_MAX).contains(&file.rows)
+            && file.digest.bytes <= file.bytes
+            && (!digest_covers_all || file.digest.rows == file.rows);
+        if fits { Ok(()) } else { Err(format!("the totals of {} are impossible", file.name)) }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The backup format: file names, manifests, data files and digests. No I/O.
 
+pub(crate) mod changes;
 mod digest;
 #[cfg(test)]
 mod fuzz;
@@ -14,13 +15,15 @@ use cribwork_types::Timestamp;
 use sha2::{Digest as _, Sha256};
 
 pub use self::digest::Digest;
-pub use self::manifest::{DataFile, Keyspace, Manifest, Part};
+pub use self::manifest::{DataFile, Increment, Keyspace, Manifest, Part};
 pub(crate) use self::manifest::{MANIFEST_BYTES_MAX, ManifestError};
 pub use self::rows::Row;
 pub use self::spans::describe as describe_spans;
 
-/// The format that this build writes, and the newest that it reads.
-pub const FORMAT: u32 = 1;
+/// The newest format that this build reads, and the format of its increments.
+pub const FORMAT: u32 = 2;
+/// The format of full backups. Builds that know no increments can restore them.
+pub(crate) const FULL_FORMAT: u32 = 1;
 
 /// The SHA-256 of `bytes`, in lowercase hexadecimal.
 pub(crate) fn sha256(bytes: &[u8]) -> String {
@@ -31,4 +34,9 @@ pub(crate) fn sha256(bytes: &[u8]) -> String {
 pub fn format_time(ts: Timestamp) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ts.physical_ms()))
         .to_string()
+}
+
+/// Describes `ts` in a message, with its time.
+pub fn describe_ts(ts: Timestamp) -> String {
+    format!("{ts} ({})", format_time(ts))
 }

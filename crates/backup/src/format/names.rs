@@ -2,12 +2,13 @@
 
 /// The directory of manifests and their checksum files.
 pub(crate) const CHAIN: &str = "chain";
-/// The directory with one subdirectory of data files for each run of `create`.
+/// The directory with one subdirectory of data files for each backup.
 pub(crate) const DATA: &str = "data";
 
 const NUMBER_DIGITS: usize = 10;
 pub(crate) const NUMBER_MAX: u64 = 10_u64.pow(NUMBER_DIGITS as u32) - 1;
 const PROBE: &str = "probe";
+const CURSOR_PREFIX: &str = "backup/";
 
 pub(crate) fn manifest(number: u64) -> String {
     format!("{CHAIN}/{number:0NUMBER_DIGITS$}.json")
@@ -25,6 +26,16 @@ pub(crate) fn checksum_line(number: u64, manifest: &[u8]) -> String {
 
 pub(crate) fn run(ts: u64, random: u32) -> String {
     format!("{ts}-{random:08x}")
+}
+
+/// The name of the cursor that `run` creates in the cluster.
+pub(crate) fn cursor(run: &str) -> String {
+    format!("{CURSOR_PREFIX}{run}")
+}
+
+/// True if a backup could have created this cursor. A manifest cannot make a command move or delete any other.
+pub(crate) fn is_cursor(name: &str) -> bool {
+    name.strip_prefix(CURSOR_PREFIX).is_some_and(is_run)
 }
 
 pub(crate) fn run_directory(run: &str) -> String {

@@ -22,8 +22,8 @@ const MAGIC: &[u8] = b"cribrows\x01";
 const PLAIN: u8 = 1;
 const EXPIRING: u8 = 2;
 /// The most bytes that a row takes besides its key and value.
-const ROW_OVERHEAD_MAX: usize = 1 + 8 + 4 + 4;
-const IN_MEMORY: &str = "writing to memory cannot fail";
+pub(super) const ROW_OVERHEAD_MAX: usize = 1 + 8 + 4 + 4;
+pub(super) const IN_MEMORY: &str = "writing to memory cannot fail";
 
 /// One key and its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +59,20 @@ impl Totals {
         totals
     }
 
+    /// Returns the manifest's entry for a file with these totals, and its content.
+    pub(super) fn describe(self, name: String, content: Vec<u8>) -> (DataFile, Bytes) {
+        let Self { rows, bytes, digest } = self;
+        let (size, sha256) = (content.len() as u64, sha256(&content));
+        (DataFile { name, size, sha256, rows, bytes, digest }, content.into())
+    }
+
+    pub(super) fn check(&self, file: &DataFile) -> Result<(), String> {
+        match *self == (Self { rows: file.rows, bytes: file.bytes, digest: file.digest }) {
+            true => Ok(()),
+            false => Err("its rows differ from the digest in the manifest".to_owned()),
+        }
+    }
+
     fn add(&mut self, row: &Row) {
         self.rows += 1;
         self.bytes += row.bytes();
@@ -76,8 +90,7 @@ pub(crate) struct FileWriter {
 
 impl FileWriter {
     pub(crate) fn new() -> Self {
-        let frame = FrameInfo::new().block_size(BlockSize::Max256KB).content_checksum(true);
-        let mut encoder = FrameEncoder::with_frame_info(frame, Vec::new());
+        let mut encoder = encoder();
         encoder.write_all(MAGIC).expect(IN_MEMORY);
         Self { encoder, totals: Totals::default() }
     }
@@ -105,31 +118,36 @@ impl FileWriter {
 
     /// Returns the file's entry for the manifest, and its content.
     pub(crate) fn finish(self, name: String) -> (DataFile, Bytes) {
-        let content = self.encoder.finish().expect(IN_MEMORY);
-        let Totals { rows, bytes, digest } = self.totals;
-        let (size, sha256) = (content.len() as u64, sha256(&content));
-        (DataFile { name, size, sha256, rows, bytes, digest }, content.into())
+        self.totals.describe(name, self.encoder.finish().expect(IN_MEMORY))
     }
+}
+
+pub(super) fn encoder() -> FrameEncoder<Vec<u8>> {
+    let frame = FrameInfo::new().block_size(BlockSize::Max256KB).content_checksum(true);
+    FrameEncoder::with_frame_info(frame, Vec::new())
 }
 
 /// Decodes a file, and checks it against its entry in the manifest. The error says what is wrong.
 pub(crate) fn decode(content: &[u8], file: &DataFile, span: &KeyRange) -> Result<Vec<Row>, String> {
+    let rows = parse(decompress(content, file, MAGIC)?).map_err(|error| error.to_string())?;
+    if [rows.first(), rows.last()].into_iter().flatten().any(|row| !span.contains(&row.key)) {
+        return Err(format!("it has keys outside {span}"));
+    }
+    Totals::of(&rows).check(file)?;
+    Ok(rows)
+}
+
+/// Checks the size and hash of a file, and decompresses no more than its entry in the manifest allows.
+pub(super) fn decompress(content: &[u8], file: &DataFile, magic: &[u8]) -> Result<Bytes, String> {
     check_size(content.len() as u64, file)?;
     if sha256(content) != file.sha256 {
         return Err("its SHA-256 differs from the one in the manifest".to_owned());
     }
-    let expected = file.bytes as usize + file.rows as usize * ROW_OVERHEAD_MAX + MAGIC.len();
+    let expected = file.bytes as usize + file.rows as usize * ROW_OVERHEAD_MAX + magic.len();
     let mut plain = Vec::with_capacity(expected);
     let read = FrameDecoder::new(content).take(expected as u64 + 1).read_to_end(&mut plain);
     read.map_err(|error| format!("it cannot be decompressed: {error}"))?;
-    let rows = parse(plain.into()).map_err(|error| error.to_string())?;
-    if [rows.first(), rows.last()].into_iter().flatten().any(|row| !span.contains(&row.key)) {
-        return Err(format!("it has keys outside {span}"));
-    }
-    if Totals::of(&rows) != (Totals { rows: file.rows, bytes: file.bytes, digest: file.digest }) {
-        return Err("its rows differ from the digest in the manifest".to_owned());
-    }
-    Ok(rows)
+    Ok(plain.into())
 }
 
 pub(crate) fn check_size(size: u64, file: &DataFile) -> Result<(), String> {

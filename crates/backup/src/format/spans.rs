@@ -23,6 +23,13 @@ pub(crate) fn normalize(spans: &[KeyRange]) -> Vec<KeyRange> {
     joined
 }
 
+/// True if one of the normalized `spans` has `key`.
+pub(crate) fn contains(spans: &[KeyRange], key: &[u8]) -> bool {
+    spans[..spans.partition_point(|span| span.start <= key)]
+        .last()
+        .is_some_and(|it| it.contains(key))
+}
+
 /// Divides `span` at those of the ascending `keys` that lie inside it.
 pub(crate) fn divide(span: &KeyRange, keys: &[Bytes]) -> Vec<KeyRange> {
     let inner = || keys.iter().filter(|key| span.contains(key) && **key != span.start);

@@ -9,9 +9,10 @@ use bytes::Bytes;
 use cribwork_client::{ClientError, Isolation, Transaction, TransactionOptions};
 use cribwork_types::{KeyRange, Timestamp, mutant};
 
+use crate::chain::Selection;
 use crate::cluster::{Cluster, RESTORE_KEY, Scan, UnfinishedRestore};
 use crate::error::BackupError;
-use crate::format::{Keyspace, Manifest};
+use crate::format::Keyspace;
 
 /// How long the check that the target is empty may take. It visits every range, and skips deleted keys.
 const EMPTY_CHECK_TIMEOUT: Duration = Duration::from_secs(60 * 60);
@@ -27,10 +28,10 @@ impl<'c> Claim<'c> {
     /// Checks that the target is empty or holds this restore, and records this process as its owner.
     pub(super) async fn take(
         cluster: &'c Cluster,
-        manifest: &Manifest,
+        selection: &Selection,
         spans: Vec<KeyRange>,
     ) -> Result<Self, BackupError> {
-        let (timestamp, run) = (manifest.timestamp, manifest.run.clone());
+        let (timestamp, run) = (selection.ts.get(), selection.backup.run.clone());
         let own = UnfinishedRestore { timestamp, spans, run, owner: cluster.runtime.random_u64() };
         let is_resumed = cluster.retry(|| try_take(cluster, &own)).await??;
         Ok(Self { cluster, record: own.encode(), is_resumed })

@@ -1,6 +1,6 @@
 //! Restores a backup with ordinary writes.
 //!
-//! - `plan`: divides the work into pieces, and chooses split keys. Pure.
+//! - `plan`: orders the pieces, and chooses split keys. Pure.
 //! - `claim`: claims the target, and fences earlier processes.
 //! - `presplit`: splits and scatters the target.
 //! - `write`: writes rows in batches.
@@ -13,14 +13,15 @@ mod write;
 use std::num::NonZeroU64;
 
 use cribwork_client::Client;
-use cribwork_types::{KeyRange, Timestamp, mutant};
+use cribwork_types::{KeyRange, mutant};
 
 use self::claim::Claim;
-use self::plan::Piece;
 use self::write::Writer;
+use crate::chain::Selection;
 use crate::cluster::{Cluster, Expected, Scan};
 use crate::error::BackupError;
-use crate::format::{Digest, Keyspace, Manifest, Row};
+use crate::format::{Digest, Keyspace, Row};
+use crate::merge::{Merged, Piece};
 use crate::progress::Stage;
 use crate::rate_limit::RateLimit;
 use crate::repository::{Repository, concurrently};
@@ -52,23 +53,27 @@ pub struct Restored {
 }
 
 impl Repository {
-    /// Writes a backup into a cluster, and compares the result with the backup. The target's spans must be empty, or
-    /// hold an unfinished restore of the same keys from the same backup.
+    /// Writes the selected state into a cluster, and compares the result with the backups. The target's spans must be
+    /// empty, or hold an unfinished restore of the same keys and the same selection.
     ///
     /// # Errors
     /// [`BackupError`]. Once writing has begun, the restore stays [unfinished](crate::unfinished_restore) until a later
     /// call completes it.
     pub async fn restore(
         &self,
-        manifest: &Manifest,
+        selection: &Selection,
         client: &Client,
         options: &RestoreOptions,
     ) -> Result<Restored, BackupError> {
-        let spans = plan::spans(manifest, options.spans.as_deref())?;
-        let pieces = plan::pieces(manifest, &spans);
-        self.check_presence(manifest).await?;
+        let spans = plan::spans(&selection.full, options.spans.as_deref())?;
+        self.check_presence(&selection.full).await?;
+        if selection.raw.number != selection.full.number {
+            self.check_presence(&selection.raw).await?;
+        }
+        let merged = self.merge(selection, &spans).await?;
+        let pieces = merged.pieces();
         let cluster = Cluster::new(client, &self.runtime);
-        let claim = Claim::take(&cluster, manifest, spans).await?;
+        let claim = Claim::take(&cluster, selection, spans).await?;
         let total = pieces.iter().map(Piece::bytes).sum();
         self.progress.begin(Stage::Restore, Some(total));
         if let Some(range_bytes) = options.range_bytes {
@@ -78,9 +83,10 @@ impl Repository {
         let writer = Writer::new(&cluster, &claim, rate_limit, &*self.progress);
         let (order, is_resumed) = (plan::interleave(&pieces), claim.is_resumed());
         let rows =
-            concurrently(&order, |it| self.write_piece(&cluster, &writer, it, is_resumed)).await?;
+            concurrently(&order, |it| self.write_piece(&cluster, &merged, &writer, it, is_resumed))
+                .await?;
         self.progress.begin(Stage::Compare, Some(total));
-        let txn_digest = match self.compare_all(&cluster, &pieces).await {
+        let txn_digest = match self.compare_all(&cluster, &merged, &pieces).await {
             Ok(digest) => digest,
             // Applications may have written since another process finished the restore.
             Err(error) => return Err(claim.check().await.err().unwrap_or(error)),
@@ -100,22 +106,25 @@ impl Repository {
     async fn write_piece(
         &self,
         cluster: &Cluster,
+        merged: &Merged<'_>,
         writer: &Writer<'_>,
         piece: &Piece<'_>,
         is_resumed: bool,
     ) -> Result<u64, BackupError> {
-        if piece.part.file.is_none() {
+        if piece.is_empty() {
             return Ok(0);
         }
         let keyspace = piece.part.keyspace;
-        let count = match piece.digest() {
-            Some(digest) if is_resumed && is_written(cluster, piece, digest).await? => {
+        let digest = if is_resumed { merged.digest(piece).await? } else { None };
+        let count = match digest {
+            Some(digest) if is_written(cluster, piece, digest).await? => {
                 self.progress.advance(piece.bytes());
                 digest.rows
             }
             _ => {
-                let rows = self.rows_of(piece).await?;
-                self.progress.advance(piece.bytes() - rows.iter().map(Row::bytes).sum::<u64>());
+                let rows = merged.rows(piece).await?;
+                let bytes = rows.iter().map(Row::bytes).sum();
+                self.progress.advance(piece.bytes().saturating_sub(bytes));
                 writer.write(keyspace, &rows).await?;
                 rows.len() as u64
             }
@@ -127,34 +136,13 @@ impl Repository {
     async fn compare_all(
         &self,
         cluster: &Cluster,
+        merged: &Merged<'_>,
         pieces: &[Piece<'_>],
     ) -> Result<Digest, BackupError> {
         let hold = cluster.hold_now().await?;
-        let digests = concurrently(pieces, |it| self.compare_piece(cluster, it, hold.ts())).await;
+        let digests = concurrently(pieces, |it| merged.compare(cluster, it, hold.ts())).await;
         hold.release().await;
         Ok(digests?.into_iter().sum())
-    }
-
-    async fn compare_piece(
-        &self,
-        cluster: &Cluster,
-        piece: &Piece<'_>,
-        ts: Timestamp,
-    ) -> Result<Digest, BackupError> {
-        let expected = match piece.digest() {
-            Some(digest) => Expected::of_digest(digest),
-            None => Expected::of_rows(&self.rows_of(piece).await?),
-        };
-        let (keyspace, digest) = (piece.part.keyspace, expected.digest);
-        cluster.compare(keyspace, &piece.span, ts, expected).await?;
-        self.progress.advance(piece.bytes());
-        Ok(if keyspace == Keyspace::Txn { digest } else { Digest::default() })
-    }
-
-    async fn rows_of(&self, piece: &Piece<'_>) -> Result<Vec<Row>, BackupError> {
-        let mut rows = self.rows(piece.part).await?;
-        rows.retain(|row| piece.span.contains(&row.key));
-        Ok(rows)
     }
 }
 

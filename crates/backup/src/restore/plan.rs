@@ -1,33 +1,14 @@
-//! Divides a restore into pieces, and chooses where to split the target.
+//! Chooses the spans of a restore, the order of its pieces, and where to split the target.
 
 use bytes::Bytes;
 use cribwork_types::KeyRange;
 
 use crate::error::BackupError;
-use crate::format::{Digest, Manifest, Part, spans};
+use crate::format::{Manifest, spans};
+use crate::merge::Piece;
 
 /// Pieces that are written at the same time come from this many distant key ranges.
 const STRIPES: usize = 4;
-
-/// The keys of one part that are restored.
-#[derive(Debug)]
-pub(super) struct Piece<'m> {
-    pub(super) part: &'m Part,
-    pub(super) span: KeyRange,
-}
-
-impl Piece<'_> {
-    /// The bytes of the whole part: an upper bound for the piece.
-    pub(super) fn bytes(&self) -> u64 {
-        self.part.file.as_ref().map_or(0, |file| file.bytes)
-    }
-
-    /// The digest of the piece's rows, if the manifest has it and none of them expires.
-    pub(super) fn digest(&self) -> Option<Digest> {
-        let Some(file) = &self.part.file else { return Some(Digest::default()) };
-        (self.span == self.part.span && file.digest.rows == file.rows).then_some(file.digest)
-    }
-}
 
 /// The spans to restore, normalized.
 pub(super) fn spans(
@@ -42,14 +23,6 @@ pub(super) fn spans(
         None => return Ok(wanted),
     };
     Err(BackupError::NotCovered(why))
-}
-
-/// The pieces that tile `spans` in each keyspace.
-pub(super) fn pieces<'m>(manifest: &'m Manifest, spans: &[KeyRange]) -> Vec<Piece<'m>> {
-    let of_part = |part: &'m Part| {
-        spans.iter().map(move |span| Piece { part, span: span.intersection(&part.span) })
-    };
-    manifest.parts.iter().flat_map(of_part).filter(|piece| !piece.span.is_empty()).collect()
 }
 
 /// Keys that divide the pieces into ranges of at least `range_bytes`.
@@ -77,7 +50,7 @@ pub(super) fn interleave<T>(items: &[T]) -> Vec<&T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::{DataFile, Keyspace};
+    use crate::format::{DataFile, Keyspace, Part};
 
     #[test]
     fn interleaving_keeps_every_item_once() {
@@ -95,7 +68,7 @@ mod tests {
         let txn =
             [("", 20), ("c", 4), ("e", 4), ("g", 4)].map(|it| part(Keyspace::Txn, it.0, it.1));
         let raw = [("", 1), ("d", 6)].map(|it| part(Keyspace::RawDefault, it.0, it.1));
-        let pieces = txn.iter().chain(&raw).map(|part| Piece { part, span: part.span.clone() });
+        let pieces = txn.iter().chain(&raw).map(|part| Piece::unchanged(part, part.span.clone()));
         assert_eq!(split_keys(&pieces.collect::<Vec<_>>(), 10), ["c", "e"]);
     }
 }

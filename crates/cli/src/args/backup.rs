@@ -1,6 +1,7 @@
 //! The arguments of `backup` and `restore`.
 
 use std::num::{NonZeroU64, NonZeroUsize};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,20 +17,32 @@ AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. Backups are not encrypt
 Examples:
   cribwork backup create /backups/main
   cribwork backup create s3://backups/main --rate-limit 20MiB
+  cribwork backup follow /backups/main --full-every 1d
   cribwork backup verify /backups/main
   cribwork backup prune /backups/main --keep 7
   cribwork restore /backups/main";
 
 const CREATE_HELP: &str = "\
-Transactional keys are one consistent snapshot. Raw keys are copied one after another, with their expiry, so their copy
-is consistent only if no client writes them meanwhile. --timeout applies to each request to the cluster.";
+The first backup is a full one: a consistent snapshot of the transactional keys. Later ones are increments, with every
+change since the backup before, so that any time in between can be restored. Each backup copies all raw keys, one after
+another, so their copy is consistent only if no client writes them meanwhile.
+
+The chain's cursor holds back garbage collection in the whole cluster until the next backup, for up to --max-lag. For a
+single backup, pass --no-cursor. --timeout applies to each request to the cluster.";
+
+const FOLLOW_HELP: &str = "\
+Takes a full backup whenever one is needed, and otherwise increments of the transactional keys. Only full backups have
+raw keys; `cribwork backup create` may run at the same time to copy them. While nothing changes, it writes an increment
+every five minutes. It waits for an unavailable cluster, and continues the chain when it is started again. On SIGINT or
+SIGTERM it writes a last increment.";
 
 const VERIFY_HELP: &str = "\
 Reads every file, and checks its hash, its order and its bounds. It needs no cluster, unless --against is given.";
 
 const PRUNE_HELP: &str = "\
-Deletes an old backup only if every given rule allows it. The newest backup always stays. Also deletes the files of
-interrupted backups that are more than a day old; without a rule, it deletes only those.";
+Deletes an old backup only if every given rule allows it. The newest backup always stays, and so does everything
+that a remaining increment builds on. Also deletes the files of interrupted backups that are more than a day old; without
+a rule, it deletes only those.";
 
 pub(super) const RESTORE_HELP: &str = "\
 The cluster may have any number of nodes, and must have no keys in the restored spans. Keep applications away until the
@@ -39,27 +52,47 @@ request to the cluster.
 
 Examples:
   cribwork restore /backups/main
-  cribwork restore s3://backups/main --to 462872921866502146 --prefix user/";
+  cribwork restore s3://backups/main --to 462872921866502146 --prefix user/
+  cribwork restore /backups/main --to 2030-01-31T12:00:00Z";
 
 const URL: &str = "A directory, or s3://BUCKET/PREFIX";
 
 /// Subcommands of `backup`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Backup {
-    /// Take a full backup while the cluster is serving
+    /// Take a backup while the cluster is serving: a full one, or an increment if the location has one
     #[command(after_help = CREATE_HELP)]
     Create {
         #[arg(help = URL)]
         url: String,
+        /// Take a full backup, after an increment that keeps the chain free of gaps
+        #[arg(long)]
+        full: bool,
+        /// Take a full backup and leave no cursor, so that nothing holds back garbage collection afterwards
+        #[arg(long, conflicts_with = "max_lag")]
+        no_cursor: bool,
         #[command(flatten)]
-        keys: Keys,
-        /// Read at most this many bytes of keys and values per second, such as 20MiB
-        #[arg(long, value_name = "SIZE", value_parser = parse::rate)]
-        rate_limit: Option<NonZeroU64>,
+        source: BackupSource,
         #[command(flatten)]
         s3: S3,
     },
-    /// List the backups, oldest first
+    /// Write increments until stopped
+    #[command(after_help = FOLLOW_HELP)]
+    Follow {
+        #[arg(help = URL)]
+        url: String,
+        /// Write an increment this often while keys change
+        #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = positive)]
+        interval: Duration,
+        /// Take a full backup whenever the newest one is this old, such as 1d
+        #[arg(long, value_name = "AGE", value_parser = positive)]
+        full_every: Option<Duration>,
+        #[command(flatten)]
+        source: BackupSource,
+        #[command(flatten)]
+        s3: S3,
+    },
+    /// List the backups, oldest first, and the times that can be restored
     List {
         #[arg(help = URL)]
         url: String,
@@ -71,13 +104,15 @@ pub(crate) enum Backup {
     Verify {
         #[arg(help = URL)]
         url: String,
-        /// Check only the backup with this timestamp or time, as listed by `cribwork backup list`
+        /// Check only the backups that a restore to this timestamp or RFC 3339 time needs
         #[arg(long, value_name = "TIME", value_parser = parse::restore_point)]
         at: Option<RestorePoint>,
-        /// Also compare the transactional keys of the last checked backup with the source cluster, which must still
-        /// have that snapshot
+        /// Also compare the transactional keys at that time, or of the newest backup, with the source cluster, which
+        /// must still have that snapshot
         #[arg(long)]
         against: bool,
+        #[command(flatten)]
+        temp_dir: TempDir,
         #[command(flatten)]
         s3: S3,
     },
@@ -86,7 +121,7 @@ pub(crate) enum Backup {
     Prune {
         #[arg(help = URL)]
         url: String,
-        /// Keep this many of the newest backups
+        /// Keep this many of the newest backups, full or incremental
         #[arg(long, value_name = "COUNT")]
         keep: Option<NonZeroUsize>,
         /// Delete only backups that are older than this, such as 30d
@@ -104,7 +139,7 @@ pub(crate) enum Backup {
 pub(crate) struct Restore {
     #[arg(help = URL, required_unless_present = "cancel")]
     pub(crate) url: Option<String>,
-    /// Restore the backup with this timestamp or time, as listed by `cribwork backup list` [default: the newest]
+    /// Restore the state at this timestamp or RFC 3339 time, which the chain must cover [default: the newest]
     #[arg(long, value_name = "TIME", value_parser = parse::restore_point)]
     pub(crate) to: Option<RestorePoint>,
     #[command(flatten)]
@@ -116,7 +151,29 @@ pub(crate) struct Restore {
     #[arg(long, conflicts_with_all = ["url", "to", "prefix", "span", "rate_limit"])]
     pub(crate) cancel: bool,
     #[command(flatten)]
+    pub(crate) temp_dir: TempDir,
+    #[command(flatten)]
     pub(crate) s3: S3,
+}
+
+// What `create` and `follow` read, and how.
+#[derive(Debug, Args)]
+pub(crate) struct BackupSource {
+    #[command(flatten)]
+    pub(crate) keys: Keys,
+    /// Read at most this many bytes of keys and values per second, such as 20MiB
+    #[arg(long, value_name = "SIZE", value_parser = parse::rate)]
+    pub(crate) rate_limit: Option<NonZeroU64>,
+    /// How long the chain's cursor holds back garbage collection for the next increment [default: as before, or 24h]
+    #[arg(long, value_name = "DURATION", value_parser = positive)]
+    pub(crate) max_lag: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TempDir {
+    /// Merge increments in this directory, which needs room for twice their size [default: TMPDIR, or /tmp]
+    #[arg(long, value_name = "PATH")]
+    pub(crate) temp_dir: Option<PathBuf>,
 }
 
 // Selects raw and transactional keys alike.
@@ -138,4 +195,8 @@ pub(crate) struct S3 {
     /// If no keys are set, get credentials from the instance metadata service, the container or a web identity
     #[arg(long)]
     pub(crate) s3_instance_credentials: bool,
+}
+
+fn positive(text: &str) -> Result<Duration, String> {
+    Some(parse::duration(text)?).filter(|it| !it.is_zero()).ok_or("must be above zero".to_owned())
 }

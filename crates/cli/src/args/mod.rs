@@ -22,7 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{Args, Parser, Subcommand};
 
-pub(crate) use self::backup::{Backup, Keys, Restore, S3};
+pub(crate) use self::backup::{Backup, BackupSource, Keys, Restore, S3, TempDir};
 pub(crate) use self::data::{
     Apply, Cas, Data, Delete, Family, Get, Kv, KvCommand, Listing, Put, Show, Span, Txn,
 };
@@ -153,7 +153,7 @@ pub(crate) enum Command {
     /// Follow the changes of transactional keys, and manage cursors
     #[command(subcommand, after_help = feed::FEED_HELP)]
     Feed(Feed),
-    /// Create, list, verify or prune backups, in a directory or in S3
+    /// Create, follow, list, verify or prune backups, in a directory or in S3
     #[command(subcommand, after_help = backup::BACKUP_HELP)]
     Backup(Backup),
     /// Restore a backup into a cluster

@@ -1,6 +1,6 @@
 //! `backup` and `restore`.
 //!
-//! - `create`, `inspect` (`list` and `verify`), `prune`, `restore`: the commands.
+//! - `create` (with `follow`), `inspect` (`list` and `verify`), `prune`, `restore`: the commands.
 //! - `progress`: the progress bar.
 //! - `summary`: how a backup is printed.
 
@@ -13,25 +13,33 @@ mod summary;
 
 use std::sync::Arc;
 
-use cribwork_backup::{Access, PruneOptions, Repository, S3Options};
+use cribwork_backup::{
+    Access, CreateOptions, FollowOptions, PruneOptions, Repository, S3Options, Scratch,
+};
 use cribwork_types::KeyRange;
 
 use self::progress::Bar;
 pub(crate) use self::restore::{Unfinished, restore, unfinished};
 use super::data::span::with_prefix;
-use crate::args::{Backup, Keys, S3};
+use crate::args::{Backup, Keys, S3, TempDir};
 use crate::context::Context;
 use crate::output::failure::Failure;
 
 pub(crate) async fn backup(context: &Context, command: Backup) -> Result<(), Failure> {
     let existing = |url: &str, s3| open(context, url, s3, Access::Existing);
     match command {
-        Backup::Create { url, keys, rate_limit, s3 } => {
-            create::create(context, &url, s3, spans(keys)?, rate_limit).await
+        Backup::Create { url, full, no_cursor, source, s3 } => {
+            let options = CreateOptions { full, no_cursor, ..create::options(source)? };
+            create::create(context, &url, s3, options).await
+        }
+        Backup::Follow { url, interval, full_every, source, s3 } => {
+            let options = FollowOptions { create: create::options(source)?, interval, full_every };
+            create::follow(context, &url, s3, options).await
         }
         Backup::List { url, s3 } => inspect::list(context, &existing(&url, s3)?.0).await,
-        Backup::Verify { url, at, against, s3 } => {
+        Backup::Verify { url, at, against, temp_dir, s3 } => {
             let (repository, bar) = existing(&url, s3)?;
+            let repository = repository.with_scratch(scratch(temp_dir));
             inspect::verify(context, &repository, &bar, at, against).await
         }
         Backup::Prune { url, keep, older_than, dry_run, s3 } => {
@@ -57,6 +65,11 @@ fn open(
     };
     let (storage, bar) = (cribwork_backup::open(url, access, &options)?, Arc::new(Bar::default()));
     Ok((Repository::new(storage, context.runtime.clone()).with_progress(bar.clone()), bar))
+}
+
+fn scratch(TempDir { temp_dir }: TempDir) -> Scratch {
+    let defaults = Scratch::default();
+    Scratch { directory: temp_dir.or(defaults.directory), ..defaults }
 }
 
 /// The selected spans; `None` if no option selects any.

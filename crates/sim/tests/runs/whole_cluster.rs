@@ -114,7 +114,15 @@ fn backups_and_restores_survive_faults() {
         assert_eq!(code, Some(0), "seed {seed}: {}", report["violations"]);
         report
     });
-    for event in ["backups", "backups-pruned", "restores", "restores-resumed", "restores-fenced"] {
+    for event in [
+        "backups",
+        "backups-pruned",
+        "increments-compared",
+        "restores",
+        "restores-resumed",
+        "restores-fenced",
+        "restores-to-a-time",
+    ] {
         let count = |report: &Value| report["checked"][event].as_u64().unwrap_or(0);
         assert!(reports.iter().map(count).sum::<u64>() > 0, "no {event} in any run");
     }

@@ -1,6 +1,6 @@
 //! `backup list` and `backup verify`. Both go on after an unusable backup, print the usable ones, and then fail.
 
-use cribwork_backup::{BackupError, Manifest, Repository, RestorePoint};
+use cribwork_backup::{BackupError, Check, Interval, Repository, RestorePoint, describe_ts};
 use serde::Serialize;
 
 use super::progress::Bar;
@@ -17,43 +17,38 @@ struct Verified {
     ok: bool,
     /// The backups that passed.
     backups: Vec<Summary>,
-    /// True if the last of them matches the source cluster.
+    /// True if the selected time, or the newest backup, matches the source cluster.
     compared: bool,
 }
 
 /// The outcome of checking some backups.
 #[derive(Default)]
-struct Survey {
+struct Checked {
     usable: Vec<Summary>,
-    last_usable: Option<Manifest>,
+    covered: Vec<Interval>,
     problems: Vec<BackupError>,
 }
 
-impl Survey {
-    /// Applies `check` to every backup of the chain.
-    async fn of_chain(
-        repository: &Repository,
-        check: impl AsyncFn(&Manifest) -> Result<(), BackupError>,
-    ) -> Result<Self, BackupError> {
-        let mut survey = Self::default();
-        for number in repository.numbers().await? {
-            let checked = async {
-                let manifest = repository.manifest(number).await?;
-                check(&manifest).await.map(|()| manifest)
-            };
-            match checked.await {
-                Ok(manifest) => survey.add(manifest),
-                Err(error @ BackupError::Storage { .. }) => return Err(error),
-                Err(error) => survey.problems.push(error),
-            }
-        }
-        Ok(survey)
+impl Checked {
+    async fn of_chain(repository: &Repository, check: Check) -> Result<Self, BackupError> {
+        let mut usable = Vec::new();
+        let survey =
+            repository.survey(check, |entry| usable.push(Summary::of_entry(entry))).await?;
+        Ok(Self { usable, covered: survey.covered, problems: survey.problems })
     }
+}
 
-    fn add(&mut self, manifest: Manifest) {
-        self.usable.push(Summary::new(&manifest));
-        self.last_usable = Some(manifest);
+/// Prints the times that can be restored, and the gaps between them.
+fn print_coverage(covered: &[Interval]) -> Result<(), Failure> {
+    for (index, interval) in covered.iter().enumerate() {
+        line(format!("restorable:     {interval}").as_bytes())?;
+        if let Some(gap) =
+            covered.get(index + 1).and_then(|next| Interval::between(interval.last, next.first))
+        {
+            line(format!("not restorable: {gap}").as_bytes())?;
+        }
     }
+    Ok(())
 }
 
 /// Fails with the last of `problems`, after warning of the others.
@@ -64,12 +59,15 @@ fn conclude(context: &Context, mut problems: Vec<BackupError>) -> Result<(), Fai
 }
 
 pub(super) async fn list(context: &Context, repository: &Repository) -> Result<(), Failure> {
-    let survey =
-        Survey::of_chain(repository, async |it| repository.check_presence(it).await).await?;
-    if survey.problems.is_empty() || !survey.usable.is_empty() {
-        print(context.global.output, &survey.usable, |it| summaries_table(it))?;
+    let Checked { usable, covered, problems } =
+        Checked::of_chain(repository, Check::Presence).await?;
+    if problems.is_empty() || !usable.is_empty() {
+        print(context.global.output, &usable, |it| summaries_table(it))?;
     }
-    conclude(context, survey.problems)
+    if context.global.output == Format::Table {
+        print_coverage(&covered)?;
+    }
+    conclude(context, problems)
 }
 
 pub(super) async fn verify(
@@ -79,35 +77,41 @@ pub(super) async fn verify(
     at: Option<RestorePoint>,
     against: bool,
 ) -> Result<(), Failure> {
-    let mut survey = Survey::default();
-    match at {
+    let mut checked = Checked::default();
+    let point = match at {
         None => {
-            survey = Survey::of_chain(repository, async |it| repository.verify(it).await).await?
+            checked = Checked::of_chain(repository, Check::Content).await?;
+            // The chain may have grown since.
+            checked.covered.last().map(|interval| RestorePoint::Timestamp(interval.last))
         }
         Some(point) => {
-            let manifest = repository.find(point).await?;
-            repository.verify(&manifest).await?;
-            survey.add(manifest);
+            let selection = repository.select(point).await?;
+            repository
+                .verify_selection(&selection, |it| checked.usable.push(Summary::new(it)))
+                .await?;
+            Some(RestorePoint::Timestamp(selection.ts))
         }
-    }
-    bar.clear();
-    let Survey { usable, last_usable, problems } = survey;
-    let Some(last) = last_usable else {
-        return conclude(context, problems).and(Err(BackupError::Empty.into()));
     };
-    let ok = problems.is_empty();
-    if against && ok {
+    bar.clear();
+    let Checked { usable, problems, .. } = checked;
+    if usable.is_empty() {
+        return conclude(context, problems).and(Err(BackupError::Empty.into()));
+    }
+    let (ok, mut matched) = (problems.is_empty(), None);
+    if let Some(point) = point.filter(|_| against && ok) {
+        let selection = repository.select(point).await?;
         let compare =
-            async { Ok(repository.verify_against(&last, &context.connect().await?).await?) };
+            async { Ok(repository.verify_against(&selection, &context.connect().await?).await?) };
         within(context, Kind::Stream, compare).await?;
         bar.clear();
+        matched = Some((selection.backup.number, describe_ts(selection.ts)));
     }
-    let verified = Verified { ok, backups: usable, compared: against && ok };
+    let verified = Verified { ok, backups: usable, compared: matched.is_some() };
     print(context.global.output, &verified, |it| summaries_table(&it.backups))?;
     if context.global.output == Format::Table && ok {
         line(b"ok: every file is present and undamaged")?;
-        if against {
-            line(format!("ok: backup {} matches the cluster", last.number).as_bytes())?;
+        if let Some((number, ts)) = matched {
+            line(format!("ok: backup {number} matches the cluster at {ts}").as_bytes())?;
         }
     }
     conclude(context, problems)

@@ -10,13 +10,13 @@ const WITHOUT_TOTAL: &str = "{prefix} {spinner} {bytes}, {bytes_per_sec}, {elaps
 
 pub(super) struct Bar {
     bar: ProgressBar,
-    has_begun: AtomicBool,
+    has_begun_to_write: AtomicBool,
 }
 
 impl Default for Bar {
     fn default() -> Self {
         let bar = ProgressBar::no_length().with_finish(ProgressFinish::AndClear);
-        Self { bar, has_begun: AtomicBool::new(false) }
+        Self { bar, has_begun_to_write: AtomicBool::new(false) }
     }
 }
 
@@ -26,20 +26,21 @@ impl Bar {
         self.bar.finish_and_clear();
     }
 
-    /// True if any stage has begun.
-    pub(super) fn has_begun(&self) -> bool {
-        self.has_begun.load(Ordering::Relaxed)
+    /// True if a restore has claimed its target.
+    pub(super) fn has_begun_to_write(&self) -> bool {
+        self.has_begun_to_write.load(Ordering::Relaxed)
     }
 }
 
 impl Progress for Bar {
     fn begin(&self, stage: Stage, total: Option<u64>) {
-        self.has_begun.store(true, Ordering::Relaxed);
+        self.has_begun_to_write.fetch_or(stage == Stage::Restore, Ordering::Relaxed);
         let template = if total.is_some() { WITH_TOTAL } else { WITHOUT_TOTAL };
         self.bar.set_style(ProgressStyle::with_template(template).expect("the template is valid"));
         self.bar.set_prefix(match stage {
             Stage::BackUp => "backing up",
             Stage::Verify => "verifying",
+            Stage::Merge => "merging",
             Stage::Restore => "restoring",
             Stage::Compare => "comparing",
         });

@@ -5,15 +5,15 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use cribwork_backup::{
-    Access, BackupError, Manifest, RestoreOptions, Restored, UnfinishedRestore, cancel_restore,
-    format_time, unfinished_restore,
+    Access, BackupError, RestoreOptions, Restored, Selection, UnfinishedRestore, cancel_restore,
+    describe_ts, format_time, unfinished_restore,
 };
 use cribwork_server::parse_size;
 use cribwork_types::RuntimeExt;
 use serde::Serialize;
 
 use super::summary::{self, Span};
-use super::{open, spans};
+use super::{open, scratch, spans};
 use crate::args::{Format, Restore};
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};
@@ -29,6 +29,11 @@ struct Report {
     backup: u64,
     timestamp: u64,
     time: String,
+    /// The full backup that the restore started with.
+    full_backup: u64,
+    /// The backup whose raw keys were restored.
+    raw_backup: u64,
+    raw_timestamp: u64,
     resumed: bool,
     txn_rows: u64,
     raw_rows: u64,
@@ -54,11 +59,12 @@ impl From<UnfinishedRestore> for Unfinished {
 }
 
 pub(crate) async fn restore(context: &Context, flags: Restore) -> Result<(), Failure> {
-    let Restore { url, to, keys, rate_limit, cancel: _, s3 } = flags;
+    let Restore { url, to, keys, rate_limit, cancel: _, temp_dir, s3 } = flags;
     let Some(url) = url else { return within(context, Kind::Write, cancel(context)).await };
     let spans = spans(keys)?;
     let (repository, bar) = open(context, &url, s3, Access::Existing)?;
-    let manifest = repository.find(to.unwrap_or_default()).await?;
+    let repository = repository.with_scratch(scratch(temp_dir));
+    let selection = repository.select(to.unwrap_or_default()).await?;
     within(context, Kind::Stream, async {
         let client = context.connect().await?;
         let settings = client.admin().config("", None).await?;
@@ -67,10 +73,10 @@ pub(crate) async fn restore(context: &Context, flags: Restore) -> Result<(), Fai
         let split_size = settings.get("split_size").and_then(|size| parse_size(size).ok());
         let range_bytes = split_size.and_then(|size| NonZeroU64::new(size / 2));
         let options = RestoreOptions { spans, bytes_per_second: rate_limit, range_bytes };
-        let restored = repository.restore(&manifest, &client, &options).await;
+        let restored = repository.restore(&selection, &client, &options).await;
         bar.clear();
-        let restored = restored.map_err(|error| failure(error, bar.has_begun()))?;
-        for (name, source) in &manifest.settings {
+        let restored = restored.map_err(|error| failure(error, bar.has_begun_to_write()))?;
+        for (name, source) in &selection.raw.settings {
             if let Some(here) = settings.get(name).filter(|here| *here != source) {
                 let text = format!(
                     "the setting {name} is {here} in this cluster, and was {source} in the source"
@@ -78,18 +84,27 @@ pub(crate) async fn restore(context: &Context, flags: Restore) -> Result<(), Fai
                 note(&context.global, &text);
             }
         }
-        print_fields(context.global.output, &Report::new(&manifest, restored))
+        if selection.raw.ts() != selection.ts {
+            let (number, ts) = (selection.raw.number, describe_ts(selection.raw.ts()));
+            let text =
+                format!("raw keys have no history: they are those of backup {number}, at {ts}");
+            note(&context.global, &text);
+        }
+        print_fields(context.global.output, &Report::new(&selection, restored))
     })
     .await
 }
 
 impl Report {
-    fn new(manifest: &Manifest, restored: Restored) -> Self {
+    fn new(selection: &Selection, restored: Restored) -> Self {
         let Restored { resumed, txn_digest, raw_rows, expired_rows, written_bytes } = restored;
         Self {
-            backup: manifest.number,
-            timestamp: manifest.timestamp,
-            time: format_time(manifest.ts()),
+            backup: selection.backup.number,
+            timestamp: selection.ts.get(),
+            time: format_time(selection.ts),
+            full_backup: selection.full.number,
+            raw_backup: selection.raw.number,
+            raw_timestamp: selection.raw.timestamp,
             resumed,
             txn_rows: txn_digest.rows,
             raw_rows,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use comfy_table::Table;
-use cribwork_backup::{Manifest, describe_spans, format_time};
+use cribwork_backup::{Entry, Interval, Manifest, describe_spans, format_time};
 use cribwork_types::KeyRange;
 use serde::Serialize;
 
@@ -15,24 +15,40 @@ use crate::output::{hex, table};
 pub(super) struct Summary {
     number: u64,
     kind: &'static str,
+    /// The timestamp after which an increment begins.
+    from: Option<u64>,
     timestamp: u64,
     time: String,
     cluster_id: u64,
     format: u32,
     spans: Vec<Span>,
+    /// Keys, or the versions in an increment.
     txn_rows: u64,
+    has_raw: bool,
     raw_rows: u64,
     /// Of keys and values.
     bytes: u64,
     files: usize,
     /// Of the data files.
     stored_bytes: u64,
-    /// Of the transactional keys.
-    digest: String,
+    /// Of the transactional keys of a full backup.
+    digest: Option<String>,
+    cursor: Option<String>,
+    /// False for an increment that builds on an unusable backup.
+    restorable: bool,
+    /// The times before this backup that cannot be restored.
+    gap: Option<Gap>,
     settings: BTreeMap<String, String>,
     /// The spans, for the table.
     #[serde(skip)]
     keys: String,
+}
+
+/// Both timestamps are included.
+#[derive(Debug, Serialize)]
+struct Gap {
+    first: u64,
+    last: u64,
 }
 
 /// An empty end means unbounded.
@@ -48,37 +64,69 @@ pub(super) fn spans(spans: &[KeyRange]) -> Vec<Span> {
 
 impl Summary {
     pub(super) fn new(manifest: &Manifest) -> Self {
-        let digest = manifest.txn_digest();
+        let (increment, digest) = (manifest.increment.as_ref(), manifest.txn_digest());
         Self {
             number: manifest.number,
-            kind: "full",
+            kind: if increment.is_some() { "increment" } else { "full" },
+            from: increment.map(|it| it.from),
             timestamp: manifest.timestamp,
             time: format_time(manifest.ts()),
             cluster_id: manifest.cluster_id,
             format: manifest.format,
             spans: spans(&manifest.spans),
-            txn_rows: digest.rows,
+            txn_rows: manifest.txn_rows(),
+            has_raw: manifest.has_raw(),
             raw_rows: manifest.raw_rows(),
             bytes: manifest.files().map(|file| file.bytes).sum(),
             files: manifest.files().count(),
             stored_bytes: manifest.files().map(|file| file.size).sum(),
-            digest: format!("{:032x}", digest.hash),
+            digest: increment.is_none().then(|| format!("{:032x}", digest.hash)),
+            cursor: manifest.cursor.clone(),
+            restorable: true,
+            gap: None,
             settings: manifest.settings.clone(),
             keys: describe_spans(&manifest.spans),
         }
     }
+
+    pub(super) fn of_entry(Entry { manifest, is_restorable, gap }: Entry<'_>) -> Self {
+        Self { restorable: is_restorable, ..Self::new(manifest) }.with_gap(gap)
+    }
+
+    pub(super) fn with_gap(self, gap: Option<Interval>) -> Self {
+        Self { gap: gap.map(|it| Gap { first: it.first.get(), last: it.last.get() }), ..self }
+    }
+
+    /// One line, for `backup follow`.
+    pub(super) fn line(&self) -> String {
+        let Self { number, kind, time, timestamp, txn_rows, raw_rows, .. } = self;
+        let stored = size(self.stored_bytes);
+        format!(
+            "backup {number}: {kind} at {timestamp} ({time}), {txn_rows} txn rows, {raw_rows} raw rows, {stored}"
+        )
+    }
 }
 
 pub(super) fn summaries_table(summaries: &[Summary]) -> Table {
-    let mut rows =
-        table(["BACKUP", "TIME", "TIMESTAMP", "TXN ROWS", "RAW ROWS", "DATA", "STORED", "KEYS"]);
+    let mut rows = table([
+        "BACKUP",
+        "KIND",
+        "TIME",
+        "TIMESTAMP",
+        "TXN ROWS",
+        "RAW ROWS",
+        "DATA",
+        "STORED",
+        "KEYS",
+    ]);
     for it in summaries {
         rows.add_row(vec![
             it.number.to_string(),
+            if it.restorable { it.kind.to_owned() } else { format!("{} (unusable)", it.kind) },
             it.time.clone(),
             it.timestamp.to_string(),
             it.txn_rows.to_string(),
-            it.raw_rows.to_string(),
+            if it.has_raw { it.raw_rows.to_string() } else { "-".to_owned() },
             size(it.bytes),
             size(it.stored_bytes),
             it.keys.clone(),

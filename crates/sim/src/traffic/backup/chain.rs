@@ -1,20 +1,26 @@
-//! Backs up the bank during transfers. Whatever happens to a command, every backup in the chain must be whole and have
-//! the right total.
+//! Backs up the bank during transfers. Whatever happens to a command, every backup in the chain must be whole and
+//! match the bank, and the chain's cursor must not be ahead of it.
 
 use std::collections::BTreeMap;
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::time::Duration;
 
-use cribwork_backup::{BackupError, CreateOptions, Manifest, PruneOptions, Repository};
-use cribwork_types::KeyRange;
+use cribwork_backup::{
+    BackupError, Check, CreateOptions, FullReason, Manifest, PruneOptions, Repository, RestorePoint,
+};
+use cribwork_checker::Op;
+use cribwork_types::{KeyRange, Timestamp};
 use tokio::time::timeout;
 
+use super::restore::is_caused_by_faults;
 use super::storage::Views;
 use crate::recorder::now;
 use crate::traffic::{Phase, Worker, bank};
 
 /// A backup's service safe point lasts this long without a renewal, even if clocks are off by as much again.
 const HOLD_CERTAIN: Duration = Duration::from_secs(25);
+/// Short, so that the cursors of killed backups do not stop garbage collection for the rest of the run.
+pub(super) const MAX_LAG: Duration = Duration::from_secs(4);
 
 pub(in crate::traffic) async fn back_up_bank(mut worker: Worker) {
     let (views, mut successes) = (Views::new(&mut worker), 0);
@@ -34,6 +40,10 @@ async fn round(worker: &mut Worker, views: &Views) -> bool {
         spans: vec![KeyRange::new("acct", "accu")],
         bytes_per_second: NonZeroU64::new(*worker.random.pick(rates)),
         file_bytes: worker.random.within(1..60) as usize,
+        full: worker.random.chance(35),
+        // Without a cursor, only the backup's own service safe point protects its snapshot.
+        no_cursor: worker.random.chance(25),
+        max_lag: Some(MAX_LAG),
     };
     let (begun, started, lifetime) = (worker.begin(), now(), draw_lifetime(worker, 1500));
     let created = timeout(lifetime, views.faulty.create(&worker.client, &options)).await;
@@ -42,13 +52,15 @@ async fn round(worker: &mut Worker, views: &Views) -> bool {
     let newest = check_chain(worker, &views.exact).await;
     let shared = worker.shared.clone();
     let violation = |what| shared.backups.lock().violation("backup", what);
-    let manifest = match created {
-        Ok(Ok(manifest)) => manifest,
+    let created = match created {
+        Ok(Ok(created)) => created,
         Ok(Err(error)) => {
             shared.failed(&error);
             let is_expected = match &error {
                 BackupError::Client(_) | BackupError::Storage { .. } => true,
                 BackupError::SnapshotGone(_) => !is_hold_certain,
+                // The timestamp of destroyed history covers a whole range.
+                BackupError::Destroyed(_) => true,
                 _ => false,
             };
             if !is_expected {
@@ -58,49 +70,86 @@ async fn round(worker: &mut Worker, views: &Views) -> bool {
         }
         Err(_) => return false,
     };
+    let manifest = created.manifest;
     if newest.as_ref() != Some(&manifest) {
         violation(format!("backup {} succeeded, but is not in the chain", manifest.number));
         return false;
     }
-    let mut balances = BTreeMap::new();
-    for part in &manifest.parts {
-        let rows = views.exact.rows(part).await.unwrap_or_default();
-        balances.extend(rows.into_iter().map(|row| (row.key, row.value)));
+    match created.full_reason {
+        None => shared.backups.lock().count("increments", 1),
+        Some(FullReason::Damaged(why)) => violation(format!("the chain was found broken: {why}")),
+        Some(_) => {
+            worker.record(begun, &Ok(()), balances(&views.exact, &manifest).await);
+        }
     }
-    worker.record(begun, &Ok(()), bank::balances(manifest.timestamp, &balances));
     shared.backups.lock().count("backups", 1);
-
-    let options = PruneOptions { keep: NonZeroUsize::new(2), ..PruneOptions::default() };
-    match timeout(draw_lifetime(worker, 400), views.faulty.prune(options)).await {
-        Ok(Ok(pruned)) => shared.backups.lock().count("backups-pruned", pruned.deleted.len()),
-        Ok(Err(BackupError::Storage { .. })) | Err(_) => {}
-        Ok(Err(error)) => violation(format!("pruning failed: {error}")),
-    }
+    compare_random_time(worker, &views.exact, &manifest).await;
+    prune(worker, views).await;
     if check_chain(worker, &views.exact).await != newest {
         violation(format!("pruning deleted the newest backup, {}", manifest.number));
     }
     true
 }
 
+/// The balances in a full backup.
+async fn balances(repository: &Repository, manifest: &Manifest) -> Op {
+    let mut balances = BTreeMap::new();
+    for part in &manifest.parts {
+        let rows = repository.rows(part).await.unwrap_or_default();
+        balances.extend(rows.into_iter().map(|row| (row.key, row.value)));
+    }
+    bank::balances(manifest.timestamp, &balances)
+}
+
+/// Compares the state at a timestamp within an increment with the cluster's snapshot, if that still exists.
+async fn compare_random_time(worker: &mut Worker, repository: &Repository, manifest: &Manifest) {
+    let Some(increment) = &manifest.increment else { return };
+    let ts = Timestamp(worker.random.within(increment.from + 1..manifest.timestamp + 1));
+    let compare = async {
+        let selection = repository.select(RestorePoint::Timestamp(ts)).await?;
+        repository.verify_against(&selection, &worker.client).await
+    };
+    match compare.await {
+        Ok(()) => worker.shared.backups.lock().count("increments-compared", 1),
+        Err(error) if is_caused_by_faults(&error) => worker.shared.failed(&error),
+        Err(error) => worker.shared.backups.lock().violation("backup", format!("at {ts}, {error}")),
+    }
+}
+
+async fn prune(worker: &mut Worker, views: &Views) {
+    let shared = worker.shared.clone();
+    let violation = |what| shared.backups.lock().violation("backup", what);
+    let options = PruneOptions { keep: NonZeroUsize::new(2), ..PruneOptions::default() };
+    match timeout(draw_lifetime(worker, 400), views.faulty.prune(options)).await {
+        Ok(Ok(pruned)) => shared.backups.lock().count("backups-pruned", pruned.deleted.len()),
+        Ok(Err(BackupError::Storage { .. })) | Err(_) => {}
+        Ok(Err(error)) => violation(format!("pruning failed: {error}")),
+    }
+}
+
 /// How long a command runs before it is killed.
-fn draw_lifetime(worker: &mut Worker, most_ms: u64) -> Duration {
+pub(super) fn draw_lifetime(worker: &mut Worker, most_ms: u64) -> Duration {
     match worker.shared.phase() == Phase::Load && worker.random.chance(30) {
         true => worker.random.millis(0..most_ms),
         false => Duration::from_secs(3600),
     }
 }
 
-/// Verifies every backup, and returns the newest.
-async fn check_chain(worker: &Worker, repository: &Repository) -> Option<Manifest> {
-    let verify = async {
-        let mut newest = None;
-        for number in repository.numbers().await? {
-            repository.verify(newest.insert(repository.manifest(number).await?)).await?;
-        }
-        Ok::<_, BackupError>(newest)
-    };
-    verify.await.unwrap_or_else(|error| {
-        worker.shared.backups.lock().violation("backup", format!("the chain is broken: {error}"));
-        None
-    })
+/// Verifies every backup and the cursor, and returns the newest backup.
+pub(super) async fn check_chain(worker: &Worker, repository: &Repository) -> Option<Manifest> {
+    let violation = |what| worker.shared.backups.lock().violation("backup", what);
+    let mut newest = None;
+    let survey = repository.survey(Check::Content, |entry| newest = Some(entry.manifest.clone()));
+    if let Some(error) = survey.await.map_or_else(Some, |mut survey| survey.problems.pop()) {
+        violation(format!("the chain is broken: {error}"));
+        return None;
+    }
+    let newest = newest?;
+    let cursors = worker.client.cursors().await.unwrap_or_default();
+    let own = cursors.iter().find(|cursor| newest.cursor.as_ref() == Some(&cursor.name));
+    if let Some(cursor) = own.filter(|cursor| cursor.position.ts > newest.ts()) {
+        let (at, end) = (cursor.position.ts, newest.ts());
+        violation(format!("the cursor is at {at}, but the chain ends at {end}"));
+    }
+    Some(newest)
 }

@@ -2,9 +2,11 @@
 //!
 //! - `storage`: the faulty storage.
 //! - `chain`: backs up the bank, prunes, and checks the chain after each step.
+//! - `history`: follows changes of keys of its own, and restores them to a random timestamp.
 //! - `restore`: backs up, deletes and restores keys of its own.
 
 mod chain;
+mod history;
 mod restore;
 mod storage;
 

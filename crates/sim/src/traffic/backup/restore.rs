@@ -5,11 +5,12 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_backup::{BackupError, CreateOptions, Manifest, RestoreOptions};
+use cribwork_backup::{BackupError, CreateOptions, RestoreOptions, RestorePoint, Selection};
 use cribwork_client::{Client, ClientError, KvPair};
 use cribwork_types::KeyRange;
 use tokio::time::timeout;
 
+use super::history;
 use super::storage::Views;
 use crate::traffic::{Phase, Worker, retry};
 
@@ -22,7 +23,11 @@ pub(in crate::traffic) async fn restore_own_keys(mut worker: Worker) {
     let (paused_client, mut is_done) = (worker.shared.connect(PAUSED_CLIENT).await, false);
     while !is_done {
         let is_calm = worker.shared.phase() > Phase::Load;
-        match round(&mut worker, &paused_client).await {
+        let outcome = match worker.random.chance(50) {
+            true => round(&mut worker, &paused_client).await,
+            false => history::round(&mut worker).await,
+        };
+        match outcome {
             Ok(()) => is_done = is_calm,
             Err(error) => worker.shared.failed(&error),
         }
@@ -84,16 +89,17 @@ async fn round(worker: &mut Worker, paused_client: &Client) -> Result<(), Backup
     data.write_txn(&client, false).await?;
     client.raw().batch_put(data.raw.clone()).await?;
     let file_bytes = worker.random.within(50..300) as usize;
-    let options =
-        CreateOptions { spans: vec![data.span.clone()], file_bytes, bytes_per_second: None };
-    let manifest = views.exact.create(&client, &options).await?;
+    let spans = vec![data.span.clone()];
+    let options = CreateOptions { spans, file_bytes, no_cursor: true, ..CreateOptions::default() };
+    views.exact.create(&client, &options).await?;
+    let selection = views.exact.select(RestorePoint::Latest).await?;
     data.write_txn(&client, true).await?;
     client.raw().delete_range(data.span.clone()).await?;
 
     // One row in each batch, and about 0.8 s for all of them.
     let slow =
         RestoreOptions { bytes_per_second: NonZeroU64::new(450), ..RestoreOptions::default() };
-    let mut first = Box::pin(views.faulty.restore(&manifest, paused_client, &slow));
+    let mut first = Box::pin(views.faulty.restore(&selection, paused_client, &slow));
     let outcome = timeout(worker.random.millis(0..1200), &mut first).await;
     // The first process has ended, is killed, or is paused.
     let paused = Some(first).filter(|_| outcome.is_err() && worker.random.chance(50));
@@ -107,7 +113,7 @@ async fn round(worker: &mut Worker, paused_client: &Client) -> Result<(), Backup
         }
         _ => {}
     }
-    finish(worker, &views, &manifest).await;
+    finish(worker, &views, &selection).await;
     data.check(worker, "after a resumed restore").await;
 
     if let Some(paused) = paused {
@@ -122,11 +128,11 @@ async fn round(worker: &mut Worker, paused_client: &Client) -> Result<(), Backup
 }
 
 /// Runs the restore until it is complete.
-async fn finish(worker: &mut Worker, views: &Views, manifest: &Manifest) {
+pub(super) async fn finish(worker: &mut Worker, views: &Views, selection: &Selection) {
     let range_bytes = NonZeroU64::new(200).filter(|_| worker.random.chance(10));
     let (options, shared) = (RestoreOptions { range_bytes, ..Default::default() }, &worker.shared);
     loop {
-        match views.faulty.restore(manifest, &worker.client, &options).await {
+        match views.faulty.restore(selection, &worker.client, &options).await {
             Ok(restored) => {
                 shared.backups.lock().count("restores", 1);
                 return shared.backups.lock().count("restores-resumed", restored.resumed.into());
@@ -142,7 +148,7 @@ async fn finish(worker: &mut Worker, views: &Views, manifest: &Manifest) {
     }
 }
 
-fn is_caused_by_faults(error: &BackupError) -> bool {
+pub(super) fn is_caused_by_faults(error: &BackupError) -> bool {
     use BackupError::{Client, SnapshotGone, Storage};
     matches!(error, Client(_) | Storage { .. } | SnapshotGone(_))
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use cribwork_backup::{FileInfo, MemoryStorage, Repository, Storage, StorageError};
+use cribwork_backup::{FileInfo, MemoryStorage, Repository, Scratch, Storage, StorageError};
 use parking_lot::Mutex;
 
 use crate::random::Random;
@@ -30,8 +30,11 @@ impl Views {
         let files = Arc::new(MemoryStorage::new(runtime.clone()));
         let random = Mutex::new(Random::new(seed, 0));
         let faulty = Arc::new(FaultyStorage { files: files.clone(), shared, random });
-        let exact = Repository::new(files, runtime.clone());
-        Self { faulty: Repository::new(faulty, runtime), exact }
+        // A few versions fill the smaller sort buffers, so merges take several passes.
+        let scratch =
+            Scratch { directory: None, sort_bytes: *worker.random.pick(&[1, 500, 20_000]) };
+        let exact = Repository::new(files, runtime.clone()).with_scratch(scratch.clone());
+        Self { faulty: Repository::new(faulty, runtime).with_scratch(scratch), exact }
     }
 }
 

@@ -1,0 +1,13 @@
+//! The backups of a repository as a chain: full backups, each followed by the increments that build on it.
+//!
+//! - `walk`: reads manifests in order, and checks that each increment continues the backup before it.
+//! - `survey`: checks every backup, and finds the times that can be restored.
+//! - `select`: finds the backups that a restore to one time needs.
+
+mod select;
+mod survey;
+mod walk;
+
+pub use self::select::{RestorePoint, Selection};
+pub use self::survey::{Check, Entry, Interval, Survey};
+pub(crate) use self::walk::{Link, Walk};

@@ -1,0 +1,99 @@
+//! Reads manifests in order, and checks that each increment continues the backup before it.
+
+use std::collections::VecDeque;
+
+use cribwork_types::Timestamp;
+use futures_util::future::join_all;
+
+use crate::error::BackupError;
+use crate::format::{Manifest, names};
+use crate::repository::{CONCURRENT_FILES, Repository};
+
+/// What an increment must say about the backup before it, and what it inherits.
+#[derive(Clone, Debug)]
+pub(crate) struct Link {
+    pub(crate) number: u64,
+    pub(crate) ts: Timestamp,
+    /// The number of the full backup that it builds on, or its own.
+    pub(crate) full: u64,
+    /// Of the manifest.
+    pub(crate) sha256: String,
+    pub(crate) cursor: Option<String>,
+}
+
+impl Link {
+    pub(crate) fn new(manifest: &Manifest, sha256: String) -> Self {
+        let (full, cursor) = (manifest.full_number(), manifest.cursor.clone());
+        Self { number: manifest.number, ts: manifest.ts(), full, sha256, cursor }
+    }
+
+    fn check(&self, next: &Manifest) -> Result<(), BackupError> {
+        let Some(increment) = &next.increment else { return Ok(()) };
+        let previous = names::manifest(self.number);
+        let why = if increment.previous_sha256 != self.sha256 {
+            format!("it does not continue {previous}; one of the two is from another chain")
+        } else if increment.from != self.ts.get() || increment.full != self.full {
+            format!("it does not begin where {previous} ends")
+        } else {
+            return Ok(());
+        };
+        Err(BackupError::damaged(&names::manifest(next.number), why))
+    }
+}
+
+/// Reads the manifests of consecutive backups. It holds [`CONCURRENT_FILES`] of them at a time.
+pub(crate) struct Walk<'r, N> {
+    repository: &'r Repository,
+    numbers: N,
+    checks_presence: bool,
+    read_ahead: VecDeque<Result<(Manifest, String), BackupError>>,
+    /// Of the last manifest, unless that failed.
+    link: Option<Link>,
+}
+
+impl<'r, N: Iterator<Item = u64>> Walk<'r, N> {
+    pub(crate) fn new(repository: &'r Repository, numbers: N) -> Self {
+        Self {
+            repository,
+            numbers,
+            checks_presence: false,
+            read_ahead: VecDeque::new(),
+            link: None,
+        }
+    }
+
+    /// Also checks that each backup has its data files.
+    pub(crate) fn with_presence(self) -> Self {
+        Self { checks_presence: true, ..self }
+    }
+
+    /// The next manifest; `None` at the end. The walk can go on after an error.
+    pub(crate) async fn next(&mut self) -> Result<Option<Manifest>, BackupError> {
+        if self.read_ahead.is_empty() {
+            // Whole batches, because a request that is not polled while the caller works could time out.
+            let mut reads = Vec::new();
+            for number in self.numbers.by_ref().take(CONCURRENT_FILES) {
+                reads.push(read(self.repository, number, self.checks_presence));
+            }
+            self.read_ahead = join_all(reads).await.into();
+        }
+        let Some(outcome) = self.read_ahead.pop_front() else { return Ok(None) };
+        let previous = self.link.take();
+        let (manifest, sha256) = outcome?;
+        previous.map_or(Ok(()), |link| link.check(&manifest))?;
+        self.link = Some(Link::new(&manifest, sha256));
+        Ok(Some(manifest))
+    }
+}
+
+async fn read(
+    repository: &Repository,
+    number: u64,
+    checks_presence: bool,
+) -> Result<(Manifest, String), BackupError> {
+    let (manifest, sha256) = repository.manifest_and_hash(number).await?;
+    if checks_presence {
+        repository.check_presence(&manifest).await?;
+    }
+    Ok((manifest, sha256))
+}

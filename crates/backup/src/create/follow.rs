@@ -1,0 +1,217 @@
+//! Writes increments until it is told to stop.
+
+use std::pin::pin;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use cribwork_client::Client;
+use cribwork_types::{RuntimeExt, Timestamp};
+use futures_util::future::{Either, select};
+
+use super::increment::Capture;
+use super::job::{Job, Tip};
+use super::options::{CreateOptions, Created, FullReason, NoIncrement};
+use super::run::Run;
+use crate::cluster::is_transient;
+use crate::error::BackupError;
+use crate::repository::Repository;
+
+/// While nothing changes, an empty increment is written this often.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5 * 60);
+/// The cursor moves at least this many times within its `max_lag`, so that it does not expire.
+const MOVES_PER_MAX_LAG: u32 = 4;
+/// How long the last increment may take after the request to stop.
+const STOP_WAIT: Duration = Duration::from_secs(10);
+/// The pause after a failure. It doubles with each further one, up to the maximum.
+const PAUSE: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(8);
+/// A storage that fails this often in a row, such as a full disk, ends the command.
+const STORAGE_FAILURES_MAX: u32 = 6;
+
+/// Options of [`Repository::follow`].
+#[derive(Clone, Debug)]
+pub struct FollowOptions {
+    /// The options of each backup. `full` is ignored, and `no_cursor` must be false.
+    pub create: CreateOptions,
+    /// The time between two increments while keys change.
+    pub interval: Duration,
+    /// Takes a full backup whenever the newest one is this old.
+    pub full_every: Option<Duration>,
+}
+
+/// What [`Repository::follow`] reports.
+#[derive(Clone, Copy, Debug)]
+pub enum FollowEvent<'e> {
+    /// A backup was added to the chain.
+    Created(&'e Created),
+    /// A step has failed, and will be tried again.
+    Retrying(&'e BackupError),
+}
+
+impl Repository {
+    /// Appends increments without raw keys, and a full backup whenever one is needed, until `stop` completes. It then
+    /// writes a last increment, and returns true if that was done in time.
+    ///
+    /// It waits for an unavailable cluster without limit, and continues after the backups of other writers.
+    ///
+    /// # Errors
+    /// [`BackupError`] if trying again cannot help, or the storage keeps failing.
+    pub async fn follow(
+        &self,
+        client: &Client,
+        options: &FollowOptions,
+        stop: impl Future<Output = ()> + Send,
+        report: impl Fn(FollowEvent<'_>) + Send + Sync,
+    ) -> Result<bool, BackupError> {
+        let (job, stop_at) = (Job::new(self, client, &options.create).await?, OnceLock::new());
+        let follower = Follower {
+            job: &job,
+            options,
+            report: &report,
+            stop_at: &stop_at,
+            tip: Tip::default(),
+            failures: 0,
+            storage_failures: 0,
+        };
+        let stopping = async {
+            stop.await;
+            let last_increment = async {
+                if let Ok(now) = job.cluster.timestamp().await {
+                    stop_at.get_or_init(|| now);
+                }
+                std::future::pending::<()>().await;
+            };
+            // Cancelling the follower is as safe as killing the process.
+            let _ = self.runtime.timeout(STOP_WAIT, last_increment).await;
+        };
+        match select(pin!(follower.run()), pin!(stopping)).await {
+            Either::Left((outcome, _)) => outcome.map(|()| true),
+            Either::Right(_) => Ok(false),
+        }
+    }
+}
+
+struct Follower<'f> {
+    job: &'f Job<'f>,
+    options: &'f FollowOptions,
+    report: &'f (dyn Fn(FollowEvent<'_>) + Send + Sync),
+    /// The timestamp that the chain must reach before the command ends.
+    stop_at: &'f OnceLock<Timestamp>,
+    tip: Tip,
+    /// Failures since the last backup, and those of the storage among them.
+    failures: u32,
+    storage_failures: u32,
+}
+
+/// Why increments have ended without an error.
+enum Ended {
+    Stopped,
+    /// A full backup is due, at the end of the last increment.
+    FullDue(Timestamp),
+}
+
+impl Follower<'_> {
+    async fn run(mut self) -> Result<(), BackupError> {
+        loop {
+            let Err(error) = self.attempt().await else { return Ok(()) };
+            self.storage_failures += u32::from(matches!(error, BackupError::Storage { .. }));
+            let may_pass = match &error {
+                BackupError::Client(error) => is_transient(error),
+                BackupError::Storage { .. } => self.storage_failures < STORAGE_FAILURES_MAX,
+                BackupError::Concurrent
+                | BackupError::Destroyed(_)
+                | BackupError::SnapshotGone(_)
+                | BackupError::Unfinished(_) => true,
+                _ => false,
+            };
+            if !may_pass {
+                return Err(error);
+            }
+            (self.report)(FollowEvent::Retrying(&error));
+            let pause = PAUSE.saturating_mul(2_u32.saturating_pow(self.failures)).min(PAUSE_MAX);
+            self.failures = self.failures.saturating_add(1);
+            self.job.cluster.runtime.sleep(pause).await;
+        }
+    }
+
+    /// Extends the chain from its current end, until the stop or an error.
+    async fn attempt(&mut self) -> Result<(), BackupError> {
+        let job = self.job;
+        self.tip = job.tip(&self.tip).await?;
+        // Without a feed, every backup would be a full one.
+        if let Err(error) = job.cluster.retry(|| job.cluster.client.cursors()).await {
+            return Err(match NoIncrement::from(error) {
+                NoIncrement::Impossible(_) => BackupError::NoFeed,
+                NoIncrement::Failed(error) => error,
+            });
+        }
+        let mut own_full = None;
+        loop {
+            let (at, reason) = match self.increments().await {
+                Ok(Ended::Stopped) => return Ok(()),
+                Ok(Ended::FullDue(ts)) => (Some(ts), FullReason::Requested),
+                Err(NoIncrement::Impossible(FullReason::Unsupported)) => {
+                    return Err(BackupError::NoFeed);
+                }
+                Err(NoIncrement::Impossible(reason)) => (None, reason),
+                Err(NoIncrement::Failed(error)) => return Err(error),
+            };
+            // If no increment could follow the last full backup, the cause may persist.
+            let is_repeated = own_full == Some(self.tip.number);
+            if is_repeated {
+                job.cluster.runtime.sleep(self.options.interval).await;
+            }
+            let created = job.full(&mut self.tip, at, reason).await?;
+            self.created(&created);
+            if created.manifest.cursor.is_none() && is_repeated {
+                return Err(BackupError::NoCursor);
+            }
+            own_full = Some(created.manifest.number);
+        }
+    }
+
+    async fn increments(&mut self) -> Result<Ended, NoIncrement> {
+        let (job, stop_at, runtime) = (self.job, self.stop_at, &self.job.cluster.runtime);
+        let mut max_lag = job.check_cursor(&self.tip).await?;
+        let base = self.tip.base().map_err(NoIncrement::Impossible)?;
+        let (mut from, mut capture) = (base.ts, Capture::open(job, base).await?);
+        let (mut started, mut behind) =
+            (runtime.now(), elapsed(from, job.cluster.timestamp().await?));
+        loop {
+            let longest = max_lag / MOVES_PER_MAX_LAG;
+            let busy = self.options.interval.min(longest);
+            let idle = self.options.interval.max(IDLE_INTERVAL).min(longest);
+            let is_due = |checkpoint, has_changes| match stop_at.get() {
+                Some(stop_at) => checkpoint >= *stop_at,
+                None => behind + (runtime.now() - started) >= if has_changes { busy } else { idle },
+            };
+            let run = Run::new(job.repository, from);
+            let manifest =
+                run.discard_on_error(capture.next(&self.tip, &run, is_due).await).await?;
+            (from, started, behind) = (manifest.ts(), runtime.now(), Duration::ZERO);
+            let created = match job.publish(&mut self.tip, manifest).await {
+                Ok(created) => created,
+                Err(failure) => return Err(failure.discard(&run).await.into()),
+            };
+            max_lag = created.max_lag.unwrap_or(max_lag);
+            self.created(&created);
+            let age = elapsed(self.tip.full_ts, from);
+            match stop_at.get() {
+                Some(stop_at) if from >= *stop_at => return Ok(Ended::Stopped),
+                None if self.options.full_every.is_some_and(|every| age >= every) => {
+                    return Ok(Ended::FullDue(from));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn created(&mut self, created: &Created) {
+        (self.failures, self.storage_failures) = (0, 0);
+        (self.report)(FollowEvent::Created(created));
+    }
+}
+
+fn elapsed(from: Timestamp, to: Timestamp) -> Duration {
+    Duration::from_millis(to.physical_ms().saturating_sub(from.physical_ms()))
+}

@@ -1,0 +1,140 @@
+//! Reads the change feed, and turns it into increments.
+
+use std::collections::BTreeMap;
+
+use cribwork_client::feed::{Feed, FeedEvent, FeedOptions, Position};
+use cribwork_types::Timestamp;
+
+use super::changes::ChangeWriter;
+use super::copy::copy;
+use super::job::{Job, Tip};
+use super::options::{Created, NoIncrement};
+use super::run::Run;
+use crate::chain::Link;
+use crate::cluster::Backoff;
+use crate::error::BackupError;
+use crate::format::changes::Version;
+use crate::format::{FORMAT, Increment, Keyspace, Manifest, Part};
+use crate::progress::Stage;
+
+/// How often an increment is read again because another writer, such as `follow`, has extended the chain first.
+const ATTEMPTS_MAX: u32 = 5;
+
+/// The changes after the end of the chain.
+pub(super) struct Capture<'j> {
+    job: &'j Job<'j>,
+    feed: Feed,
+    writer: ChangeWriter,
+}
+
+impl<'j> Capture<'j> {
+    pub(super) async fn open(job: &'j Job<'j>, base: &Link) -> Result<Self, NoIncrement> {
+        let after = Some(Position::at(base.ts));
+        let options = FeedOptions { spans: job.spans.clone(), after, unordered: true };
+        let feed = job.cluster.retry(|| job.cluster.client.feed(options.clone())).await?;
+        Ok(Self { job, feed, writer: ChangeWriter::new(base.ts, job.options.file_bytes) })
+    }
+
+    /// Writes changes into `run`, up to the first checkpoint that `is_due` accepts. That also learns whether anything
+    /// has changed. Returns the manifest of an increment after `tip`, without raw keys.
+    pub(super) async fn next(
+        &mut self,
+        tip: &Tip,
+        run: &Run<'_>,
+        is_due: impl Fn(Timestamp, bool) -> bool,
+    ) -> Result<Manifest, NoIncrement> {
+        let base = tip.base().map_err(NoIncrement::Impossible)?;
+        let to = loop {
+            match self.event().await? {
+                FeedEvent::Change(it) => {
+                    let version = Version { key: it.key, commit_ts: it.commit_ts, value: it.value };
+                    let bytes = version.bytes();
+                    self.writer.add(run, version).await?;
+                    self.job.repository.progress.advance(bytes);
+                    self.job.rate_limit.consume(bytes).await;
+                }
+                FeedEvent::Checkpoint(ts) => {
+                    if self.writer.can_end_at(ts) && is_due(ts, self.writer.has_changes()) {
+                        break ts;
+                    }
+                }
+            }
+        };
+        let increment = Some(Increment {
+            from: base.ts.get(),
+            full: base.full,
+            previous_sha256: base.sha256.clone(),
+            has_raw: false,
+            files: self.writer.end(run, to).await?,
+        });
+        Ok(Manifest { format: FORMAT, increment, ..self.job.manifest(tip, run, to)? })
+    }
+
+    async fn event(&mut self) -> Result<FeedEvent, NoIncrement> {
+        let mut backoff = Backoff::default();
+        loop {
+            match self.feed.next().await {
+                Ok(event) => return Ok(event),
+                Err(error) => backoff.wait(&*self.job.cluster.runtime, error).await?,
+            }
+        }
+    }
+}
+
+impl Job<'_> {
+    /// Appends one increment that ends now or later, with a copy of the raw keys if `has_raw`.
+    pub(super) async fn increment(
+        &self,
+        tip: &mut Tip,
+        has_raw: bool,
+    ) -> Result<Created, NoIncrement> {
+        self.check_cursor(tip).await?;
+        let now = self.cluster.timestamp().await?;
+        self.refuse_unfinished_restore(now).await?;
+        let (run, mut attempts) = (Run::new(self.repository, now), 1);
+        self.repository.progress.begin(Stage::BackUp, None);
+        // Raw keys come first, so that they are never newer than the increment's timestamp.
+        let raw = match has_raw {
+            true => Some(run.discard_on_error(self.copy_raw(&run, now).await).await?),
+            false => None,
+        };
+        loop {
+            let mut manifest = run.discard_on_error(self.catch_up(tip, &run).await).await?;
+            if let (Some(raw), Some(increment)) = (&raw, &mut manifest.increment) {
+                increment.has_raw = true;
+                (manifest.parts, manifest.settings) = (raw.parts.clone(), raw.settings.clone());
+            }
+            let files = manifest.change_files().to_vec();
+            match self.publish(tip, manifest).await {
+                Ok(created) => return Ok(created),
+                Err(it) if it.error == BackupError::Concurrent && attempts < ATTEMPTS_MAX => {}
+                Err(failure) => return Err(failure.discard(&run).await.into()),
+            }
+            for file in files {
+                if let Err(error) = self.repository.delete(&file.name).await {
+                    tracing::info!(%error, "an unused file stays until its backup is pruned");
+                }
+            }
+            attempts += 1;
+        }
+    }
+
+    async fn copy_raw(&self, run: &Run<'_>, now: Timestamp) -> Result<RawCopy, BackupError> {
+        let parts = copy(self, run, &Keyspace::RAW, now).await?;
+        Ok(RawCopy { parts, settings: self.settings().await? })
+    }
+
+    /// Writes the changes from the current end of the chain until now.
+    async fn catch_up(&self, tip: &mut Tip, run: &Run<'_>) -> Result<Manifest, NoIncrement> {
+        *tip = self.tip(tip).await?;
+        let now = self.cluster.timestamp().await?;
+        let mut capture = Capture::open(self, tip.base().map_err(NoIncrement::Impossible)?).await?;
+        capture.next(tip, run, |checkpoint, _| checkpoint >= now).await
+    }
+}
+
+/// What an increment copies besides the changes.
+struct RawCopy {
+    parts: Vec<Part>,
+    settings: BTreeMap<String, String>,
+}

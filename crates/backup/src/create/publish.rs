@@ -1,0 +1,176 @@
+//! Completes a backup: writes its manifest, and only then moves the chain's cursor.
+//!
+//! So the cursor is never ahead of the chain, and the cluster keeps every change that the next increment needs. The
+//! cursor's generation excludes no writer: the manifests decide between concurrent ones.
+
+use std::time::Duration;
+
+use cribwork_client::ClientError;
+use cribwork_client::feed::{Cursor, CursorOptions, FeedError, Position};
+use cribwork_types::{Timestamp, mutant};
+
+use super::job::{Job, Tip};
+use super::options::{Created, FullReason, NoIncrement};
+use super::run::Run;
+use crate::chain::Interval;
+use crate::cluster::is_transient;
+use crate::error::BackupError;
+use crate::format::{Manifest, names};
+
+/// Why a backup was not published.
+pub(super) struct Unpublished {
+    pub(super) error: BackupError,
+    /// True if its manifest may exist nevertheless.
+    may_exist: bool,
+}
+
+impl From<BackupError> for Unpublished {
+    fn from(error: BackupError) -> Self {
+        Self { error, may_exist: false }
+    }
+}
+
+impl Unpublished {
+    /// Deletes the backup's files, unless a manifest may name them.
+    pub(super) async fn discard(self, run: &Run<'_>) -> BackupError {
+        if !self.may_exist {
+            run.discard().await;
+        }
+        self.error
+    }
+}
+
+impl Job<'_> {
+    /// Checks that an increment can follow `tip`. Returns how far the chain's cursor may lag.
+    pub(super) async fn check_cursor(&self, tip: &Tip) -> Result<Duration, NoIncrement> {
+        let link = tip.base().map_err(NoIncrement::Impossible)?;
+        let cursors = self.cluster.retry(|| self.cluster.client.cursors()).await?;
+        let found = cursors.iter().find(|cursor| link.cursor.as_ref() == Some(&cursor.name));
+        Err(NoIncrement::Impossible(match found {
+            Some(cursor) if cursor.expired => FullReason::CursorExpired,
+            Some(cursor) => return Ok(cursor.max_lag),
+            None if link.cursor.is_some() => FullReason::CursorMissing,
+            None => FullReason::NoCursor,
+        }))
+    }
+
+    /// Appends `manifest`, whose data files are written, to the chain.
+    pub(super) async fn publish(
+        &self,
+        tip: &mut Tip,
+        mut manifest: Manifest,
+    ) -> Result<Created, Unpublished> {
+        // A manifest that a restore would reject must not look like a backup.
+        let name = names::manifest(manifest.number);
+        manifest.validate(manifest.number).map_err(|why| BackupError::damaged(&name, why))?;
+        self.repository.check_presence(&manifest).await?;
+        let mut cursor = self.cursor_for(tip, &manifest).await.map_err(BackupError::from)?;
+        manifest.cursor = cursor.as_ref().map(|cursor| cursor.info().name.clone());
+        if let Some(cursor) = cursor.as_mut().filter(|_| mutant!(CursorBeforeManifest)) {
+            move_cursor(cursor, manifest.ts()).await;
+        }
+        let previous = tip.link.as_ref().and_then(|link| link.cursor.clone());
+        let sha256 = match self.commit_next(tip, &manifest).await {
+            Ok(sha256) => sha256,
+            Err(failure) => {
+                if !failure.may_exist && manifest.cursor != previous {
+                    self.delete_cursor(manifest.cursor.as_deref()).await;
+                }
+                return Err(failure);
+            }
+        };
+        let before = tip.link.as_ref().filter(|_| manifest.increment.is_none());
+        let gap = before.and_then(|link| Interval::between(link.ts, manifest.ts()));
+        tip.advance(&manifest, sha256);
+        match &mut cursor {
+            Some(cursor) => move_cursor(cursor, manifest.ts()).await,
+            None => self.delete_cursor(previous.as_deref()).await,
+        }
+        let max_lag = cursor.map(|cursor| cursor.info().max_lag);
+        Ok(Created { manifest, full_reason: None, gap, max_lag })
+    }
+
+    async fn commit_next(&self, tip: &Tip, manifest: &Manifest) -> Result<String, Unpublished> {
+        // A slow run could otherwise take a number that other runs have used and pruned. Pruning deletes the oldest
+        // first, so an increment need not list the chain.
+        let is_overtaken = match manifest.increment {
+            None => self.repository.numbers().await?.last() >= Some(&manifest.number),
+            Some(_) => match self.repository.manifest(tip.number).await {
+                Err(error) if error.is_defect() => true,
+                read => read.map(|_| false)?,
+            },
+        };
+        if is_overtaken {
+            return Err(BackupError::Concurrent.into());
+        }
+        self.repository.commit(manifest).await.map_err(|error| Unpublished {
+            may_exist: matches!(error, BackupError::Storage { .. }),
+            error,
+        })
+    }
+
+    /// Opens the chain's cursor, or a new one at the manifest's timestamp. `None` if the chain is to have none, or the
+    /// cluster cannot give it one.
+    async fn cursor_for(
+        &self,
+        tip: &Tip,
+        manifest: &Manifest,
+    ) -> Result<Option<Cursor>, ClientError> {
+        if self.options.no_cursor {
+            return Ok(None);
+        }
+        if let Some(link) = &tip.link
+            && let Some(name) = &link.cursor
+        {
+            // The cursor may be at a newer backup whose manifest is unreadable.
+            let end = if link.number == tip.number { link.ts } else { manifest.ts() };
+            match self.open_cursor(name, link.ts).await? {
+                Some(cursor) if cursor.position().ts <= end => return Ok(Some(cursor)),
+                // A copy of this chain has moved the cursor, and keeps it.
+                Some(_) => {}
+                None => self.delete_cursor(Some(name)).await,
+            }
+        }
+        self.open_cursor(&names::cursor(&manifest.run), manifest.ts()).await
+    }
+
+    /// Opens a cursor, or creates it at `ts`. `None` if it has expired, or the cluster refuses it.
+    async fn open_cursor(&self, name: &str, ts: Timestamp) -> Result<Option<Cursor>, ClientError> {
+        let options = CursorOptions {
+            spans: self.spans.clone(),
+            after: Some(Position::at(ts)),
+            max_lag: self.options.max_lag,
+            reset: false,
+        };
+        match self.cluster.retry(|| self.cluster.client.open_cursor(name, options.clone())).await {
+            Ok(cursor) => Ok(Some(cursor)),
+            Err(error) if is_transient(&error) => Err(error),
+            Err(error) => {
+                // The backup is still worth keeping, also if the cluster has too many cursors.
+                if FeedError::of(&error).is_none() {
+                    tracing::warn!(%error, name, "the cluster has refused the cursor");
+                }
+                Ok(None)
+            }
+        }
+    }
+
+    async fn delete_cursor(&self, name: Option<&str>) {
+        let Some(name) = name else { return };
+        if let Err(error) = self.cluster.retry(|| self.cluster.client.delete_cursor(name)).await {
+            tracing::warn!(%error, name, "an unused cursor stays until it is deleted");
+        }
+    }
+}
+
+/// A failure does not affect the backup: the cursor keeps more history than it needs to, until the next one.
+async fn move_cursor(cursor: &mut Cursor, ts: Timestamp) {
+    match cursor.commit(&Position::at(ts)).await {
+        Ok(()) => {}
+        // Another writer has opened the cursor, and is about to move it.
+        Err(error) if FeedError::of(&error) == Some(FeedError::Fenced) => {}
+        Err(error) => {
+            tracing::warn!(%error, "the backup is complete, but its cursor has not moved")
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! The state at one timestamp: the files of a full backup, overlaid with the newest change of each key.
+//!
+//! The changes are sorted in bounded memory, through temporary files. The full backup is read only when a piece of the
+//! state is needed, so the temporary files grow with the changes and not with the backup.
+//!
+//! - `spill`: a temporary file of sorted chunks.
+//! - `sort`: an external sort that keeps the newest version of each key.
+//! - `piece`: divides the state into pieces that fit into memory.
+
+mod piece;
+mod sort;
+mod spill;
+
+use cribwork_types::{KeyRange, Timestamp, mutant};
+use futures_util::future::try_join_all;
+
+pub(crate) use self::piece::Piece;
+use self::sort::{Sorted, Sorter};
+use crate::chain::{Selection, Walk};
+use crate::cluster::{Cluster, Expected};
+use crate::error::BackupError;
+use crate::format::changes::{self, Bounds};
+use crate::format::rows::{FILE_BYTES_MAX, Totals};
+use crate::format::{DataFile, Digest, Keyspace, Row, spans};
+use crate::progress::Stage;
+use crate::repository::{CONCURRENT_FILES, Repository};
+
+/// The state of some spans at the timestamp of a selection.
+pub(crate) struct Merged<'m> {
+    repository: &'m Repository,
+    selection: &'m Selection,
+    spans: Vec<KeyRange>,
+    /// The newest change of each key since the full backup.
+    changes: Sorted,
+}
+
+impl Repository {
+    /// Reads, checks and merges all change files of `selection`. `spans` must be normalized.
+    pub(crate) async fn merge<'m>(
+        &'m self,
+        selection: &'m Selection,
+        spans: &[KeyRange],
+    ) -> Result<Merged<'m>, BackupError> {
+        let mut sorter = Sorter::new(&self.scratch);
+        if selection.backup.increment.is_some() {
+            self.progress.begin(Stage::Merge, None);
+            let (mut walk, mut batch) = (Walk::new(self, selection.numbers()), Vec::new());
+            while let Some(manifest) = walk.next().await? {
+                for file in manifest.change_files() {
+                    batch.push((file.clone(), manifest.bounds()));
+                    if batch.len() == CONCURRENT_FILES {
+                        let files = std::mem::take(&mut batch);
+                        self.sort_files(files, selection.ts, spans, &mut sorter).await?;
+                    }
+                }
+            }
+            self.sort_files(batch, selection.ts, spans, &mut sorter).await?;
+        }
+        Ok(Merged { repository: self, selection, spans: spans.to_vec(), changes: sorter.finish()? })
+    }
+
+    /// Reads `files` at the same time, and decodes them one by one.
+    async fn sort_files(
+        &self,
+        files: Vec<(DataFile, Bounds)>,
+        ts: Timestamp,
+        spans: &[KeyRange],
+        sorter: &mut Sorter,
+    ) -> Result<(), BackupError> {
+        let mut reads = Vec::new();
+        for (file, _) in &files {
+            reads.push(self.read(&file.name, FILE_BYTES_MAX as u64));
+        }
+        let contents = try_join_all(reads).await?;
+        for (content, (file, bounds)) in contents.into_iter().zip(&files) {
+            let versions = changes::decode(&content, file, bounds)
+                .map_err(|why| BackupError::damaged(&file.name, why))?;
+            for version in &versions {
+                let is_in_time = version.commit_ts <= ts || mutant!(RestorePastTarget);
+                if is_in_time && spans::contains(spans, &version.key) {
+                    sorter.add(version)?;
+                }
+            }
+            self.progress.advance(file.bytes);
+        }
+        Ok(())
+    }
+}
+
+impl Merged<'_> {
+    /// The pieces that tile the spans in each keyspace.
+    pub(crate) fn pieces(&self) -> Vec<Piece<'_>> {
+        let Selection { full, raw, .. } = self.selection;
+        let txn = full.parts.iter().filter(|part| part.keyspace == Keyspace::Txn);
+        let raw = raw.parts.iter().filter(|part| part.keyspace != Keyspace::Txn);
+        let mut pieces = Vec::new();
+        for part in txn.chain(raw) {
+            let spans = self.spans.iter().map(|span| span.intersection(&part.span));
+            for span in spans.filter(|span| !span.is_empty()) {
+                match part.keyspace {
+                    Keyspace::Txn => {
+                        pieces.extend(piece::divide(part, span, self.changes.chunks()))
+                    }
+                    _ => pieces.push(Piece::unchanged(part, span)),
+                }
+            }
+        }
+        pieces
+    }
+
+    /// The rows of a piece, in key order.
+    pub(crate) async fn rows(&self, piece: &Piece<'_>) -> Result<Vec<Row>, BackupError> {
+        let mut base = self.repository.rows(piece.part).await?;
+        base.retain(|row| piece.span.contains(&row.key));
+        if piece.chunks.is_empty() {
+            return Ok(base);
+        }
+        let mut rows = Vec::with_capacity(base.len());
+        let mut base = base.into_iter().peekable();
+        for chunk in piece.chunks {
+            let versions = self.changes.read(chunk)?.into_iter();
+            for version in versions.filter(|version| piece.span.contains(&version.key)) {
+                rows.extend(std::iter::from_fn(|| base.next_if(|row| row.key < version.key)));
+                base.next_if(|row| row.key == version.key);
+                let key = version.key;
+                rows.extend(version.value.map(|value| Row { key, value, expires_s: None }));
+            }
+        }
+        rows.extend(base);
+        Ok(rows)
+    }
+
+    /// The digest of a piece; `None` if it has raw keys that the manifest's digest does not describe.
+    pub(crate) async fn digest(&self, piece: &Piece<'_>) -> Result<Option<Digest>, BackupError> {
+        match piece.listed_digest() {
+            None if piece.part.keyspace == Keyspace::Txn => {
+                Ok(Some(Totals::of(&self.rows(piece).await?).digest))
+            }
+            listed => Ok(listed),
+        }
+    }
+
+    /// Compares a piece with the cluster at `ts`, and returns the digest of its transactional keys.
+    pub(crate) async fn compare(
+        &self,
+        cluster: &Cluster,
+        piece: &Piece<'_>,
+        ts: Timestamp,
+    ) -> Result<Digest, BackupError> {
+        let expected = match piece.listed_digest() {
+            Some(digest) => Expected::of_digest(digest),
+            None => Expected::of_rows(&self.rows(piece).await?),
+        };
+        let (keyspace, digest) = (piece.part.keyspace, expected.digest);
+        cluster.compare(keyspace, &piece.span, ts, expected).await?;
+        self.repository.progress.advance(piece.bytes());
+        Ok(if keyspace == Keyspace::Txn { digest } else { Digest::default() })
+    }
+}
