@@ -15,7 +15,7 @@ URL = f"s3://{BUCKET}/main cluster/"
 def test_a_chain_is_created_pruned_and_restored(cluster: Cluster, s3: Server) -> None:
     for value in ("old", "new"):
         cluster.ask("txn", "put", "a", value)
-        backup = cluster.ask("backup", "create", URL)
+        backup = cluster.ask("backup", "create", URL, "--no-cursor")
     assert [each["number"] for each in cluster.ask("backup", "list", URL)] == [1, 2]
     assert cluster.ask("backup", "list", f"s3://{BUCKET}/main") == []
     assert cluster.ask("backup", "prune", URL, "--keep", 1)["deleted"] == [1]
@@ -28,6 +28,20 @@ def test_a_chain_is_created_pruned_and_restored(cluster: Cluster, s3: Server) ->
     s3.request("DELETE", "main%20cluster/chain/0000000002.json")
     with pytest.raises(CommandFailed, match=r"0000000002\.json is missing"):
         cluster.ask("backup", "verify", URL)
+
+
+@pytest.mark.usefixtures("s3")
+def test_increments_are_restored_and_pruned(cluster: Cluster) -> None:
+    backups = []
+    for value in ("1", "2", "3"):
+        cluster.ask("txn", "put", "a", value)
+        backups.append(cluster.ask("backup", "create", URL))
+    assert [each["kind"] for each in backups] == ["full", "increment", "increment"]
+    assert cluster.ask("backup", "prune", URL, "--keep", 1)["deleted"] == []
+    assert cluster.ask("backup", "verify", URL, "--against")["backups"] == backups
+    cluster.ask("txn", "delete", "a")
+    cluster.ask("restore", URL, "--to", backups[1]["timestamp"] + 1)
+    assert cluster.ask("txn", "get", "a")["value"] == "2"
 
 
 def test_mistakes_in_the_configuration_are_named(cluster: Cluster, s3: Server, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -86,7 +86,7 @@ def test_the_bank_keeps_its_total(cluster: Cluster, tmp_path: Path) -> None:
         total, keys = sum(int(row["value"]) for row in balances(cluster)), [row["key_hex"] for row in balances(cluster)]
         size = sum(len(key) // 2 + 4 for key in keys)
         for number in range(int(os.environ.get("BACKUPS", "2"))):
-            create = [*command, "backup", "create", url, "--rate-limit", str(size // 3)]
+            create = [*command, "backup", "create", url, "--no-cursor", "--rate-limit", str(size // 3)]
             with Process(create, tmp_path / "backup.log") as backup:
                 cluster.split(bytes.fromhex(random.choice(keys)))
                 # The range may be busy, or the last one.

@@ -1,5 +1,7 @@
 //! `backup` and `restore`, with a directory. `tests/clients/backup` covers S3, JuiceFS and faults.
 
+mod increments;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -166,7 +168,7 @@ fn a_defective_backup_is_never_reported_as_restored() {
         (&files[0], Some(flipped), "SHA-256"),
         (&manifest, None, "is missing"),
         (&manifest, Some(text.replace("\"number\":1", "\"number\":2").into()), "checksum"),
-        (&manifest, Some(text.replace("\"format\":1", "\"format\":2").into()), "newer"),
+        (&manifest, Some(text.replace("\"format\":1", "\"format\":3").into()), "newer"),
     ] {
         let original = fs::read(path).unwrap();
         content.map_or_else(|| fs::remove_file(path), |content| fs::write(path, content)).unwrap();
@@ -176,11 +178,11 @@ fn a_defective_backup_is_never_reported_as_restored() {
         fs::write(path, original).unwrap();
     }
     let too_early = ["restore", url, "--to", "2001-01-01T00:00:00Z"];
-    target.run(&too_early).fails(1, &["no backup was taken at 2001", "there is none before it"]);
+    target.run(&too_early).fails(1, &["does not cover 2001", backup["time"].as_str().unwrap()]);
     let restored = target.json(&["restore", url, "--to", backup["time"].as_str().unwrap()]);
     assert_eq!(restored["digest"], backup["digest"]);
 
-    source.json(&["backup", "create", url]);
+    source.json(&["backup", "create", url, "--no-cursor"]);
     assert_eq!(source.json(&["backup", "prune", url, "--keep", "1"])["deleted"], json!([1]));
     assert!(files.iter().all(|file| !file.exists()));
     assert_eq!(source.json(&["backup", "verify", url])["ok"], true);
