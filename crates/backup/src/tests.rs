@@ -1,5 +1,7 @@
 //! Tests of a repository without a cluster. `tests/e2e` and the simulator cover `create` and `restore`.
 
+mod increments;
+
 use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::Arc;
