@@ -41,6 +41,14 @@ fn check_restores(target: &Cluster, url: &str, marks: &[(u64, String)]) {
     }
 }
 
+/// Checks that `verify` and `restore` both fail with `words`. `verify` still prints the undamaged backups.
+fn check_refused(target: &Cluster, url: &str, words: &[&str]) {
+    let verified = target.run(&["backup", "verify", url]);
+    assert_eq!(verified.code, Some(1), "{verified:?}");
+    assert!(words.iter().all(|word| verified.stderr.contains(word)), "{verified:?}");
+    target.run(&["restore", url]).fails(1, words);
+}
+
 /// Waits until `follow` has printed a backup that ends at or after `ts`.
 fn wait_for_backup(follow: &Process, ts: u64) -> Value {
     wait_until("a backup covers the time", LIMIT, || {
@@ -249,14 +257,12 @@ fn a_defective_increment_is_never_reported_as_restored() {
         replacement
             .map_or_else(|| fs::remove_file(&path), |it| fs::copy(it, &path).map(drop))
             .unwrap();
-        target.run(&["backup", "verify", url]).fails(1, &[name, cause]);
-        target.run(&["restore", url]).fails(1, &[name, cause]);
+        check_refused(&target, url, &[name, cause]);
         fs::write(path, original).unwrap();
     }
     copy_directory(&copy.join("data"), &location.join("data"));
     fs::copy(copy.join(&second), location.join(&second)).unwrap();
-    target.run(&["backup", "verify", url]).fails(1, &[&second, "another chain"]);
-    target.run(&["restore", url]).fails(1, &[&second, "another chain"]);
+    check_refused(&target, url, &[&second, "another chain"]);
     assert_eq!(export(&target, "txn"), "");
 
     let repaired = source.run(&["backup", "create", url, "--output", "json"]);
