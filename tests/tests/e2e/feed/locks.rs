@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use tonic::transport::Channel;
 
 use super::{LIMIT, Rig};
+use crate::placement_group::wait_for_members;
 
 /// Far longer than any test, so a feed that waits for the lock to expire fails.
 const LOCK_TTL_MS: u64 = 3_600_000;
@@ -144,6 +145,8 @@ fn an_undecided_async_commit_holds_a_feed_until_it_ends() {
 #[test]
 fn status_names_a_range_without_a_quorum() {
     let mut rig = Rig::start(5);
+    // The placement group must outlive two nodes.
+    wait_for_members(&rig.cluster, 5, &[]);
     let (start, change) = (Position::at(rig.now()), rig.put("a", "1"));
     let range = wait_until("the replicas stop moving", LIMIT, || {
         let (status, range) =
