@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Context;
 use cribwork_types::seeded::Bug;
 
-use crate::plan::{FIRST_BACKUP_SEED, FIRST_SCENARIO_SEED};
+use crate::plan::{FIRST_BACKUP_SEED, FIRST_FEED_SEED, FIRST_SCENARIO_SEED};
 
 const HEADER: &str = "| mutant | what it does | seed | found by |\n| --- | --- | --- | --- |\n";
 /// Seeds that are this far apart have the same [`Theme`](crate::Theme) or scenario.
@@ -45,14 +45,14 @@ impl ScoreTable {
         Ok(Self { before: before.to_owned(), rows, after: rest.to_owned() })
     }
 
-    /// The `count` seeds from `first` on, the most promising for `bug` first. If a scenario or a run with backups found
-    /// it, as many seeds of that kind come before them.
+    /// The `count` seeds from `first` on, the most promising for `bug` first. If a scenario or a run with backups or
+    /// feeds found it, as many seeds of that kind come before them.
     pub fn search_order(&self, bug: Bug, first: u64, count: u64) -> Vec<u64> {
         let all = first..first.saturating_add(count);
         let Some(&(known, _)) = self.rows.get(bug.name()) else { return all.collect() };
         if known >= FIRST_SCENARIO_SEED && !all.contains(&known) {
-            let base =
-                if known < FIRST_BACKUP_SEED { FIRST_SCENARIO_SEED } else { FIRST_BACKUP_SEED };
+            let blocks = [FIRST_FEED_SEED, FIRST_BACKUP_SEED].into_iter();
+            let base = blocks.filter(|first| *first <= known).max().unwrap_or(FIRST_SCENARIO_SEED);
             let alike = (base + known % THEME_PERIOD..).step_by(THEME_PERIOD as usize);
             let alike = std::iter::once(known).chain(alike.filter(|seed| *seed != known));
             return alike.take(all.clone().count()).chain(all).collect();

@@ -18,6 +18,8 @@ use crate::random::Random;
 
 /// Seeds from this one on have themes again, and add backups and restores to the workloads.
 pub const FIRST_BACKUP_SEED: u64 = 20_000;
+/// Seeds from this one on add change feeds instead.
+pub const FIRST_FEED_SEED: u64 = 30_000;
 
 /// A fault, or an admin operation that runs concurrently with faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -381,6 +383,8 @@ pub struct Workers {
     pub client_go: u64,
     /// Backups of the bank. As many workers restore keys of their own.
     pub backup: u64,
+    /// Consumers of a feed over the other workloads. Twice as many workers follow keys of their own.
+    pub feed: u64,
 }
 
 /// The mix of transaction modes.
@@ -461,7 +465,8 @@ impl Plan {
                 mortal: 0,
                 straggler: 0,
                 client_go: 0,
-                backup: u64::from(seed >= FIRST_BACKUP_SEED),
+                backup: u64::from((FIRST_BACKUP_SEED..FIRST_FEED_SEED).contains(&seed)),
+                feed: u64::from(seed >= FIRST_FEED_SEED),
             },
             modes: Modes::of(seed),
             faults,
@@ -502,6 +507,10 @@ impl Plan {
         // Slow reads would make the sequences that the themes aim at rarer.
         if self.theme == Theme::Everything && random.chance(75) {
             self.quirks.extend(COLD_CACHE);
+        }
+        if self.workers.feed > 0 {
+            let small = [Quirk::SmallJournal, Quirk::SmallFeedWindow];
+            self.quirks.extend(small.into_iter().filter(|_| random.chance(40)));
         }
     }
 

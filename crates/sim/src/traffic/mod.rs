@@ -4,6 +4,7 @@
 //! - `append`, `register`, `scan`, `bank`, `slow_txn`: transactions, in the modes that `txn_mode` draws.
 //! - `go`: the same transactions through the client-go model.
 //! - `backup`: backups of the bank, and restores.
+//! - `feed`: change feeds and cursors.
 //! - `stores`: drain, scatter and decommission.
 //! - `final_reads`: reads of every key after the faults are healed.
 
@@ -11,6 +12,7 @@ mod append;
 mod backup;
 mod bank;
 mod delete_range;
+mod feed;
 mod final_reads;
 mod go;
 mod raw;
@@ -102,6 +104,8 @@ pub(crate) struct Shared {
     pub(crate) expiry: Mutex<ExpiryResults>,
     /// The results of backups and restores.
     pub(crate) backups: Mutex<backup::Results>,
+    /// What the feeds have delivered.
+    pub(crate) feed: Mutex<feed::Delivered>,
     /// The counters and violations of the client-go model.
     pub(crate) go_findings: Arc<Findings>,
     /// The store that is, or may be, drained.
@@ -125,6 +129,7 @@ impl Shared {
             last_error: Mutex::default(),
             expiry: Mutex::default(),
             backups: Mutex::default(),
+            feed: Mutex::default(),
             go_findings: Arc::default(),
             drained: Mutex::default(),
             wall_off_max_ms: plan.wall_off_max_ms(),
@@ -282,7 +287,9 @@ pub(crate) fn start(sim: &mut turmoil::Sim<'_>, plan: &Plan, shared: &Arc<Shared
     let workers = plan.workers;
     let always = workers.raw + workers.append + workers.register + workers.bank + 3;
     let rare = workers.sweep + workers.mortal + workers.straggler + workers.client_go;
-    shared.unrecovered.store(always + rare + 2 * workers.backup, Ordering::Relaxed);
+    shared
+        .unrecovered
+        .store(always + rare + 2 * workers.backup + 3 * workers.feed, Ordering::Relaxed);
     for (number, name) in CLIENTS.into_iter().enumerate() {
         let shared = shared.clone();
         sim.client(name, async move {
@@ -357,6 +364,8 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
     for worker in here(0, workers.backup) {
         tasks.push(tokio::spawn(backup::restore_own_keys(worker)));
     }
+    tasks.extend(here(1, workers.feed).into_iter().map(|it| tokio::spawn(feed::consume(it))));
+    tasks.extend(here(0, 2 * workers.feed).into_iter().map(|it| tokio::spawn(feed::probe(it))));
     let administrator = tokio::spawn(run_admin_ops(shared.clone(), client.clone(), number));
     for task in tasks {
         // A worker that panics ends the simulation by itself.
