@@ -24,7 +24,7 @@ pub struct FeedParts {
     pub kv: Maintenance,
     /// Timestamps, routes and the status of transactions.
     pub client: InternalKvClient,
-    /// Knows whether the cluster supports feeds.
+    /// Knows whether the cluster can serve a feed from a position.
     pub cursors: CursorService,
     /// The addresses of all stores.
     pub addresses: Arc<AddressBook>,

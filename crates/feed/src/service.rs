@@ -7,11 +7,10 @@ use cribwork_proto::cribwork::feed::changes_server::Changes;
 use cribwork_proto::cribwork::feed::cursors_server::Cursors;
 use cribwork_proto::cribwork::feed::feed_server::Feed;
 use cribwork_rpc::ServerError;
-use cribwork_rpc::feed_error::{check_position, requested_spans};
-use cribwork_types::FeatureLevel;
+use cribwork_rpc::feed_error::requested_spans;
 use cribwork_types::feed::Position;
 use futures::future::{Either, select};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
@@ -21,7 +20,7 @@ use crate::aggregator::stores::Stores;
 use crate::parts::FeedParts;
 use crate::store::ChangeSource;
 
-/// Maximum number of feeds that one node serves.
+/// Maximum number of feeds and status requests that one node serves at a time.
 const FEEDS_MAX: usize = 64;
 
 /// Serves `cribwork.feed.Feed` and `cribwork.feed.Changes`. Cheap to clone.
@@ -38,14 +37,18 @@ impl FeedService {
         Self { stores, feeds: Arc::new(Semaphore::new(FEEDS_MAX)) }
     }
 
-    /// Checks a request for the user keys in `spans`, and prepares its rounds.
-    async fn rounds(&self, spans: &[wire::Span]) -> Result<Rounds, Status> {
-        let (parts, spans) = (self.stores.parts(), requested_spans(spans)?);
-        if parts.multi.features() < Some(FeatureLevel::FEED) {
-            // This store may not have heard yet. If the cluster really lacks the level, the placement leader says why.
-            parts.cursors.list(Request::new(wire::ListRequest {})).await?;
-        }
-        Ok(Rounds::new(self.stores.clone(), &spans))
+    /// Checks a request for the user keys in `spans`, and prepares its rounds. The permit counts it as an open feed.
+    async fn rounds(
+        &self,
+        spans: &[wire::Span],
+        after: Option<wire::Position>,
+    ) -> Result<(Rounds, OwnedSemaphorePermit), Status> {
+        let spans = requested_spans(spans)?;
+        let permit = self.feeds.clone().try_acquire_owned();
+        let permit =
+            permit.map_err(|_| ServerError::Busy { what: "the node's list of open feeds" })?;
+        self.stores.parts().cursors.check(Request::new(wire::CheckRequest { after })).await?;
+        Ok((Rounds::new(self.stores.clone(), &spans), permit))
     }
 }
 
@@ -59,14 +62,8 @@ impl Feed for FeedService {
     ) -> Result<Response<Self::FollowStream>, Status> {
         let (parts, request) = (self.stores.0.parts.clone(), request.into_inner());
         parts.check_cluster(request.cluster_id)?;
-        let rounds = self.rounds(&request.spans).await?;
+        let (rounds, permit) = self.rounds(&request.spans, request.after.clone()).await?;
         let after = request.after.map(Position::from);
-        if let Some(after) = &after {
-            check_position(after, parts.client.now().await?)?;
-        }
-        let permit = self.feeds.clone().try_acquire_owned();
-        let permit =
-            permit.map_err(|_| ServerError::Busy { what: "the node's list of open feeds" })?;
         let (responses, receiver) = mpsc::channel(1);
         let follower = Follower::new(rounds, request.unordered, responses.clone());
         parts.runtime.clone().spawn(Box::pin(async move {
@@ -91,7 +88,8 @@ impl Feed for FeedService {
         &self,
         request: Request<wire::StatusRequest>,
     ) -> Result<Response<wire::StatusResponse>, Status> {
-        Ok(Response::new(self.rounds(&request.get_ref().spans).await?.status().await?))
+        let (rounds, _permit) = self.rounds(&request.get_ref().spans, None).await?;
+        Ok(Response::new(rounds.status().await?))
     }
 }
 
@@ -115,6 +113,6 @@ impl Changes for FeedService {
         &self,
         request: Request<wire::WaitRequest>,
     ) -> Result<Response<wire::WaitResponse>, Status> {
-        Ok(Response::new(self.stores.0.wait(request.into_inner()).await))
+        Ok(Response::new(self.stores.0.wait(request.into_inner()).await?))
     }
 }

@@ -2,7 +2,7 @@
 
 use cribwork_proto::cribwork::feed::Span;
 use cribwork_types::feed::{
-    DESTROYED_CODE, FENCED_CODE, NO_CURSOR_CODE, Position, SPANS_MAX, TOO_OLD_CODE,
+    DESTROYED_CODE, FENCED_CODE, NO_CURSOR_CODE, Position, SPAN_BYTES_MAX, SPANS_MAX, TOO_OLD_CODE,
     UNSUPPORTED_CODE,
 };
 use cribwork_types::limits::KEY_BYTES_MAX;
@@ -33,6 +33,9 @@ pub enum FeedError {
         /// The timestamp above which the history is needed.
         position: Timestamp,
     },
+    /// The position is from before a loss-of-quorum recovery, which may have lost changes.
+    #[error("position {0} is from before a loss-of-quorum recovery of the cluster")]
+    Recovered(Timestamp),
     /// Another consumer has opened the cursor with this name.
     #[error("another consumer has opened the cursor {0}")]
     Fenced(String),
@@ -51,7 +54,7 @@ impl CodedError for FeedError {
     fn code(&self) -> &'static str {
         match self {
             Self::TooOld { .. } => TOO_OLD_CODE,
-            Self::Destroyed { .. } => DESTROYED_CODE,
+            Self::Destroyed { .. } | Self::Recovered(_) => DESTROYED_CODE,
             Self::Fenced(_) => FENCED_CODE,
             Self::NoCursor(_) => NO_CURSOR_CODE,
             Self::Unsupported(_) => UNSUPPORTED_CODE,
@@ -69,7 +72,7 @@ impl CodedError for FeedError {
                 "start again from a new snapshot, and reset the cursor if there is one; a cursor \
                  keeps the history while its consumer is away"
             }
-            Self::Destroyed { .. } => {
+            Self::Destroyed { .. } | Self::Recovered(_) => {
                 "start again from a new snapshot, and reset the cursor if there is one"
             }
             Self::Fenced(_) => "stop this consumer, or give each consumer its own cursor",
@@ -84,7 +87,9 @@ impl From<FeedError> for ServerError {
     /// Uses the variant that carries its own code, as an error from another node does.
     fn from(error: FeedError) -> Self {
         let grpc = match error {
-            FeedError::TooOld { .. } | FeedError::Destroyed { .. } => Code::OutOfRange,
+            FeedError::TooOld { .. } | FeedError::Destroyed { .. } | FeedError::Recovered(_) => {
+                Code::OutOfRange
+            }
             FeedError::Fenced(_) | FeedError::Unsupported(_) => Code::FailedPrecondition,
             FeedError::NoCursor(_) => Code::NotFound,
             FeedError::Unavailable(_) => Code::Unavailable,
@@ -112,6 +117,12 @@ fn check_key(key: &[u8]) -> Result<(), ServerError> {
 pub fn requested_spans(spans: &[Span]) -> Result<SpanSet, ServerError> {
     if spans.len() > SPANS_MAX {
         let why = format!("the request has {} spans, at most {SPANS_MAX} are allowed", spans.len());
+        return Err(ServerError::Invalid(why));
+    }
+    let bytes: usize = spans.iter().map(|span| span.start.len() + span.end.len()).sum();
+    if bytes > SPAN_BYTES_MAX {
+        let why =
+            format!("the spans' bounds have {bytes} bytes, at most {SPAN_BYTES_MAX} are allowed");
         return Err(ServerError::Invalid(why));
     }
     let checked = |span: &Span| {

@@ -9,6 +9,8 @@ use crate::Timestamp;
 
 /// Maximum number of spans of one feed or cursor.
 pub const SPANS_MAX: usize = 1024;
+/// Maximum bytes of all their bounds.
+pub const SPAN_BYTES_MAX: usize = 32 << 10;
 
 /// Error code: garbage collection has passed the position.
 pub const TOO_OLD_CODE: &str = "CW-FEED-TOO-OLD";

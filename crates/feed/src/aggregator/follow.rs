@@ -78,13 +78,11 @@ impl Follower {
     /// Sends the changes after `after`, or from now on, until an error occurs.
     pub(crate) async fn run(mut self, after: Option<Position>) -> Result<(), ServerError> {
         let (runtime, client) = (self.parts().runtime.clone(), self.parts().client.clone());
+        // This round starts the stores' journals. A feed from now on then needs no scan, and any other only one.
+        self.rounds.run(None, client.now().await?, ROUND_TIMEOUT).await?.complete()?;
         match after {
             Some(after) => self.position = after,
-            None => {
-                // This round starts the stores' journals, so that the feed needs no scan.
-                self.rounds.run(None, client.now().await?, ROUND_TIMEOUT).await?.complete()?;
-                self.send(Vec::new(), Some(Position::at(client.now().await?))).await?;
-            }
+            None => self.send(Vec::new(), Some(Position::at(client.now().await?))).await?,
         }
         let mut advanced_at = runtime.now();
         loop {

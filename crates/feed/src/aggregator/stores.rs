@@ -87,7 +87,8 @@ impl Stores {
         let stores = self.clone();
         Box::pin(async move {
             if store == stores.parts().store {
-                stores.0.wait(request).await;
+                // It refuses only spans that no feed can have.
+                drop(stores.0.wait(request).await);
             } else if stores
                 .remote(
                     store,

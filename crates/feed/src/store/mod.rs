@@ -1,11 +1,13 @@
 //! What a store does for the feeds of all nodes.
 //!
 //! * `arrivals`: bounds the commits that the journal has not seen.
+//! * `lock_scan`: the locks, when the journal does not know them.
 //! * `old_locks`: resolves or pushes the transactions that hold feeds back.
 //! * `resolve`: how far the local leaders are resolved, and their changes from the journal.
 //! * `scan`: changes from disk.
 
 mod arrivals;
+mod lock_scan;
 mod old_locks;
 mod resolve;
 mod scan;
@@ -18,6 +20,7 @@ use cribwork_mvcc::Change;
 use cribwork_proto::cribwork::feed as wire;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::feed_error::FeedError;
+use cribwork_types::feed::{SPAN_BYTES_MAX, SPANS_MAX};
 use cribwork_types::{KeyRange, RuntimeExt, SpanSet, Timestamp, key, mutant};
 use tokio::sync::Semaphore;
 
@@ -27,30 +30,58 @@ use crate::parts::FeedParts;
 
 /// How long a `Wait` call stays open without a commit.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
-/// Pages that a store scans at a time. The feeds take turns.
+/// Scans of pages or locks that a store runs at a time. The feeds take turns.
 const SCANS_MAX: usize = 2;
+
+/// The most bytes of span bounds in a `Wait` call. Encoding makes those of a feed an eighth longer, plus padding.
+const WAIT_SPAN_BYTES_MAX: usize = 2 * SPAN_BYTES_MAX;
 
 /// Serves `cribwork.feed.Changes`.
 pub(crate) struct ChangeSource {
     pub(crate) parts: Arc<FeedParts>,
     arrivals: Arrivals,
     old_locks: Arc<OldLocks>,
-    scans: Semaphore,
+    scans: Arc<Semaphore>,
 }
 
 impl ChangeSource {
     pub(crate) fn new(parts: Arc<FeedParts>) -> Arc<Self> {
-        let (old_locks, scans) = (OldLocks::new(parts.clone()), Semaphore::new(SCANS_MAX));
+        let (old_locks, scans) =
+            (OldLocks::new(parts.clone()), Arc::new(Semaphore::new(SCANS_MAX)));
         Arc::new(Self { parts, arrivals: Arrivals::default(), old_locks, scans })
     }
 
-    pub(crate) async fn wait(&self, request: wire::WaitRequest) -> wire::WaitResponse {
-        let (spans, after) = (span_set(request.spans), Timestamp(request.after));
-        let changed = self.parts.multi.journal_changed(spans, after);
-        let changed = self.parts.stop.run_until_cancelled(changed);
-        wire::WaitResponse {
-            changed: matches!(self.parts.runtime.timeout(WAIT_MAX, changed).await, Ok(Some(()))),
+    pub(crate) async fn wait(
+        &self,
+        request: wire::WaitRequest,
+    ) -> Result<wire::WaitResponse, ServerError> {
+        let bytes: usize = request.spans.iter().map(|span| span.start.len() + span.end.len()).sum();
+        if request.spans.len() > SPANS_MAX || bytes > WAIT_SPAN_BYTES_MAX {
+            return Err(ServerError::Invalid(
+                "the request has more spans than a feed can".to_owned(),
+            ));
         }
+        // Copied, or the spans would keep the whole request in memory.
+        let copy = |span: &wire::Span| KeyRange::new(span.start.to_vec(), span.end.to_vec());
+        let (spans, after) = (request.spans.iter().map(copy).collect(), Timestamp(request.after));
+        drop(request);
+        let changed = self.parts.multi.journal_changed(spans, after);
+        let changed =
+            self.parts.runtime.timeout(WAIT_MAX, self.parts.stop.run_until_cancelled(changed));
+        Ok(wire::WaitResponse { changed: matches!(changed.await, Ok(Some(()))) })
+    }
+
+    /// Runs a scan on the blocking pool. It counts against [`SCANS_MAX`] until it ends, even if the caller has gone.
+    async fn read_disk<T: Send + 'static>(
+        &self,
+        scan: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ServerError> {
+        let permit = self.scans.clone().acquire_owned().await.map_err(|_| ServerError::Shutdown)?;
+        let scan = move || {
+            let _permit = permit;
+            scan()
+        };
+        Ok(self.parts.runtime.blocking(scan).await)
     }
 }
 

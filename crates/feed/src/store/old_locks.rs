@@ -1,10 +1,10 @@
 //! Deals with the transactions whose locks hold feeds back, as a reader would.
 //!
-//! The store asks for the status at the primary key, and resolves the locks of a transaction that has ended. It pushes
-//! the commit timestamp of one that is still running. Those locks are then passed *up to that timestamp only*, until the
-//! next push. So a long transaction delays a feed, but does not stop it.
+//! The store asks for the status at the primary key, and resolves the locks of a transaction that has ended. A running
+//! one cannot commit below its primary's `min_commit_ts`, so its locks are ignored *up to that timestamp only*. When that
+//! gets old, the store pushes it. So a long transaction delays a feed, but does not stop it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,36 +14,40 @@ use cribwork_mvcc::{Lock, LockInfo};
 use cribwork_pd::TxnStatus;
 use cribwork_types::{RangeId, Timestamp, key, mutant};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 use crate::parts::FeedParts;
 
-/// The locks of younger transactions are ignored, in milliseconds. Most disappear by themselves.
-const AGE_MIN_MS: u64 = 100;
+/// The locks of younger transactions are not tracked. Most disappear by themselves.
+const AGE_MIN: Duration = Duration::from_millis(100);
 /// The time before the first status check, and between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// The same for pushes. A push makes a commit in flight start again, so each commit must have this long.
-const PUSH_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest time between two pushes of a transaction, by any stores. A push makes a commit in flight start again.
+const PUSH_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// The interval grows to a quarter of the time for which the locks are held, up to this, because large transactions
+/// commit slowly.
+const PUSH_INTERVAL_MAX: Duration = Duration::from_secs(4);
 /// A transaction is forgotten this long after its next check was due.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
-/// Maximum number of tracked transactions, counted once for each range.
-const TRACKED_MAX: usize = 64 * 1024;
+/// Maximum number of tracked transactions, and of the checks that wait for their turn.
+const TRACKED_MAX: usize = 4096;
 /// Maximum number of status checks in flight.
 const CHECKS_MAX: usize = 32;
 
-/// A transaction's start timestamp, and a range in which it has locks.
-type Holder = (Timestamp, RangeId);
-
 struct Tracked {
-    check_at: Duration,
-    push_at: Duration,
-    /// The transaction does not commit at or below this timestamp.
-    pushed: Timestamp,
+    since: Duration,
+    /// `None` while a check is queued or in flight.
+    check_at: Option<Duration>,
+    /// The transaction does not commit at or below this timestamp; zero until a check has found it running.
+    floor: Timestamp,
+    /// The ranges in which its locks have held back a round.
+    ranges: BTreeSet<RangeId>,
 }
 
 #[derive(Default)]
 struct State {
-    holders: BTreeMap<Holder, Tracked>,
-    checks: usize,
+    /// By start timestamp.
+    transactions: BTreeMap<Timestamp, Tracked>,
     sweep_at: Duration,
 }
 
@@ -51,6 +55,8 @@ struct State {
 pub(super) struct OldLocks {
     parts: Arc<FeedParts>,
     state: Mutex<State>,
+    /// First come, first served.
+    checks: Semaphore,
 }
 
 /// True if a status check can move the commit of the lock's transaction.
@@ -58,81 +64,92 @@ pub(super) fn is_pushable(lock: &Lock) -> bool {
     !lock.use_async_commit && lock.min_commit_ts != Timestamp::ZERO
 }
 
+fn between(earlier: Timestamp, later: Timestamp) -> Duration {
+    Duration::from_millis(later.physical_ms().saturating_sub(earlier.physical_ms()))
+}
+
 impl OldLocks {
     pub(super) fn new(parts: Arc<FeedParts>) -> Arc<Self> {
-        Arc::new(Self { parts, state: Mutex::default() })
+        Arc::new(Self { parts, state: Mutex::default(), checks: Semaphore::new(CHECKS_MAX) })
     }
 
     /// Notes that `lock` on the encoded key holds back a round at `to`, and starts a status check if one is due. Returns
-    /// the timestamp above which the transaction has been pushed, or zero.
+    /// a timestamp at or below which the transaction does not commit.
     pub(super) fn observe(
         self: &Arc<Self>,
         encoded: &Bytes,
         lock: &Lock,
         to: Timestamp,
     ) -> Timestamp {
-        if to.physical_ms().saturating_sub(lock.start_ts.physical_ms()) < AGE_MIN_MS {
+        if between(lock.start_ts, to) < AGE_MIN {
             return Timestamp::ZERO;
         }
-        let Some(replica) = self.parts.multi.replica_for_key(encoded) else {
-            return Timestamp::ZERO;
-        };
-        let (holder, now) = ((lock.start_ts, replica.range_id()), self.parts.runtime.now());
-        let State { holders, checks, sweep_at } = &mut *self.state.lock();
+        let range = self.parts.multi.replica_for_key(encoded).map(|replica| replica.range_id());
+        let now = self.parts.runtime.now();
+        let State { transactions, sweep_at } = &mut *self.state.lock();
         if now >= *sweep_at {
-            holders.retain(|_, tracked| now < tracked.check_at + FORGET_AFTER);
+            transactions.retain(|_, it| it.check_at.is_none_or(|at| now < at + FORGET_AFTER));
             *sweep_at = now + FORGET_AFTER;
         }
-        if holders.len() >= TRACKED_MAX && !holders.contains_key(&holder) {
+        if transactions.len() >= TRACKED_MAX && !transactions.contains_key(&lock.start_ts) {
             // The oldest transactions matter most.
-            holders.pop_last();
+            let is_spare =
+                |(ts, it): &(&Timestamp, &Tracked)| **ts > lock.start_ts && it.check_at.is_some();
+            let youngest = transactions.last_key_value().filter(is_spare).map(|it| *it.0);
+            let Some(youngest) = youngest else { return Timestamp::ZERO };
+            transactions.remove(&youngest);
         }
-        let (check_at, push_at) = (now + CHECK_INTERVAL, now + PUSH_INTERVAL);
-        let tracked =
-            holders.entry(holder).or_insert(Tracked { check_at, push_at, pushed: Timestamp::ZERO });
-        if now >= tracked.check_at && *checks < CHECKS_MAX {
-            let push = now >= tracked.push_at && is_pushable(lock);
-            tracked.check_at = check_at;
-            if push {
-                tracked.push_at = push_at;
-            }
-            *checks += 1;
+        let tracked = transactions.entry(lock.start_ts).or_insert_with(|| Tracked {
+            since: now,
+            check_at: Some(now + CHECK_INTERVAL),
+            floor: Timestamp::ZERO,
+            ranges: BTreeSet::new(),
+        });
+        tracked.ranges.extend(range);
+        if tracked.check_at.take_if(|at| now >= *at).is_some() {
+            let held = now.saturating_sub(tracked.since);
+            let interval = (held / 4).clamp(PUSH_INTERVAL_MIN, PUSH_INTERVAL_MAX);
+            let push =
+                is_pushable(lock) && held >= interval && between(tracked.floor, to) >= interval;
             let lock = lock.info(key::decode(encoded).unwrap_or_default());
-            self.parts.runtime.spawn(Box::pin(self.clone().run_check(holder, lock, push)));
+            self.parts.runtime.spawn(Box::pin(self.clone().run_check(lock, push)));
         }
-        match mutant!(FeedPushForever) && tracked.pushed != Timestamp::ZERO {
-            true => Timestamp::MAX,
-            false => tracked.pushed,
+        match tracked.floor {
+            _ if !is_pushable(lock) => Timestamp::ZERO,
+            floor if floor != Timestamp::ZERO && mutant!(FeedPushForever) => Timestamp::MAX,
+            floor => floor,
         }
     }
 
-    async fn run_check(self: Arc<Self>, holder: Holder, lock: LockInfo, push: bool) {
-        let checked = self.parts.stop.run_until_cancelled(self.check(holder, &lock, push)).await;
-        if let Some(Err(error)) = checked {
-            tracing::debug!(start_ts = %holder.0, %error, "cannot resolve a lock for a feed");
-        }
-        self.state.lock().checks -= 1;
+    fn update<T>(&self, start_ts: Timestamp, change: impl FnOnce(&mut Tracked) -> T) -> Option<T> {
+        self.state.lock().transactions.get_mut(&start_ts).map(change)
     }
 
-    async fn check(
-        &self,
-        holder: Holder,
-        lock: &LockInfo,
-        push: bool,
-    ) -> Result<(), MaintenanceError> {
+    async fn run_check(self: Arc<Self>, lock: LockInfo, push: bool) {
+        let start_ts = lock.lock_version;
+        if let Some(Err(error)) = self.parts.stop.run_until_cancelled(self.check(&lock, push)).await
+        {
+            tracing::debug!(%start_ts, %error, "cannot resolve a lock for a feed");
+        }
+        let next = self.parts.runtime.now() + CHECK_INTERVAL;
+        self.update(start_ts, |tracked| tracked.check_at = Some(next));
+    }
+
+    async fn check(&self, lock: &LockInfo, push: bool) -> Result<(), MaintenanceError> {
+        let _turn = self.checks.acquire().await;
         let FeedParts { client, kv, multi, metrics, .. } = &*self.parts;
-        let now = client.now().await?;
+        let (start_ts, now) = (lock.lock_version, client.now().await?);
         match client.check_txn_status(lock, now, push).await? {
-            TxnStatus::Pushed => {
-                metrics.pushes.inc();
-                if let Some(tracked) = self.state.lock().holders.get_mut(&holder) {
-                    tracked.pushed = tracked.pushed.max(now);
-                }
+            TxnStatus::NotBefore(min_commit_ts) => {
+                metrics.pushes.inc_by(u64::from(push));
+                self.update(start_ts, |it| it.floor = it.floor.max(min_commit_ts.prev().min(now)));
             }
             TxnStatus::Decided(commit_ts) => {
-                let Some(replica) = multi.replica(holder.1) else { return Ok(()) };
-                let context = kv.context(&replica.read().await?);
-                kv.resolve_locks(&context, holder.0, commit_ts, Vec::new()).await?;
+                let ranges = self.update(start_ts, |tracked| std::mem::take(&mut tracked.ranges));
+                for replica in ranges.into_iter().flatten().filter_map(|id| multi.replica(id)) {
+                    let context = kv.context(&replica.read().await?);
+                    kv.resolve_locks(&context, start_ts, commit_ts, Vec::new()).await?;
+                }
             }
             _ => {}
         }

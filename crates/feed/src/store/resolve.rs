@@ -12,20 +12,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use cribwork_kv::maintenance::{UncachedView, View};
-use cribwork_multiraft::{JOURNAL_LOCKS_MAX, JournalView, Replica, StoredRow};
+use cribwork_multiraft::{JournalView, Replica, StoredRow};
 use cribwork_mvcc::{Change, KeySpan, Lock, MvccError, ReadView, WriteKind, WriteRef};
 use cribwork_proto::cribwork::feed as wire;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::feed_error::FeedError;
 use cribwork_types::quirk::{Quirk, hold_up};
 use cribwork_types::{
-    Cf, FeatureLevel, KeyRange, RangeDescriptor, RangeId, RuntimeExt, SpanSet, Timestamp, key,
-    mutant,
+    FeatureLevel, KeyRange, RangeDescriptor, RangeId, RuntimeExt, SpanSet, Timestamp, key, mutant,
 };
 use futures::StreamExt;
 
+use super::lock_scan::scan_locks;
 use super::old_locks::is_pushable;
 use super::{ChangeSource, check_history, destroyed_in, span_set, wire_change, wire_spans};
 use crate::parts::{CHANGE_OVERHEAD, bytes_limit};
@@ -67,7 +66,8 @@ impl ChangeSource {
         let leaders = self.leaders(&spans, request.confirm).await;
         hold_up(Quirk::HeldRead, &*self.parts.runtime).await;
         let led: SpanSet = leaders.iter().flat_map(|(_, range)| spans.clip(&range.span)).collect();
-        let mut view = multi.journal_view(&led, from, to);
+        let mut view = multi.journal_view(&led, from, to).await;
+        self.parts.metrics.journal_bytes.set(view.bytes as i64);
         if view.generation != generation {
             return Err(FeedError::Unavailable("a replica's data was replaced".to_owned()).into());
         }
@@ -76,7 +76,6 @@ impl ChangeSource {
         let (resolved, blocker) = self.resolved_ts(&locks, to)?;
         let listed = SpanSet::from_iter(coverage.listed);
         let (changes, listed_to) = self.list(view, &listed, resolved).await?;
-        self.parts.metrics.journal_bytes.set(multi.journal_bytes() as i64);
         Ok(wire::ResolveResponse {
             covered: match coverage.ranges == leaders.len() as u64 {
                 true => wire_spans(&led),
@@ -106,7 +105,7 @@ impl ChangeSource {
                 "the maximum timestamp is not allowed here".to_owned(),
             ));
         }
-        let generation = parts.multi.journal_generation();
+        let generation = parts.multi.journal_generation().await;
         if self.arrivals.bound(generation).is_none() {
             self.arrivals.add(generation, parts.client.now().await?);
         }
@@ -115,7 +114,7 @@ impl ChangeSource {
         let read_ts = if mutant!(FeedUnnoted) { Timestamp::MAX } else { to };
         let prepared = parts.kv.prepare_read(&spans, read_ts).await;
         prepared.map_err(|error| FeedError::Unavailable(error.to_string()))?;
-        Ok(parts.multi.journal_generation())
+        Ok(parts.multi.journal_generation().await)
     }
 
     /// The local replicas in `spans` that hold a leader lease. With `confirm`, also those that can prove their
@@ -194,10 +193,11 @@ impl ChangeSource {
             Err(scan) => *scan,
         };
         let (snapshot, spans) = (view.snapshot.clone(), spans.clone());
-        let scanned =
-            self.parts.runtime.blocking(move || scan_locks(&UncachedView(&*snapshot), &spans));
-        let (relevant, all) = scanned.await?;
-        all.inspect(|all| self.parts.multi.seed_journal_locks(scan, all));
+        let (relevant, all) =
+            self.read_disk(move || scan_locks(&UncachedView(&*snapshot), &spans)).await??;
+        if let Some(all) = all {
+            self.parts.multi.seed_journal_locks(scan, &all).await;
+        }
         Ok(relevant)
     }
 
@@ -245,31 +245,6 @@ impl ChangeSource {
         let read = move || read_changes(&View(&*snapshot), &rows, to);
         Ok(if reads_disk { self.parts.runtime.blocking(read).await? } else { read()? })
     }
-}
-
-/// Returns enough of the locks in `spans` to bound them all, and all locks of the store unless there are too many.
-fn scan_locks(
-    view: &dyn ReadView,
-    spans: &SpanSet,
-) -> Result<(Vec<StoredRow>, Option<Vec<StoredRow>>), MvccError> {
-    let (mut earliest, mut all) = (std::collections::BTreeMap::new(), Some(Vec::new()));
-    let (mut cursor, mut bytes) = (view.cursor(Cf::Lock, &KeyRange::all()), 0);
-    let mut more = cursor.seek_to_first()?;
-    while more {
-        let row = (Bytes::copy_from_slice(cursor.key()), Bytes::copy_from_slice(cursor.value()));
-        if spans.contains(&row.0) {
-            // One lock stands for the others of its transaction, which can be millions.
-            let lock = Lock::decode(row.1.clone())?;
-            if let Some(ts) = lock.resolved_ts() {
-                earliest.entry((lock.start_ts, ts)).or_insert_with(|| row.clone());
-            }
-        }
-        bytes += row.0.len() + row.1.len();
-        all.take_if(|all| all.len() >= JOURNAL_LOCKS_MAX || bytes > LISTED_BYTES_MAX);
-        all.iter_mut().for_each(|all| all.push(row.clone()));
-        more = cursor.next()?;
-    }
-    Ok((earliest.into_values().collect(), all))
 }
 
 /// Reads `rows`, which are ordered by timestamp, up to `to` or until the response is full.

@@ -10,7 +10,7 @@ use cribwork_mvcc::{ChangeScan, scan_changes};
 use cribwork_proto::cribwork::feed as wire;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::feed_error::FeedError;
-use cribwork_types::{KeyRange, RuntimeExt, SpanSet, Timestamp};
+use cribwork_types::{KeyRange, SpanSet, Timestamp};
 
 use super::{ChangeSource, check_history, wire_change};
 use crate::parts::{CHANGE_OVERHEAD, bytes_limit};
@@ -30,7 +30,6 @@ impl ChangeSource {
         let wanted = KeyRange::from(request.span.unwrap_or_default());
         let moved =
             || FeedError::Unavailable(format!("a range has moved from store {}", parts.store));
-        let _permit = self.scans.acquire().await.map_err(|_| ServerError::Shutdown)?;
         let replica = parts.multi.replica_for_key(&wanted.start).ok_or_else(moved)?;
         let handle = replica.read().await?;
         let (history, range) = (replica.history(), handle.descriptor.clone());
@@ -50,9 +49,8 @@ impl ChangeSource {
             bytes_max: PAGE_BYTES,
         };
         parts.metrics.scanned_pages.inc();
-        let page =
-            parts.runtime.blocking(move || scan_changes(&UncachedView(&*handle.snapshot), &scan));
-        let (changes, next) = page.await?;
+        let page = self.read_disk(move || scan_changes(&UncachedView(&*handle.snapshot), &scan));
+        let (changes, next) = page.await??;
         let changes = changes.into_iter().map(wire_change).collect();
         Ok(wire::ScanResponse { changes, next: next.unwrap_or(after_range) })
     }

@@ -38,7 +38,14 @@ const VIEW_ROWS: usize = 8 * 1024;
 /// After this many, it ends even within a timestamp.
 const VIEW_ROWS_MAX: usize = 64 * 1024;
 /// Maximum number of callers that wait for a commit.
-const WAITERS_MAX: usize = 4096;
+const WAITERS_MAX: usize = 1024;
+/// A waiter ignores existing records that are further ahead of its position. They may be rollbacks with a timestamp in
+/// the future, which would wake it again and again.
+const WAIT_HORIZON: Timestamp = Timestamp::new(2000, 0);
+/// How long a reader's thread waits for the apply task's write.
+const LOCK_WAIT: Duration = Duration::from_millis(1);
+/// How long it then serves other tasks before it tries again.
+const LOCK_RETRY: Duration = Duration::from_millis(2);
 
 /// A stored key and its value.
 pub type StoredRow = (Bytes, Bytes);
@@ -57,6 +64,8 @@ pub struct JournalView {
     /// The locks in the requested spans. If the journal does not know them, the caller scans `snapshot` for all locks of
     /// the store, and passes them to [`MultiRaft::seed_journal_locks`](crate::MultiRaft::seed_journal_locks).
     pub locks: Result<Vec<StoredRow>, LockScan>,
+    /// The memory of all commit records in the journal.
+    pub bytes: usize,
 }
 
 /// The timestamp of a put into the `write` column family.
@@ -141,54 +150,72 @@ impl Journal {
         state.generation
     }
 
-    /// Starts recording if necessary, and returns the generation.
-    pub(crate) fn start(&self) -> u64 {
-        let mut state = self.state.lock();
-        state.recording(self.runtime.now());
-        state.generation
+    /// Runs `work` under the lock. The apply task holds it during a write that may stall, so this does not block its
+    /// thread for long.
+    async fn with_state<T>(&self, work: impl FnOnce(&mut State) -> T) -> T {
+        loop {
+            if let Some(mut state) = self.state.try_lock_for(LOCK_WAIT) {
+                return work(&mut state);
+            }
+            self.runtime.sleep(LOCK_RETRY).await;
+        }
     }
 
-    /// The memory of the commit records.
-    pub(crate) fn bytes(&self) -> usize {
-        self.state.lock().recording.as_ref().map_or(0, |recording| recording.bytes)
+    /// Starts recording if necessary, and returns the generation.
+    pub(crate) async fn start(&self) -> u64 {
+        let start = |state: &mut State| {
+            state.recording(self.runtime.now());
+            state.generation
+        };
+        self.with_state(start).await
     }
 
     /// The locks in `spans`, and their records above `from` and at or below `to`.
-    pub(crate) fn view(&self, spans: &SpanSet, from: Timestamp, to: Timestamp) -> JournalView {
-        let mut state = self.state.lock();
-        state.lock_scans += 1;
-        let (generation, scan) = (state.generation, LockScan(state.lock_scans));
-        let recording = state.recording(self.runtime.now());
-        let (commits, complete_to) = match from >= recording.floor {
-            true => {
-                let (commits, complete_to) = recording.commits_in(spans, from, to);
-                (Some(commits), complete_to)
+    pub(crate) async fn view(
+        &self,
+        spans: &SpanSet,
+        from: Timestamp,
+        to: Timestamp,
+    ) -> JournalView {
+        let view = |state: &mut State| {
+            state.lock_scans += 1;
+            let (generation, scan) = (state.generation, LockScan(state.lock_scans));
+            let recording = state.recording(self.runtime.now());
+            let found = (from >= recording.floor).then(|| recording.commits_in(spans, from, to));
+            let (commits, complete_to) = found.map_or((None, to), |(rows, to)| (Some(rows), to));
+            let (locks, bytes) = (recording.locks.within(spans, scan), recording.bytes);
+            JournalView {
+                snapshot: self.engine.snapshot(),
+                generation,
+                commits,
+                complete_to,
+                locks,
+                bytes,
             }
-            false => (None, to),
         };
-        let locks = recording.locks.within(spans, scan);
-        JournalView { snapshot: self.engine.snapshot(), generation, commits, complete_to, locks }
+        self.with_state(view).await
     }
 
-    pub(crate) fn seed_locks(&self, scan: LockScan, found: &[StoredRow]) {
-        if let Some(recording) = &mut self.state.lock().recording {
-            recording.locks.seed(scan, found);
-        }
+    pub(crate) async fn seed_locks(&self, scan: LockScan, found: &[StoredRow]) {
+        self.with_state(|state| state.recording(self.runtime.now()).locks.seed(scan, found)).await;
     }
 
     /// Completes once `spans` may have a record above `after`. It may complete without one.
-    pub(crate) fn changed(&self, spans: SpanSet, after: Timestamp) -> oneshot::Receiver<()> {
+    pub(crate) async fn changed(&self, spans: SpanSet, after: Timestamp) {
         let (wake, woken) = oneshot::channel();
-        let mut state = self.state.lock();
-        let recording = state.recording(self.runtime.now());
-        let (commits, complete_to) = recording.commits_in(&spans, after, Timestamp::MAX);
-        recording.waiters.retain(|waiter| !waiter.wake.is_closed());
-        let is_quiet =
-            after >= recording.floor && commits.is_empty() && complete_to == Timestamp::MAX;
-        if is_quiet && recording.waiters.len() < WAITERS_MAX {
-            recording.waiters.push(Waiter { spans, wake });
-        }
-        woken
+        let register = |state: &mut State| {
+            let recording = state.recording(self.runtime.now());
+            let to = Timestamp(after.get().saturating_add(WAIT_HORIZON.get()));
+            let (commits, complete_to) = recording.commits_in(&spans, after, to);
+            let is_quiet = after >= recording.floor && commits.is_empty() && complete_to == to;
+            recording.waiters.retain(|waiter| !waiter.wake.is_closed());
+            if is_quiet && recording.waiters.len() < WAITERS_MAX {
+                recording.waiters.push(Waiter { spans, wake });
+            }
+        };
+        self.with_state(register).await;
+        // The sender is dropped to wake the caller.
+        let _ = woken.await;
     }
 }
 
@@ -231,7 +258,7 @@ impl Recording {
     }
 
     fn add_commit(&mut self, ts: Timestamp, key: &[u8], value: &[u8]) {
-        self.waiters.retain(|waiter| !waiter.spans.contains(key));
+        self.waiters.retain(|waiter| !waiter.wake.is_closed() && !waiter.spans.contains(key));
         let overhead = ROW_OVERHEAD + key.len();
         self.bytes += overhead + value.len();
         let (key, value) = copy_row(key, value);

@@ -8,28 +8,27 @@ use crate::store::MultiRaft;
 impl MultiRaft {
     /// Starts the journal if necessary, and returns a number that increases whenever a replica's data is replaced or
     /// removed. If a later view has the same number, it holds all data of the replicas that led in between.
-    pub fn journal_generation(&self) -> u64 {
-        self.node.context.journal.start()
+    pub async fn journal_generation(&self) -> u64 {
+        self.node.context.journal.start().await
     }
 
     /// The locks in `spans` (encoded), and their commit records above `from` and at or below `to`.
-    pub fn journal_view(&self, spans: &SpanSet, from: Timestamp, to: Timestamp) -> JournalView {
-        self.node.context.journal.view(spans, from, to)
+    pub async fn journal_view(
+        &self,
+        spans: &SpanSet,
+        from: Timestamp,
+        to: Timestamp,
+    ) -> JournalView {
+        self.node.context.journal.view(spans, from, to).await
     }
 
     /// Tells the journal all locks of the snapshot of the view that asked for `scan`.
-    pub fn seed_journal_locks(&self, scan: LockScan, found: &[StoredRow]) {
-        self.node.context.journal.seed_locks(scan, found);
+    pub async fn seed_journal_locks(&self, scan: LockScan, found: &[StoredRow]) {
+        self.node.context.journal.seed_locks(scan, found).await;
     }
 
     /// Completes once this store has applied a commit above `after` in `spans` (encoded). It may complete early.
     pub async fn journal_changed(&self, spans: SpanSet, after: Timestamp) {
-        // The journal drops the sender to wake the caller.
-        let _ = self.node.context.journal.changed(spans, after).await;
-    }
-
-    /// The memory of the journal's commit records.
-    pub fn journal_bytes(&self) -> usize {
-        self.node.context.journal.bytes()
+        self.node.context.journal.changed(spans, after).await;
     }
 }

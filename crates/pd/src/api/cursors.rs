@@ -6,7 +6,8 @@ use cribwork_multiraft::RaftError;
 use cribwork_proto::cribwork::feed::cursors_client::CursorsClient;
 use cribwork_proto::cribwork::feed::cursors_server::Cursors;
 use cribwork_proto::cribwork::feed::{
-    CommitRequest, Cursor, DeleteRequest, DeleteResponse, ListRequest, ListResponse, OpenRequest,
+    CheckRequest, CheckResponse, CommitRequest, Cursor, DeleteRequest, DeleteResponse, ListRequest,
+    ListResponse, OpenRequest,
 };
 use cribwork_rpc::ServerError;
 use cribwork_rpc::feed_error::FeedError;
@@ -73,6 +74,20 @@ impl CursorService {
 
 #[tonic::async_trait]
 impl Cursors for CursorService {
+    async fn check(
+        &self,
+        request: Request<CheckRequest>,
+    ) -> Result<Response<CheckResponse>, Status> {
+        self.serve(
+            request,
+            |driver, query| async move {
+                driver.check_feed(query.after.map(Into::into)).await.map(|()| CheckResponse {})
+            },
+            |mut client, request| async move { client.check(request).await },
+        )
+        .await
+    }
+
     async fn open(&self, request: Request<OpenRequest>) -> Result<Response<Cursor>, Status> {
         self.serve(
             request,

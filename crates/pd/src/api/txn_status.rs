@@ -1,7 +1,7 @@
 //! Looks up the status of a transaction at its primary key, for garbage collection and change feeds.
 
 use cribwork_mvcc::LockInfo;
-use cribwork_proto::kvrpcpb::{Action, CheckTxnStatusRequest, CheckTxnStatusResponse};
+use cribwork_proto::kvrpcpb::{CheckTxnStatusRequest, CheckTxnStatusResponse};
 use cribwork_rpc::ServerError;
 use cribwork_types::{Timestamp, key};
 
@@ -13,8 +13,8 @@ use super::kv_client::InternalKvClient;
 pub enum TxnStatus {
     /// Not known to be finished: its client may still commit it.
     Pending,
-    /// Not finished, and its primary lock no longer lets it commit at or below the requested timestamp.
-    Pushed,
+    /// Not finished, and its primary lock lets it commit only at this timestamp or later.
+    NotBefore(Timestamp),
     /// Committed at this timestamp, or rolled back if `None`.
     Decided(Option<Timestamp>),
 }
@@ -61,8 +61,10 @@ fn status_of(response: &CheckTxnStatusResponse) -> TxnStatus {
         return TxnStatus::Pending;
     }
     if locked {
-        let pushed = response.action == Action::MinCommitTsPushed as i32;
-        return if pushed { TxnStatus::Pushed } else { TxnStatus::Pending };
+        let primary =
+            response.lock_info.as_ref().filter(|it| !it.use_async_commit && it.min_commit_ts > 0);
+        return primary
+            .map_or(TxnStatus::Pending, |it| TxnStatus::NotBefore(Timestamp(it.min_commit_ts)));
     }
     TxnStatus::Decided((response.commit_version > 0).then_some(Timestamp(response.commit_version)))
 }
@@ -79,7 +81,11 @@ mod tests {
         assert_eq!(status_of(&response()), TxnStatus::Decided(None));
         let committed = CheckTxnStatusResponse { commit_version: 7, ..response() };
         assert_eq!(status_of(&committed), TxnStatus::Decided(Some(Timestamp(7))));
+        let lock = kvrpcpb::LockInfo { min_commit_ts: 9, ..Default::default() };
+        let running = |lock| CheckTxnStatusResponse { lock_info: Some(lock), ..response() };
+        assert_eq!(status_of(&running(lock.clone())), TxnStatus::NotBefore(Timestamp(9)));
         let pending = [
+            running(kvrpcpb::LockInfo { use_async_commit: true, ..lock }),
             CheckTxnStatusResponse { lock_ttl: 1, ..response() },
             CheckTxnStatusResponse { lock_info: Some(kvrpcpb::LockInfo::default()), ..response() },
             CheckTxnStatusResponse { error: Some(Box::default()), ..response() },

@@ -10,7 +10,7 @@ use cribwork_proto::cribwork::feed;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::feed_error::{FeedError, check_position, requested_spans};
 use cribwork_types::feed::Position;
-use cribwork_types::{FeatureLevel, SpanSet, Timestamp, mutant};
+use cribwork_types::{FeatureLevel, Timestamp, mutant};
 
 use super::PlacementDriver;
 use super::meta_storage::{self, CursorRow};
@@ -20,8 +20,6 @@ use super::state::LeaderState;
 const CURSORS_MAX: usize = 1024;
 /// Maximum length of a name, in bytes.
 const NAME_BYTES_MAX: usize = 128;
-/// Maximum bytes of the bounds of one cursor's spans.
-const SPAN_BYTES_MAX: usize = 32 << 10;
 /// The default limit of a cursor's lag.
 const MAX_LAG: Duration = Duration::from_secs(24 * 3600);
 
@@ -30,18 +28,7 @@ fn check_name(name: &str) -> Result<(), ServerError> {
     match (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(allowed) {
         true => Ok(()),
         false => Err(ServerError::Invalid(format!(
-            "a cursor's name must have 1 to {NAME_BYTES_MAX} ASCII letters, digits and the characters . _ / -"
-        ))),
-    }
-}
-
-fn cursor_spans(spans: &[feed::Span]) -> Result<SpanSet, ServerError> {
-    let spans = requested_spans(spans)?;
-    let bytes: usize = spans.spans().iter().map(|span| span.start.len() + span.end.len()).sum();
-    match bytes <= SPAN_BYTES_MAX {
-        true => Ok(spans),
-        false => Err(ServerError::Invalid(format!(
-            "the cursor's spans have {bytes} bytes, at most {SPAN_BYTES_MAX} are allowed"
+            "a cursor's name must have 1 to {NAME_BYTES_MAX} characters: ASCII letters, digits or . _ / -"
         ))),
     }
 }
@@ -64,7 +51,14 @@ impl LeaderState {
     }
 
     fn has_expired(&self, row: &CursorRow) -> bool {
-        row.position.complete_ts().get() < self.safe_point
+        row.position.complete_ts().get() < self.safe_point.max(self.recovered_at)
+    }
+
+    fn check_recovery(&self, position: &Position) -> Result<(), FeedError> {
+        match position.complete_ts().get() < self.recovered_at {
+            true => Err(FeedError::Recovered(position.ts)),
+            false => Ok(()),
+        }
     }
 
     fn describe(&self, name: &str, row: &CursorRow, now_ms: u64) -> feed::Cursor {
@@ -85,7 +79,7 @@ impl LeaderState {
         request: &feed::OpenRequest,
         now: Timestamp,
     ) -> Result<CursorRow, ServerError> {
-        let (spans, old) = (cursor_spans(&request.spans)?, self.cursors.get(&request.name));
+        let (spans, old) = (requested_spans(&request.spans)?, self.cursors.get(&request.name));
         let mut row = match old.filter(|_| !request.reset) {
             Some(old) if !request.spans.is_empty() && old.spans != spans => {
                 let why = format!(
@@ -105,6 +99,7 @@ impl LeaderState {
                 CursorRow { spans, position, generation: 0, max_lag_ms: MAX_LAG.as_millis() as u64 }
             }
         };
+        self.check_recovery(&row.position)?;
         if self.has_expired(&row) {
             let (position, safe_point) = (row.position.complete_ts(), Timestamp(self.safe_point));
             return Err(FeedError::TooOld { position, safe_point }.into());
@@ -138,6 +133,14 @@ impl LeaderState {
 }
 
 impl PlacementDriver {
+    /// Fails if the cluster does not support feeds, or `after` is in the future or from before a recovery.
+    pub(crate) async fn check_feed(&self, after: Option<Position>) -> Result<(), ServerError> {
+        let now = self.take_timestamps(1).await?;
+        let after = after.unwrap_or(Position::at(now));
+        check_position(&after, now)?;
+        Ok(self.with_state(|state| state.check_feeds().and(state.check_recovery(&after)))??)
+    }
+
     pub(crate) async fn open_cursor(
         &self,
         request: feed::OpenRequest,

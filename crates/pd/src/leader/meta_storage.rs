@@ -32,6 +32,8 @@ const MERGE: u8 = b'm';
 const FEATURES: u8 = b'v';
 /// Needs [`FeatureLevel::FEED`].
 const CURSOR: u8 = b'u';
+/// Needs [`FeatureLevel::FEED`].
+const RECOVERED: u8 = b'h';
 
 /// A row to write: its key and value. `None` deletes the row.
 pub(super) type Row = (Vec<u8>, Option<Bytes>);
@@ -80,6 +82,11 @@ pub(super) fn features(level: FeatureLevel) -> Row {
 /// The GC safe point.
 pub(super) fn safe_point(ts: u64) -> Row {
     (key(SAFE_POINT, 0), Some(number(ts)))
+}
+
+/// A timestamp between those from before the last loss-of-quorum recovery and those after it.
+pub(super) fn recovered_at(ts: Timestamp) -> Row {
+    (key(RECOVERED, 0), Some(number(ts.get())))
 }
 
 /// The process instance that registered a store. It distinguishes a retried request from a node that has lost its data.
@@ -292,6 +299,7 @@ pub(super) struct Stored {
     pub(super) safe_point: u64,
     pub(super) services: Vec<ServiceSafePoint>,
     pub(super) cursors: BTreeMap<String, CursorRow>,
+    pub(super) recovered_at: u64,
     pub(super) stores: Vec<StoreInfo>,
     /// The process instance that registered each store.
     pub(super) registered_by: BTreeMap<StoreId, u64>,
@@ -334,6 +342,7 @@ impl Stored {
         match kind {
             CLUSTER => self.cluster = Some(read_number(value)?),
             IDS => self.ids = Some(IdAllocator::decode(value)?),
+            RECOVERED => self.recovered_at = read_number(value)?,
             WINDOW => self.window_ms = Some(read_number(value)?),
             FEATURES => {
                 let level = u32::try_from(read_number(value)?);

@@ -11,7 +11,8 @@ use cribwork_multiraft::{Continuation, FreeIds, HighestIds, RecoveredRange};
 use cribwork_placement::{IdKind, StoreState};
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::{
-    Cf, ClusterId, FeatureLevel, KeyRange, RangeEpoch, RangeId, ReplicaId, StoreId, WriteBatch,
+    Cf, ClusterId, FeatureLevel, KeyRange, RangeEpoch, RangeId, ReplicaId, StoreId, Timestamp,
+    WriteBatch,
 };
 
 use super::meta_storage::{self, Stored};
@@ -112,7 +113,13 @@ impl MetaRecovery {
         if stored.features != FeatureLevel::default() {
             all.push(meta_storage::features(stored.features));
         }
-        // Cursors are left out: the recovered cluster may have lost changes that their consumers have seen.
+        if stored.features >= FeatureLevel::FEED {
+            // The cursors stay, and expire. A consumer would silently create a missing one again.
+            all.push(meta_storage::recovered_at(Timestamp::new(window_ms - 1, 0)));
+            all.extend(
+                stored.cursors.iter().map(|(name, row)| meta_storage::cursor(name, Some(row))),
+            );
+        }
         all.extend(stored.services.iter().map(meta_storage::service));
         all.extend(
             stored.registered_by.iter().map(|(store, by)| meta_storage::registration(*store, *by)),
@@ -214,6 +221,24 @@ mod tests {
         assert_eq!(states, [(1, gone), (2, StoreState::Up), (3, gone), (6, gone)]);
         let ranges: Vec<_> = stored.ranges.iter().map(|it| it.id.get()).collect();
         assert_eq!(ranges, [9], "the old descriptors are replaced");
+    }
+
+    #[test]
+    fn cursors_stay_and_all_earlier_positions_end() {
+        let position = cribwork_types::feed::Position::at(Timestamp::new(49_999, 7));
+        let row = meta_storage::CursorRow {
+            spans: Default::default(),
+            position,
+            generation: 1,
+            max_lag_ms: 1,
+        };
+        let (level, cursor) =
+            (meta_storage::features(FeatureLevel::FEED), meta_storage::cursor("a", Some(&row)));
+        let tables = tables([meta_storage::window(50_000), level, cursor]);
+        let stored = reloaded(tables, &recovered(&BTreeSet::new(), &[], 40_000));
+        assert_eq!(stored.cursors.get("a"), Some(&row));
+        let first_new = Timestamp::new(stored.window_ms.unwrap(), 0);
+        assert!((row.position.ts.get() + 1..first_new.get()).contains(&stored.recovered_at));
     }
 
     #[test]

@@ -99,6 +99,8 @@ pub(super) struct LeaderState {
     pub(super) safe_point: u64,
     pub(super) services: Vec<ServiceSafePoint>,
     pub(super) cursors: BTreeMap<String, CursorRow>,
+    /// Feed positions below this timestamp are from before a loss-of-quorum recovery.
+    pub(super) recovered_at: u64,
     /// When client-go last polled the GC safe point, by the runtime clock.
     pub(super) gc_polled_at: Option<Duration>,
     /// How far each range has resolved its locks.
@@ -165,6 +167,7 @@ impl LeaderState {
             safe_point: stored.safe_point,
             services: stored.services,
             cursors: stored.cursors,
+            recovered_at: stored.recovered_at,
             gc_polled_at: None,
             resolve_progress: ResolveProgress::default(),
             stores: stored.stores.into_iter().map(|store| (store.id, store)).collect(),

@@ -10,6 +10,14 @@ fn journal() -> (Journal, Arc<ManualRuntime>) {
     (Journal::new(MemoryEngine::new(), runtime.clone()), runtime)
 }
 
+fn now<T>(future: impl Future<Output = T>) -> T {
+    future.now_or_never().expect("the lock is free")
+}
+
+fn bytes(journal: &Journal) -> usize {
+    now(journal.view(&SpanSet::default(), Timestamp::MAX, Timestamp::MAX)).bytes
+}
+
 fn span(start: &'static str, end: &'static str) -> SpanSet {
     SpanSet::from_iter([KeyRange::new(start, end)])
 }
@@ -27,7 +35,7 @@ fn commit_one(journal: &Journal, name: &str, ts: u64) {
 }
 
 fn timestamps(journal: &Journal, spans: &SpanSet, from: u64, to: u64) -> Option<Vec<u64>> {
-    let commits = journal.view(spans, Timestamp(from), Timestamp(to)).commits?;
+    let commits = now(journal.view(spans, Timestamp(from), Timestamp(to))).commits?;
     Some(commits.iter().map(|(key, _)| key::split_versioned(key).unwrap().1.get()).collect())
 }
 
@@ -35,7 +43,7 @@ fn timestamps(journal: &Journal, spans: &SpanSet, from: u64, to: u64) -> Option<
 fn it_serves_only_intervals_that_it_has_recorded_whole() {
     let ((journal, runtime), all) = (journal(), span("", ""));
     commit_one(&journal, "a", 10);
-    journal.start();
+    now(journal.start());
     for (name, ts) in [("z", 30), ("a", 20), ("a", 40), ("a", 20)] {
         commit_one(&journal, name, ts);
     }
@@ -45,25 +53,25 @@ fn it_serves_only_intervals_that_it_has_recorded_whole() {
 
     let large = Bytes::from(vec![0; BYTES_MAX / 2]);
     commit(&journal, [("b".to_owned(), 50), ("b".to_owned(), 60)], &large);
-    assert!(journal.bytes() <= BYTES_MAX);
+    assert!(bytes(&journal) <= BYTES_MAX);
     assert_eq!(timestamps(&journal, &all, 49, 99), None);
     assert_eq!(timestamps(&journal, &all, 50, 99), Some(vec![60]));
 
     runtime.set_ms(2 * IDLE_MAX.as_millis() as u64);
     commit_one(&journal, "a", 70);
-    assert_eq!(journal.bytes(), 0);
+    assert_eq!(bytes(&journal), 0);
     assert_eq!(timestamps(&journal, &all, 60, 99), None);
 }
 
 #[test]
 fn a_long_view_ends_between_timestamps() {
     let ((journal, _), value) = (journal(), Bytes::from_static(b"record"));
-    journal.start();
+    now(journal.start());
     let rows = |count: usize, ts: u64| (0..count).map(move |n| (n.to_string(), ts));
     commit(&journal, rows(VIEW_ROWS + 1, 10).chain(rows(1, 20)), &value);
     commit(&journal, rows(VIEW_ROWS_MAX + 1, 30), &value);
     let view = |from| {
-        let view = journal.view(&span("", ""), Timestamp(from), Timestamp(99));
+        let view = now(journal.view(&span("", ""), Timestamp(from), Timestamp(99)));
         (view.commits.unwrap().len(), view.complete_to.get())
     };
     assert_eq!([view(0), view(19), view(29)], [(VIEW_ROWS + 1, 19), (1, 29), (0, 29)]);
@@ -73,18 +81,18 @@ fn a_long_view_ends_between_timestamps() {
 fn changes_during_a_lock_scan_override_what_it_finds() {
     let (journal, _) = journal();
     let row = |key: &'static str, value: &'static str| (Bytes::from(key), Bytes::from(value));
-    let locks = || journal.view(&span("", ""), Timestamp::ZERO, Timestamp::ZERO).locks;
+    let locks = || now(journal.view(&span("", ""), Timestamp::ZERO, Timestamp::ZERO)).locks;
     let outdated = locks().unwrap_err();
     journal.invalidate();
     let scan = locks().unwrap_err();
-    journal.seed_locks(outdated, &[]);
+    now(journal.seed_locks(outdated, &[]));
     assert!(locks().is_err(), "a snapshot may have brought locks since that scan");
 
     let mut batch = WriteBatch::new();
     batch.delete(Cf::Lock, "a");
     batch.put(Cf::Lock, "b", "new");
     journal.write(&batch).unwrap();
-    journal.seed_locks(scan, &[row("a", "old"), row("b", "old"), row("c", "old")]);
+    now(journal.seed_locks(scan, &[row("a", "old"), row("b", "old"), row("c", "old")]));
     assert_eq!(locks(), Ok(vec![row("b", "new"), row("c", "old")]));
 
     let mut batch = WriteBatch::new();
@@ -96,7 +104,8 @@ fn changes_during_a_lock_scan_override_what_it_finds() {
 #[test]
 fn a_waiter_wakes_for_commits_in_its_spans_only() {
     let (journal, _) = journal();
-    let mut waiting = journal.changed(span("a", "b"), Timestamp(5));
+    let mut waiting = Box::pin(journal.changed(span("a", "b"), Timestamp(5)));
+    assert!((&mut waiting).now_or_never().is_none());
     commit_one(&journal, "z", 10);
     assert!((&mut waiting).now_or_never().is_none());
     commit_one(&journal, "a", 20);

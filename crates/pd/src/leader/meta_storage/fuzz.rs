@@ -24,7 +24,14 @@ fn placement_rows() {
         target: descriptor.clone(),
         source: descriptor.clone(),
     };
+    let followed = CursorRow {
+        spans: SpanSet::from_iter([KeyRange::new("a", "b")]),
+        position: Position::after(Timestamp(9), Timestamp(8), "key".into()),
+        generation: 2,
+        max_lag_ms: 3,
+    };
     let rows = [
+        cursor("index", Some(&followed)),
         cluster(3),
         ids(&IdAllocator::new()),
         window(9),
@@ -51,6 +58,11 @@ fn placement_rows() {
         for point in &stored.services {
             let (written, encoded) = service(point);
             assert_eq!((&written[..], encoded.as_deref()), (key, Some(value)), "one encoding");
+        }
+        for (name, row) in &stored.cursors {
+            let (key, value) = cursor(name, Some(row));
+            let again = read_cursor(&key, value.expect("not a deletion")).expect("just encoded");
+            assert_eq!((&again.0, &again.1), (name, row));
         }
         for row in &stored.merges {
             let (written, encoded) = merge(row);

@@ -1,0 +1,85 @@
+//! Named cursors.
+
+use cribwork_proto::cribwork::feed::{CommitRequest, Cursor, OpenRequest};
+use cribwork_rpc::ServerError;
+use cribwork_types::feed::{FENCED_CODE, NO_CURSOR_CODE, Position, TOO_OLD_CODE, UNSUPPORTED_CODE};
+use cribwork_types::{FeatureLevel, KeyRange, Timestamp};
+
+use super::harness::TestNode;
+
+fn upgraded() -> TestNode {
+    let node = TestNode::first(1);
+    for store in 1..=3 {
+        node.heartbeat_of_build(store, FeatureLevel::OWN).unwrap();
+    }
+    node
+}
+
+fn named(name: &str) -> OpenRequest {
+    OpenRequest { name: name.to_owned(), ..OpenRequest::default() }
+}
+
+fn open(node: &TestNode, request: OpenRequest) -> Result<Cursor, ServerError> {
+    node.wait(node.driver.open_cursor(request))
+}
+
+fn commit(node: &TestNode, cursor: &Cursor, position: Position) -> Result<Position, ServerError> {
+    let (name, generation) = (cursor.name.clone(), cursor.generation);
+    let request = CommitRequest { name, generation, position: Some(position.into()) };
+    node.wait(node.driver.commit_cursor(request)).map(|cursor| cursor.position.unwrap().into())
+}
+
+fn now(node: &TestNode) -> Timestamp {
+    node.wait(node.driver.tso(1)).unwrap()
+}
+
+fn code<T: std::fmt::Debug>(result: Result<T, ServerError>) -> String {
+    let status = result.unwrap_err().status();
+    status.metadata().get("cribwork-code").unwrap().to_str().unwrap().to_owned()
+}
+
+#[test]
+fn no_cursor_is_written_while_a_store_runs_an_older_build() {
+    let node = TestNode::first(1);
+    node.heartbeat_of_build(2, FeatureLevel(FeatureLevel::FEED.0 - 1)).unwrap();
+    assert_eq!(code(open(&node, named("a"))), UNSUPPORTED_CODE);
+}
+
+#[test]
+fn a_cursor_is_durable_moves_only_forward_and_fences_earlier_consumers() {
+    let node = upgraded();
+    let spans = vec![KeyRange::new("a", "b").into(), KeyRange::new("x", "").into()];
+    let first = open(&node, OpenRequest { spans: spans.clone(), ..named("a") }).unwrap();
+    let (earlier, later) = (now(&node), now(&node));
+    let position = Position::after(later, earlier, "key".into());
+    assert_eq!(commit(&node, &first, position.clone()).unwrap(), position);
+    assert_eq!(commit(&node, &first, Position::at(earlier)).unwrap(), position);
+    assert_eq!(code(commit(&node, &first, Position::at(Timestamp::MAX))), "CW-SERVER-INVALID");
+
+    let node = node.crash();
+    let other_keys = OpenRequest { spans: spans[..1].to_vec(), ..named("a") };
+    assert_eq!(code(open(&node, other_keys)), "CW-SERVER-INVALID");
+    let second = open(&node, named("a")).unwrap();
+    assert_eq!((&second.spans, &second.position), (&spans, &Some(position.clone().into())));
+    assert_eq!(code(commit(&node, &first, position.clone())), FENCED_CODE);
+
+    assert!(node.wait(node.driver.delete_cursor("a")).unwrap());
+    assert_eq!(code(commit(&node, &second, position.clone())), NO_CURSOR_CODE);
+    open(&node, named("a")).unwrap();
+    assert_eq!(code(commit(&node, &first, position)), FENCED_CODE, "a generation never repeats");
+}
+
+#[test]
+fn a_cursor_holds_the_safe_point_only_within_its_lag_limit() {
+    let node = upgraded();
+    let at = Timestamp::new(now(&node).physical_ms() - 5000, 0);
+    let raise = || node.wait(node.driver.raise_safe_point(now(&node).get())).unwrap();
+    open(&node, OpenRequest { after: Some(Position::at(at).into()), ..named("a") }).unwrap();
+    assert_eq!(raise(), at.get());
+
+    open(&node, OpenRequest { max_lag_ms: 1000, ..named("a") }).unwrap();
+    assert!(raise() > at.get());
+    assert!(node.wait(node.driver.list_cursors()).unwrap()[0].expired);
+    assert_eq!(code(open(&node, named("a"))), TOO_OLD_CODE);
+    assert!(!open(&node, OpenRequest { reset: true, ..named("a") }).unwrap().expired);
+}
