@@ -142,11 +142,8 @@ fn applied_records() {
     let collected = AppliedRecord {
         safe_point: Timestamp(6),
         destroyed: Some(
-            crate::format::destroyed::Destroyed {
-                ts: Timestamp(7),
-                span: cribwork_types::KeyRange::new("a", "b"),
-            }
-            .into(),
+            crate::format::destroyed::Destroyed { ts: Timestamp(7), span: KeyRange::new("a", "b") }
+                .into(),
         ),
         ..merging.clone()
     };
