@@ -34,15 +34,21 @@ pub(in crate::traffic) async fn back_up_bank(mut worker: Worker) {
 
 /// Runs `create` and `prune`. Returns true if the backup succeeded.
 async fn round(worker: &mut Worker, views: &Views) -> bool {
-    // The accounts take about 70 bytes. Garbage collection needs seconds to pass a snapshot.
-    let rates: &[u64] = if worker.shared.phase() == Phase::Load { &[0, 12, 50, 150] } else { &[0] };
+    // Without a cursor, only the backup's own service safe point protects its snapshot.
+    let no_cursor = worker.random.chance(35);
+    let rates: &[u64] = match (worker.shared.phase(), no_cursor) {
+        // The accounts take about 70 bytes. Garbage collection needs seconds to pass a snapshot.
+        (Phase::Load, true) => &[0, 12, 50, 150],
+        // An increment has all transfers, which take minutes at those rates.
+        (Phase::Load, false) => &[0, 1000],
+        _ => &[0],
+    };
     let options = CreateOptions {
         spans: vec![KeyRange::new("acct", "accu")],
         bytes_per_second: NonZeroU64::new(*worker.random.pick(rates)),
         file_bytes: worker.random.within(1..60) as usize,
-        full: worker.random.chance(35),
-        // Without a cursor, only the backup's own service safe point protects its snapshot.
-        no_cursor: worker.random.chance(25),
+        full: worker.random.chance(25),
+        no_cursor,
         max_lag: Some(MAX_LAG),
     };
     let (begun, started, lifetime) = (worker.begin(), now(), draw_lifetime(worker, 1500));
