@@ -288,3 +288,38 @@ fn a_killed_restore_resumes_only_to_the_same_time() {
     assert_eq!(target.json(&["restore", url])["resumed"], true);
     assert!(export(&target, "txn") == export(&source, "txn"));
 }
+
+#[test]
+fn an_expired_cursor_causes_a_full_backup() {
+    let (source, directory) = (Cluster::with_ranges(1, 1), TempDir::new().unwrap());
+    let url = directory.path().to_str().unwrap();
+    source.json(&["backup", "create", url, "--max-lag", "1s"]);
+    source.run(&["config", "set", "gc_life_time", "1s"]).ok();
+    wait_until("the cursor expires", LIMIT, || match source.json(&["feed", "cursors"]) {
+        listed if listed[0]["state"] == "expired" => Ok(()),
+        listed => Err(listed.to_string()),
+    });
+    let created = source.run(&["backup", "create", url, "--output", "json"]);
+    assert!(created.stderr.contains("cursor has expired"), "{created:?}");
+    assert!(created.json()["gap"].is_object(), "{created:?}");
+    assert_eq!(cursors(&source), [cursor_of(&created.json())]);
+}
+
+#[test]
+fn an_idle_follow_moves_its_cursor_and_takes_full_backups_without_a_gap() {
+    let (source, directory) = (Cluster::with_ranges(1, 1), TempDir::new().unwrap());
+    let url = directory.path().to_str().unwrap();
+    fill(&source, 4);
+    let mut follow =
+        source.spawn(&["backup", "follow", url, "--max-lag", "4s", "--full-every", "2s"]);
+    wait_until("a second full backup", LIMIT, || match follow.stdout() {
+        lines if lines.matches(": full").count() >= 2 => Ok(()),
+        lines => Err(lines),
+    });
+    follow.signal("INT");
+    follow.wait(LIMIT).ok();
+    let listed = source.run(&["backup", "list", url]);
+    assert_eq!(listed.ok().matches("restorable:").count(), 1, "{listed:?}");
+    assert_ne!(source.json(&["backup", "prune", url, "--keep", "1"])["deleted"], json!([]));
+    assert_eq!(source.json(&["backup", "verify", url, "--against"])["compared"], true);
+}
