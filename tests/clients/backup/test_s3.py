@@ -20,7 +20,7 @@ def test_a_chain_is_created_pruned_and_restored(cluster: Cluster, s3: Server) ->
     assert cluster.ask("backup", "list", f"s3://{BUCKET}/main") == []
     assert cluster.ask("backup", "prune", URL, "--keep", 1)["deleted"] == [1]
     assert s3.request("GET", "?list-type=2").count(b"<Key>") == 3
-    assert cluster.ask("backup", "verify", URL, "--against")["backups"] == [backup]
+    assert cluster.ask("backup", "verify", URL, "--against")["backups"] == [{**backup, "gap": None}]
     cluster.ask("txn", "delete", "a")
     assert cluster.ask("restore", URL)["digest"] == backup["digest"]
     assert cluster.ask("txn", "get", "a")["value"] == "new"
