@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import IO
 
+import pytest
+
 from feed.commands import command, now
 from harness.cluster import Cluster
 from harness.process import environment
@@ -14,9 +16,9 @@ from harness.wait import PATIENCE, wait_for
 
 
 @contextmanager
-def following(cluster: Cluster) -> Iterator[tuple[subprocess.Popen[bytes], IO[bytes]]]:
-    """Start a feed with a cursor, and read its first line."""
-    words, pipe = command(cluster, "feed", "follow", "--cursor", "c"), subprocess.PIPE
+def following(cluster: Cluster, *flags: str) -> Iterator[tuple[subprocess.Popen[bytes], IO[bytes]]]:
+    """Start a feed, and read its first line."""
+    words, pipe = command(cluster, "feed", "follow", *flags), subprocess.PIPE
     with subprocess.Popen(words, stdout=pipe, stderr=pipe, env=environment()) as process:
         try:
             assert process.stdout
@@ -26,8 +28,11 @@ def following(cluster: Cluster) -> Iterator[tuple[subprocess.Popen[bytes], IO[by
             process.kill()
 
 
-def test_a_closed_pipe_ends_the_command_quietly(cluster: Cluster) -> None:
+@pytest.mark.parametrize("outage", [False, True])
+def test_a_closed_pipe_ends_the_command_quietly(cluster: Cluster, outage: bool) -> None:
     with following(cluster) as (process, output):
+        for store in list(cluster.nodes) if outage else []:
+            cluster.stop(store)
         output.close()
         assert process.wait(PATIENCE) == 0
         assert process.stderr
@@ -38,7 +43,7 @@ def test_a_blocked_pipe_stops_the_cursor_but_not_a_signal(cluster: Cluster) -> N
     def cursor() -> int:
         return int(cluster.ask("feed", "cursors")[0]["checkpoint"])
 
-    with following(cluster) as (process, output):
+    with following(cluster, "--cursor", "c") as (process, output):
         printed = now(cluster)
         while json.loads(output.readline()).get("checkpoint", 0) < printed:
             pass

@@ -34,7 +34,8 @@ enum Ending {
     /// The printer has ended, after `--until` or a failure of the feed or of stdout.
     Printed(Result<(), Failure>),
     CursorLost(ClientError),
-    Signal,
+    /// By a signal or a closed pipe.
+    Stopped,
 }
 
 pub(super) async fn follow(context: &Context, flags: Follow) -> Result<(), Failure> {
@@ -55,11 +56,12 @@ pub(super) async fn follow(context: &Context, flags: Follow) -> Result<(), Failu
         let ending = tokio::select! {
             outcome = print_all(context, feed, flags.until, printer, &mut printed) => Ending::Printed(outcome),
             error = keep_committing(context, cursor.as_mut(), &flushed) => Ending::CursorLost(error),
-            () = signals.next() => Ending::Signal,
+            () = signals.next() => Ending::Stopped,
+            () = printer::pipe_closed() => Ending::Stopped,
         };
         let outcome = match ending {
             Ending::Printed(outcome) => outcome,
-            Ending::Signal => drain(context, printed).await,
+            Ending::Stopped => drain(context, printed).await,
             Ending::CursorLost(error) => return drain(context, printed).await.and(Err(error.into())),
         };
         let Some(cursor) = &mut cursor else { return outcome };

@@ -6,6 +6,8 @@ use std::os::fd::AsFd;
 
 use cribwork_client::feed::FeedEvent;
 use cribwork_types::Timestamp;
+use tokio::io::Interest;
+use tokio::net::unix::pipe;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::lines;
@@ -71,6 +73,18 @@ impl Printed {
             _ => Ok(()),
         }
     }
+}
+
+/// Completes when stdout is a pipe whose reader has closed it. A write would show that too, but an outage has none.
+pub(super) async fn pipe_closed() {
+    // The unchecked constructor leaves stdout blocking. It fails for a regular file, which has no reader to lose.
+    let stdout = std::io::stdout().as_fd().try_clone_to_owned();
+    if let Ok(stdout) = stdout.and_then(pipe::Sender::from_owned_fd_unchecked)
+        && stdout.ready(Interest::ERROR).await.is_ok()
+    {
+        return;
+    }
+    std::future::pending().await
 }
 
 /// Writes batches until the queue is closed. Blocks its thread.
