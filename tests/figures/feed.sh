@@ -95,9 +95,10 @@ is_cold() { (($(live) <= 12 + 3 * RANGES / 100)); }
 measure_idle() {
   local without with first
   start_cluster 3 "$RANGES"
+  wait_calm 300
+  pause=1 wait_swept "$RANGES"
   # Garbage collection would visit every range once a minute, which is longer than a measurement.
   ask config set gc_life_time 0s >/dev/null
-  wait_calm 300
   begin_feed
   pause=1 await "idle replicas to go cold" 300 is_cold
   first=$(checkpoints) with=$(cpu_percent)
