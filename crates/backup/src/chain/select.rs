@@ -7,6 +7,7 @@ use cribwork_types::Timestamp;
 
 use super::survey::Interval;
 use super::walk::Walk;
+use crate::cluster::UnfinishedRestore;
 use crate::error::BackupError;
 use crate::format::{Manifest, describe_ts, format_time};
 use crate::repository::Repository;
@@ -65,6 +66,33 @@ impl Repository {
     /// unreadable, its error.
     pub async fn select(&self, point: RestorePoint) -> Result<Selection, BackupError> {
         let (ts, backup) = self.locate(point).await?;
+        self.select_in(backup, ts).await
+    }
+
+    /// The selection that an unfinished restore has used, if it is equivalent to `selection`. A planned full backup
+    /// has the timestamp of the increment before it, and may have appeared since that restore began.
+    ///
+    /// # Errors
+    /// As [`Self::select`].
+    pub async fn select_resumed(
+        &self,
+        selection: Selection,
+        unfinished: &UnfinishedRestore,
+    ) -> Result<Selection, BackupError> {
+        let (backup, run) = (&selection.backup, &unfinished.run);
+        if backup.run == *run || backup.increment.is_some() || backup.number == 1 {
+            return Ok(selection);
+        }
+        match self.manifest(backup.number - 1).await {
+            Ok(before) if before.run == *run && before.ts() == selection.ts => {
+                self.select_in(before, selection.ts).await
+            }
+            Err(error) if !error.is_defect() => Err(error),
+            _ => Ok(selection),
+        }
+    }
+
+    async fn select_in(&self, backup: Manifest, ts: Timestamp) -> Result<Selection, BackupError> {
         let backup = Arc::new(backup);
         let full = match &backup.increment {
             Some(increment) => Arc::new(self.manifest(increment.full).await?),

@@ -27,6 +27,10 @@ const PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 /// A storage that fails this often in a row, such as a full disk, ends the command.
 const STORAGE_FAILURES_MAX: u32 = 6;
+/// After a planned full backup has failed, increments go on for this many times its duration before the next attempt.
+const FULL_RETRY_FACTOR: u32 = 4;
+/// How often the files of the whole chain since the last full backup are checked for presence.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Options of [`Repository::follow`].
 #[derive(Clone, Debug)]
@@ -72,6 +76,8 @@ impl Repository {
             tip: Tip::default(),
             failures: 0,
             storage_failures: 0,
+            full_not_before: Duration::ZERO,
+            recheck_at: self.runtime.now() + RECHECK_INTERVAL,
         };
         let stopping = async {
             stop.await;
@@ -101,6 +107,9 @@ struct Follower<'f> {
     /// Failures since the last backup, and those of the storage among them.
     failures: u32,
     storage_failures: u32,
+    /// By the runtime clock, as is `recheck_at`.
+    full_not_before: Duration,
+    recheck_at: Duration,
 }
 
 /// Why increments have ended without an error.
@@ -108,6 +117,8 @@ enum Ended {
     Stopped,
     /// A full backup is due, at the end of the last increment.
     FullDue(Timestamp),
+    /// It is time to check that the chain can still be restored.
+    RecheckDue,
 }
 
 impl Follower<'_> {
@@ -149,6 +160,11 @@ impl Follower<'_> {
         loop {
             let (at, reason) = match self.increments().await {
                 Ok(Ended::Stopped) => return Ok(()),
+                Ok(Ended::RecheckDue) => {
+                    self.tip = job.tip(&Tip::default()).await?;
+                    self.recheck_at = job.cluster.runtime.now() + RECHECK_INTERVAL;
+                    continue;
+                }
                 Ok(Ended::FullDue(ts)) => (Some(ts), FullReason::Requested),
                 Err(NoIncrement::Impossible(FullReason::Unsupported)) => {
                     return Err(BackupError::NoFeed);
@@ -161,7 +177,11 @@ impl Follower<'_> {
             if is_repeated {
                 job.cluster.runtime.sleep(self.options.interval).await;
             }
-            let created = job.full(&mut self.tip, at, reason).await?;
+            let begun = job.cluster.runtime.now();
+            let created = job.full(&mut self.tip, at, reason).await.inspect_err(|_| {
+                let now = job.cluster.runtime.now();
+                self.full_not_before = now + (now - begun) * FULL_RETRY_FACTOR;
+            })?;
             self.created(&created);
             if created.manifest.cursor.is_none() && is_repeated {
                 return Err(BackupError::NoCursor);
@@ -196,9 +216,11 @@ impl Follower<'_> {
             max_lag = created.max_lag.unwrap_or(max_lag);
             self.created(&created);
             let age = elapsed(self.tip.full_ts, from);
+            let is_full_due = self.options.full_every.is_some_and(|every| age >= every);
             match stop_at.get() {
                 Some(stop_at) if from >= *stop_at => return Ok(Ended::Stopped),
-                None if self.options.full_every.is_some_and(|every| age >= every) => {
+                None if started >= self.recheck_at => return Ok(Ended::RecheckDue),
+                None if is_full_due && started >= self.full_not_before => {
                     return Ok(Ended::FullDue(from));
                 }
                 _ => {}

@@ -1,9 +1,10 @@
 //! Reads the change feed, and turns it into increments.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use cribwork_client::feed::{Feed, FeedEvent, FeedOptions, Position};
-use cribwork_types::Timestamp;
+use cribwork_types::{RuntimeExt, Timestamp};
 
 use super::changes::ChangeWriter;
 use super::copy::copy;
@@ -19,6 +20,8 @@ use crate::progress::Stage;
 
 /// How often an increment is read again because another writer, such as `follow`, has extended the chain first.
 const ATTEMPTS_MAX: u32 = 5;
+/// A feed without any event for this long causes a warning.
+const STALL_WARNING: Duration = Duration::from_secs(60);
 
 /// The changes after the end of the chain.
 pub(super) struct Capture<'j> {
@@ -73,9 +76,13 @@ impl<'j> Capture<'j> {
     async fn event(&mut self) -> Result<FeedEvent, NoIncrement> {
         let mut backoff = Backoff::default();
         loop {
-            match self.feed.next().await {
-                Ok(event) => return Ok(event),
-                Err(error) => backoff.wait(&*self.job.cluster.runtime, error).await?,
+            let runtime = &*self.job.cluster.runtime;
+            match runtime.timeout(STALL_WARNING, self.feed.next()).await {
+                Ok(Ok(event)) => return Ok(event),
+                Ok(Err(error)) => backoff.wait(runtime, error).await?,
+                Err(_) => tracing::warn!(
+                    "the backup waits for the change feed; `cribwork feed status` says why"
+                ),
             }
         }
     }
@@ -88,8 +95,25 @@ impl Job<'_> {
         tip: &mut Tip,
         has_raw: bool,
     ) -> Result<Created, NoIncrement> {
-        self.check_cursor(tip).await?;
-        let now = self.cluster.timestamp().await?;
+        let max_lag = self.check_cursor(tip).await?;
+        let (now, from) =
+            (self.cluster.timestamp().await?, tip.base().map_err(NoIncrement::Impossible)?.ts);
+        // The cursor may stop holding the history during this run. If it is gone already, the feed says so.
+        let lag = Duration::from_millis(now.physical_ms().saturating_sub(from.physical_ms()));
+        let hold = if lag > max_lag / 2 { self.cluster.hold(from).await.ok() } else { None };
+        let created = self.write_increment(tip, has_raw, now).await;
+        if let Some(hold) = hold {
+            hold.release().await;
+        }
+        created
+    }
+
+    async fn write_increment(
+        &self,
+        tip: &mut Tip,
+        has_raw: bool,
+        now: Timestamp,
+    ) -> Result<Created, NoIncrement> {
         self.refuse_unfinished_restore(now).await?;
         let (run, mut attempts) = (Run::new(self.repository, now), 1);
         self.repository.progress.begin(Stage::BackUp, None);

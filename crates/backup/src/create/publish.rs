@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use cribwork_client::ClientError;
-use cribwork_client::feed::{Cursor, CursorOptions, FeedError, Position};
+use cribwork_client::feed::{Cursor, CursorInfo, CursorOptions, FeedError, Position};
 use cribwork_types::{Timestamp, mutant};
 
 use super::job::{Job, Tip};
@@ -81,10 +81,11 @@ impl Job<'_> {
         };
         let before = tip.link.as_ref().filter(|_| manifest.increment.is_none());
         let gap = before.and_then(|link| Interval::between(link.ts, manifest.ts()));
+        let previous_ts = tip.link.as_ref().map(|link| link.ts);
         tip.advance(&manifest, sha256);
         match &mut cursor {
             Some(cursor) => move_cursor(cursor, manifest.ts()).await,
-            None => self.delete_cursor(previous.as_deref()).await,
+            None => self.delete_own_cursor(previous.as_deref(), previous_ts).await,
         }
         let max_lag = cursor.map(|cursor| cursor.info().max_lag);
         Ok(Created { manifest, full_reason: None, gap, max_lag })
@@ -119,27 +120,37 @@ impl Job<'_> {
         if self.options.no_cursor {
             return Ok(None);
         }
+        let mut max_lag = self.options.max_lag;
         if let Some(link) = &tip.link
             && let Some(name) = &link.cursor
         {
             // The cursor may be at a newer backup whose manifest is unreadable.
             let end = if link.number == tip.number { link.ts } else { manifest.ts() };
-            match self.open_cursor(name, link.ts).await? {
+            match self.open_cursor(name, link.ts, max_lag).await? {
                 Some(cursor) if cursor.position().ts <= end => return Ok(Some(cursor)),
                 // A copy of this chain has moved the cursor, and keeps it.
-                Some(_) => {}
-                None => self.delete_cursor(Some(name)).await,
+                Some(cursor) => max_lag = Some(cursor.info().max_lag),
+                None => {
+                    let expired = self.find_cursor(name).await?;
+                    max_lag = max_lag.or(expired.map(|cursor| cursor.max_lag));
+                    self.delete_cursor(Some(name)).await;
+                }
             }
         }
-        self.open_cursor(&names::cursor(&manifest.run), manifest.ts()).await
+        self.open_cursor(&names::cursor(&manifest.run), manifest.ts(), max_lag).await
     }
 
     /// Opens a cursor, or creates it at `ts`. `None` if it has expired, or the cluster refuses it.
-    async fn open_cursor(&self, name: &str, ts: Timestamp) -> Result<Option<Cursor>, ClientError> {
+    async fn open_cursor(
+        &self,
+        name: &str,
+        ts: Timestamp,
+        max_lag: Option<Duration>,
+    ) -> Result<Option<Cursor>, ClientError> {
         let options = CursorOptions {
             spans: self.spans.clone(),
             after: Some(Position::at(ts)),
-            max_lag: self.options.max_lag,
+            max_lag,
             reset: false,
         };
         match self.cluster.retry(|| self.cluster.client.open_cursor(name, options.clone())).await {
@@ -151,6 +162,28 @@ impl Job<'_> {
                     tracing::warn!(%error, name, "the cluster has refused the cursor");
                 }
                 Ok(None)
+            }
+        }
+    }
+
+    /// `None` also if the cluster has no cursors at all.
+    async fn find_cursor(&self, name: &str) -> Result<Option<CursorInfo>, ClientError> {
+        match self.cluster.retry(|| self.cluster.client.cursors()).await {
+            Err(error) if is_transient(&error) => Err(error),
+            listed => Ok(listed.unwrap_or_default().into_iter().find(|it| it.name == name)),
+        }
+    }
+
+    /// Deletes the cursor of a chain that ended at `end`, unless a copy of the chain has moved it further.
+    async fn delete_own_cursor(&self, name: Option<&str>, end: Option<Timestamp>) {
+        let Some(name) = name else { return };
+        match self.find_cursor(name).await {
+            Ok(Some(cursor)) if Some(cursor.position.ts) <= end => {
+                self.delete_cursor(Some(name)).await
+            }
+            Ok(_) => {}
+            Err(error) => {
+                tracing::warn!(%error, name, "an unused cursor stays until it is deleted")
             }
         }
     }

@@ -311,6 +311,20 @@ async fn a_gap_is_listed_and_cannot_be_restored() {
 }
 
 #[tokio::test]
+async fn a_restore_resumes_with_its_increment_after_a_full_backup_of_the_same_time() {
+    let mut builder = Builder::of("Fi").await;
+    let run = builder.repository.manifest(2).await.unwrap().run;
+    builder.full(hour(2).get(), &State::new()).await;
+    let resumed = async |run: &str| {
+        let (timestamp, run) = (hour(2).get(), run.to_owned());
+        let unfinished = crate::UnfinishedRestore { timestamp, spans: Vec::new(), run, owner: 0 };
+        let newest = builder.repository.select(RestorePoint::Latest).await.unwrap();
+        builder.repository.select_resumed(newest, &unfinished).await.unwrap().backup.number
+    };
+    assert_eq!((resumed(&run).await, resumed("another").await), (2, 3));
+}
+
+#[tokio::test]
 async fn a_lost_increment_ends_the_covered_times() {
     let (repository, name) = (Builder::of("FiiiF").await.repository, names::manifest(3));
     repository.delete(&name).await.unwrap();

@@ -67,6 +67,10 @@ pub(crate) async fn restore(context: &Context, flags: Restore) -> Result<(), Fai
     let selection = repository.select(to.unwrap_or_default()).await?;
     within(context, Kind::Stream, async {
         let client = context.connect().await?;
+        let selection = match unfinished_restore(&client).await? {
+            Some(unfinished) => repository.select_resumed(selection, &unfinished).await?,
+            None => selection,
+        };
         let settings = client.admin().config("", None).await?;
         let settings: BTreeMap<_, _> = settings.into_iter().map(|it| (it.key, it.value)).collect();
         // Half of the split size leaves room to grow.

@@ -98,6 +98,14 @@ async fn open(
     let (options, cursor) = match &flags.cursor {
         None => (FeedOptions { spans, after, unordered: false }, None),
         Some(name) => {
+            // Checked first, so that a usage error neither leaves a new cursor nor resets one.
+            if flags.until.is_some() {
+                let cursors = retry(context, || client.cursors()).await?;
+                if flags.reset || cursors.iter().all(|cursor| cursor.name != *name) {
+                    let now = retry(context, || client.timestamp()).await?;
+                    check_until(flags.after.unwrap_or(now), flags.until)?;
+                }
+            }
             let options =
                 CursorOptions { spans, after, max_lag: flags.max_lag, reset: flags.reset };
             let cursor = retry(context, || client.open_cursor(name, options.clone())).await?;
