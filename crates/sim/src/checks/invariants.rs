@@ -169,7 +169,8 @@ impl InvariantChecker {
     /// A candidate that cannot win an election does not keep raising its term.
     fn check_terms(&mut self, now: Duration) {
         let mut terms: BTreeMap<RangeId, Vec<(u64, bool)>> = BTreeMap::new();
-        for ((_, range, _), seen) in &self.seen {
+        // A replica that awaits its first snapshot has no term yet, while a split's leader starts in the parent's.
+        for ((_, range, _), seen) in self.seen.iter().filter(|(_, seen)| seen.term > 0) {
             terms.entry(*range).or_default().push((seen.term, seen.sole_voter));
         }
         for (range, mut terms) in terms {

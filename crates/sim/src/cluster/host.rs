@@ -170,9 +170,10 @@ impl Host {
 }
 
 /// Prefixes of the counters that show which code paths a run covered.
-const FAMILIES: [&str; 5] = [
+const FAMILIES: [&str; 6] = [
     "cribwork_raft_",
     "cribwork_kv_",
+    "cribwork_feed_",
     "cribwork_placement_",
     "cribwork_autosplit_",
     "cribwork_verify_",

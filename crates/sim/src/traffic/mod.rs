@@ -373,6 +373,11 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
     }
     let _ = administrator.await;
     if number == 0 {
+        if workers.feed > 0 {
+            wait_for(&shared, Phase::Final).await;
+            // No later writer would remove the locks of the probes' failed transactions.
+            retry(&shared, || client.unsafe_destroy_range(feed::probed_keys())).await;
+        }
         conclude(&shared, &client).await;
     }
 }

@@ -15,6 +15,6 @@ pub(crate) use self::delivered::Delivered;
 pub(super) use self::probes::probe;
 
 /// The keys of the probes, which destroy some of them.
-fn probed_keys() -> KeyRange {
+pub(super) fn probed_keys() -> KeyRange {
     KeyRange::new("probe", "probf")
 }

@@ -12,8 +12,7 @@ use cribwork_client::{ClientError, RangeLocation};
 use cribwork_types::{KeyRange, StoreId, Timestamp, key};
 use tokio::time::sleep;
 
-use super::probed_keys;
-use crate::traffic::{Phase, Worker, retry};
+use crate::traffic::{Phase, Worker};
 
 /// Longer than any clock is wrong.
 const MAX_LAG: Duration = Duration::from_secs(365 * 86_400);
@@ -24,7 +23,7 @@ const POLLS: (u32, Duration) = (30, Duration::from_millis(100));
 type Written = (Timestamp, Bytes, Option<Bytes>);
 
 pub(in crate::traffic) async fn probe(mut worker: Worker) {
-    let (shared, client, mut successes) = (worker.shared.clone(), worker.client.clone(), 0);
+    let (shared, mut successes) = (worker.shared.clone(), 0);
     while successes == 0 {
         let is_calm = shared.phase() > Phase::Load;
         match once(&mut worker).await {
@@ -33,11 +32,6 @@ pub(in crate::traffic) async fn probe(mut worker: Worker) {
         }
         sleep(worker.random.millis(10..100)).await;
     }
-    // A reader resolves the locks that failed transactions have left.
-    retry(&shared, async || {
-        client.snapshot(client.timestamp().await?).scan(probed_keys(), 10_000).await
-    })
-    .await;
     worker.finish();
 }
 
