@@ -22,7 +22,7 @@ pub(crate) fn members(status: &Value) -> Vec<u64> {
 }
 
 /// Waits until the placement group has `count` members and every range all its replicas.
-pub(crate) fn wait_for_members(cluster: &Cluster, count: usize, not: &[u64]) -> Value {
+fn wait_for_members(cluster: &Cluster, count: usize, not: &[u64]) -> Value {
     wait_until("placement to be where it should", LIMIT, || {
         let status = status(cluster);
         let members = members(&status);

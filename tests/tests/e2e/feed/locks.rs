@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tonic::transport::Channel;
 
 use super::{LIMIT, Rig};
-use crate::placement_group::wait_for_members;
+use crate::placement_group::{members, status};
 
 /// Far longer than any test, so a feed that waits for the lock to expire fails.
 const LOCK_TTL_MS: u64 = 3_600_000;
@@ -144,24 +144,32 @@ fn an_undecided_async_commit_holds_a_feed_until_it_ends() {
 
 #[test]
 fn status_names_a_range_without_a_quorum() {
-    let mut rig = Rig::start(5);
-    // The placement group must outlive two nodes.
-    wait_for_members(&rig.cluster, 5, &[]);
+    let mut rig = Rig::start(4);
+    rig.wait(rig.client.split(["b", "c", "d"])).unwrap();
     let (start, change) = (Position::at(rig.now()), rig.put("a", "1"));
-    let range = wait_until("the replicas stop moving", LIMIT, || {
-        let (status, range) =
-            (rig.cluster.json(&["status"]), rig.cluster.json(&["txn", "locate", "a"]));
-        let is_calm = status["operators"] == 0 && range["replicas"].as_array().unwrap().len() == 3;
-        if is_calm { Ok(range) } else { Err(status.to_string()) }
+    // The placement group has three members, and keeps its quorum if one of the two lost stores is the fourth.
+    let (range, lost) = wait_until("the fourth store has a replica", LIMIT, || {
+        let (status, ranges) = (status(&rig.cluster), rig.cluster.json(&["ranges"]));
+        let placement = members(&status);
+        // The last range has no user keys.
+        let (_, ranges) = ranges.as_array().unwrap().split_last().unwrap();
+        let found = ranges.iter().find_map(|range| {
+            let replicas = range["replicas"].as_array().unwrap();
+            let stores = || replicas.iter().filter_map(|replica| replica["store"].as_u64());
+            let outside = stores().find(|store| !placement.contains(store))?;
+            let inside = stores().find(|store| placement.contains(store))?;
+            (replicas.len() == 3).then(|| (range["id"].clone(), [outside, inside]))
+        });
+        found.filter(|_| status["operators"] == 0).ok_or_else(|| status.to_string())
     });
-    let nodes = [0, 1].map(|at| range["replicas"][at]["store"].as_u64().unwrap() as usize - 1);
+    let nodes = lost.map(|store| store as usize - 1);
     nodes.iter().for_each(|node| rig.cluster.node(*node).kill9());
     wait_until("the range is named", LIMIT, || {
-        let ended = rig.cluster.run(&["feed", "status", "--prefix", "a", "--output", "json"]);
+        let ended = rig.cluster.run(&["feed", "status", "--output", "json"]);
         let status: Value = serde_json::from_str(&ended.stdout).unwrap_or_default();
         let is_named =
-            status["unavailable"] == true && status["unavailable_ranges"] == json!([range["id"]]);
-        if is_named { Ok(()) } else { Err(format!("{ended:?}")) }
+            status["unavailable_ranges"].as_array().is_some_and(|ids| ids.contains(&range));
+        if is_named && status["unavailable"] == true { Ok(()) } else { Err(format!("{ended:?}")) }
     });
     let mut feed = rig.follow(&[], start);
     nodes.iter().for_each(|node| rig.cluster.node(*node).restart());
