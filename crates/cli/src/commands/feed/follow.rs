@@ -50,6 +50,7 @@ pub(super) async fn follow(context: &Context, flags: Follow) -> Result<(), Failu
         let (feed, mut cursor) = tokio::select! {
             opened = open(context, &flags, spans) => opened?,
             () = signals.next() => return Ok(()),
+            () = printer::pipe_closed() => return Ok(()),
         };
         let (printer, mut printed) = printer::start(context);
         let flushed = printed.checkpoint.clone();
