@@ -317,7 +317,7 @@ async fn a_restore_resumes_with_its_increment_after_a_full_backup_of_the_same_ti
     builder.full(hour(2).get(), &State::new()).await;
     let resumed = async |run: &str| {
         let (timestamp, run) = (hour(2).get(), run.to_owned());
-        let unfinished = crate::UnfinishedRestore { timestamp, spans: Vec::new(), run, owner: 0 };
+        let unfinished = UnfinishedRestore { timestamp, spans: Vec::new(), run, owner: 0 };
         let newest = builder.repository.select(RestorePoint::Latest).await.unwrap();
         builder.repository.select_resumed(newest, &unfinished).await.unwrap().backup.number
     };

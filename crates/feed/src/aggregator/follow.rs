@@ -16,6 +16,7 @@ use futures::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use super::pace::{Finished, Pace};
 use super::plan::Plan;
 use super::round::{RETRY, ROUND_TIMEOUT, Rounds};
 use super::stores::is_final;
@@ -27,18 +28,6 @@ use crate::store::wire_spans;
 const WINDOW_BYTES: usize = 16 << 20;
 /// A response to the consumer ends after this many bytes of changes.
 const RESPONSE_BYTES: usize = 1 << 20;
-/// The shortest time between the starts of two rounds, unless the feed is catching up.
-const INTERVAL_MIN: Duration = Duration::from_millis(5);
-/// The interval is this many times the duration of the last round, so that rounds yield to a busy cluster.
-const INTERVAL_PER_ROUND: u32 = 5;
-/// While locks allow no progress, the interval is at least the duration of the stall divided by this.
-const STALL_DIVISOR: u32 = 8;
-/// The longest interval while there are new commits.
-const INTERVAL_MAX: Duration = Duration::from_millis(250);
-/// The interval while there are none. These rounds only produce checkpoints.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// The same for each range, if that is longer. A feed over many idle ranges gets slower, not more expensive.
-const IDLE_INTERVAL_PER_RANGE: Duration = Duration::from_micros(500);
 
 /// The responses to a consumer.
 pub(crate) type Responses = mpsc::Sender<Result<wire::FollowResponse, Status>>;
@@ -84,33 +73,33 @@ impl Follower {
             Some(after) => self.position = after,
             None => self.send(Vec::new(), Some(Position::at(client.now().await?))).await?,
         }
-        let mut advanced_at = runtime.now();
+        let mut pace = Pace::default();
         loop {
             let (begun, from) = (runtime.now(), self.position.complete_ts());
-            let round = self
-                .rounds
-                .run(Some(from), client.now().await?, ROUND_TIMEOUT)
-                .await?
-                .complete()?;
+            let round = self.rounds.run(Some(from), client.now().await?, ROUND_TIMEOUT).await?;
+            let responses = round.complete()?.responses;
             let took = runtime.now().saturating_sub(begun);
-            let ranges: u64 = round.responses.iter().map(|response| response.ranges).sum();
+            let ranges = responses.iter().map(|response| response.ranges).sum();
+            let is_blocked = responses.iter().any(|response| response.blocker.is_some());
+            let plan = Plan::of(responses, from);
+            let has_advanced = plan.is_some();
             self.sent = 0;
-            if let Some(plan) = Plan::of(round.responses, from) {
+            if let Some(plan) = plan {
                 let (to, has_more) = (plan.to, plan.has_more);
                 self.step(plan, from).await?;
-                advanced_at = runtime.now();
                 if has_more || self.position < Position::at(to) {
                     continue;
                 }
             }
-            let stalled = begun.saturating_sub(advanced_at) / STALL_DIVISOR;
-            let interval =
-                (took * INTERVAL_PER_ROUND).max(stalled).clamp(INTERVAL_MIN, INTERVAL_MAX);
-            let left = |interval: Duration| (begun + interval).saturating_sub(runtime.now());
-            runtime.sleep(left(interval)).await;
-            if self.sent == 0 {
-                let idle = IDLE_INTERVAL_PER_RANGE * u32::try_from(ranges).unwrap_or(u32::MAX);
-                self.wait_for_commit(left(idle.max(IDLE_INTERVAL))).await;
+            let next = pace.after(&Finished { begun, took, ranges, is_blocked, has_advanced });
+            let pause = next.earliest.saturating_sub(runtime.now());
+            if !pause.is_zero() {
+                runtime.sleep(pause).await;
+            }
+            // A feed that is busy enough to be paced surely has more commits, and saves the calls.
+            let limit = next.latest.saturating_sub(runtime.now());
+            if (self.sent == 0 || pause.is_zero()) && !limit.is_zero() {
+                self.wait_for_commit(limit).await;
             }
         }
     }

@@ -2,11 +2,13 @@
 //!
 //! * `stores`: calls to one store, local or remote.
 //! * `plan`: what a round's responses allow the feed to send. Pure.
+//! * `pace`: when the next round starts. Pure.
 //! * `window`: sorts changes in bounded memory. Pure.
 //! * `round`: collects responses until they cover the feed's spans.
 //! * `follow`: the loop of one feed.
 
 pub(crate) mod follow;
+mod pace;
 mod plan;
 pub(crate) mod round;
 pub(crate) mod stores;

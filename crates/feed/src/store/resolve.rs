@@ -38,6 +38,9 @@ const LISTED_BYTES: usize = 1 << 20;
 /// After this many, it ends even within a timestamp, whose changes then need a scan.
 const LISTED_BYTES_MAX: usize = 8 << 20;
 
+/// With at most this many locks, a store is quiet. No other write is then likely to take a deferred commit along.
+const QUIET_LOCKS_MAX: usize = 4;
+
 /// A replica whose leadership is proven, and its range at that time.
 type Leader = (Arc<Replica>, Arc<RangeDescriptor>);
 
@@ -74,6 +77,10 @@ impl ChangeSource {
         let coverage = self.coverage(&leaders, &spans, from, view.commits.is_some())?;
         let locks = self.locks(&mut view, &led).await?;
         let (resolved, blocker) = self.resolved_ts(&locks, to)?;
+        if blocker.is_some() && locks.len() <= QUIET_LOCKS_MAX {
+            let locked = locks.iter().filter_map(|(key, _)| multi.replica_for_key(key));
+            locked.for_each(|replica| replica.flush_proposals());
+        }
         let listed = SpanSet::from_iter(coverage.listed);
         let (changes, listed_to) = self.list(view, &listed, resolved).await?;
         Ok(wire::ResolveResponse {

@@ -200,7 +200,7 @@ impl Journal {
         self.with_state(|state| state.recording(self.runtime.now()).locks.seed(scan, found)).await;
     }
 
-    /// Completes once `spans` may have a record above `after`. It may complete without one.
+    /// Completes once `spans` may have a record above `after`, or gets a lock. It may complete without one.
     pub(crate) async fn changed(&self, spans: SpanSet, after: Timestamp) {
         let (wake, woken) = oneshot::channel();
         let register = |state: &mut State| {
@@ -241,7 +241,10 @@ impl Recording {
         for mutation in &batch.mutations {
             match (mutation, commit_ts(mutation)) {
                 (Mutation::Put { key, value, .. }, Some(ts)) => self.add_commit(ts, key, value),
-                (Mutation::Put { cf: Cf::Lock, key, value }, _) => self.locks.put(key, value),
+                (Mutation::Put { cf: Cf::Lock, key, value }, _) => {
+                    self.wake(key);
+                    self.locks.put(key, value);
+                }
                 (Mutation::Delete { cf: Cf::Lock, key }, _) => self.locks.delete(key),
                 _ => {}
             }
@@ -257,8 +260,12 @@ impl Recording {
         }
     }
 
-    fn add_commit(&mut self, ts: Timestamp, key: &[u8], value: &[u8]) {
+    fn wake(&mut self, key: &[u8]) {
         self.waiters.retain(|waiter| !waiter.wake.is_closed() && !waiter.spans.contains(key));
+    }
+
+    fn add_commit(&mut self, ts: Timestamp, key: &[u8], value: &[u8]) {
+        self.wake(key);
         let overhead = ROW_OVERHEAD + key.len();
         self.bytes += overhead + value.len();
         let (key, value) = copy_row(key, value);

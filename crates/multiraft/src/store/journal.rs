@@ -27,7 +27,8 @@ impl MultiRaft {
         self.node.context.journal.seed_locks(scan, found).await;
     }
 
-    /// Completes once this store has applied a commit above `after` in `spans` (encoded). It may complete early.
+    /// Completes once this store has applied a commit above `after`, or a new lock, in `spans` (encoded).
+    /// It may complete early.
     pub async fn journal_changed(&self, spans: SpanSet, after: Timestamp) {
         self.node.context.journal.changed(spans, after).await;
     }
