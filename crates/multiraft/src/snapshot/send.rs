@@ -42,7 +42,7 @@ pub(crate) async fn send(
     snapshot: RangeSnapshot,
 ) -> Result<Bytes, RaftError> {
     let context = replica.context();
-    let range = replica.range_id();
+    let refused = |why: &str| RaftError::Refused { range: replica.range_id(), why: why.into() };
     let _held = LogHeld::of(replica, target);
     let size = |(cf, span): &(Cf, KeyRange)| context.engine.approximate_size_bytes(*cf, span);
     let total_bytes = data_spans(&snapshot.descriptor).iter().map(size).sum::<u64>();
@@ -55,10 +55,7 @@ pub(crate) async fn send(
     let _permit = turns.acquire().await.map_err(|_| RaftError::Shutdown)?;
     let _counted = Counted::one_more(&context.metrics.snapshots_sending);
     let SnapshotData::Local(engine_snapshot) = snapshot.data else {
-        return Err(RaftError::Refused {
-            range,
-            why: "a received snapshot cannot be forwarded".into(),
-        });
+        return Err(refused("a received snapshot cannot be forwarded"));
     };
     let newest = mutant!(SnapshotAhead).then(|| replica.applied_record());
     let applied = newest.as_ref().unwrap_or(applied);
@@ -87,7 +84,7 @@ pub(crate) async fn send(
     };
     outbox.send_part(OFFER | size, &head).await?;
     if !accepted.await.is_ok_and(|answer| !answer.is_empty()) {
-        return Err(RaftError::Refused { range, why: "the snapshot was not accepted".into() });
+        return Err(refused("the snapshot was not accepted"));
     }
     outbox.call = call;
     replica.retention().note_snapshot_size(target, total_bytes);
@@ -97,10 +94,7 @@ pub(crate) async fn send(
     let installs = Duration::from_secs(outbox.bytes / SNAPSHOT_INSTALLED_BYTES_MIN);
     match context.runtime.timeout(ANSWER_TIMEOUT + installs, &mut outbox.answer).await {
         Ok(Ok(bytes)) => Ok(bytes),
-        _ => Err(RaftError::Refused {
-            range,
-            why: "the receiver did not respond to the snapshot".into(),
-        }),
+        _ => Err(refused("the receiver did not respond to the snapshot")),
     }
 }
 

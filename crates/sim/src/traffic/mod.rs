@@ -358,12 +358,10 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
     for worker in here(0, workers.client_go) {
         tasks.push(tokio::spawn(Worker { go: go.clone(), ..worker }.run(go::once)));
     }
-    for worker in here(1, workers.backup) {
-        tasks.push(tokio::spawn(backup::back_up_bank(worker)));
-    }
-    for worker in here(0, workers.backup) {
-        tasks.push(tokio::spawn(backup::restore_own_keys(worker)));
-    }
+    let backups = here(1, workers.backup).into_iter().map(backup::back_up_bank);
+    tasks.extend(backups.map(tokio::spawn));
+    let restores = here(0, workers.backup).into_iter().map(backup::restore_own_keys);
+    tasks.extend(restores.map(tokio::spawn));
     tasks.extend(here(1, workers.feed).into_iter().map(|it| tokio::spawn(feed::consume(it))));
     tasks.extend(here(0, 2 * workers.feed).into_iter().map(|it| tokio::spawn(feed::probe(it))));
     let administrator = tokio::spawn(run_admin_ops(shared.clone(), client.clone(), number));
@@ -373,18 +371,17 @@ async fn run_client(shared: Arc<Shared>, number: usize, workers: crate::plan::Wo
     }
     let _ = administrator.await;
     if number == 0 {
-        if workers.feed > 0 {
-            wait_for(&shared, Phase::Final).await;
-            // No later writer would remove the locks of the probes' failed transactions.
-            retry(&shared, || client.unsafe_destroy_range(feed::probed_keys())).await;
-        }
-        conclude(&shared, &client).await;
+        conclude(&shared, &client, workers).await;
     }
 }
 
 /// Runs the final phase.
-async fn conclude(shared: &Arc<Shared>, client: &Client) {
+async fn conclude(shared: &Arc<Shared>, client: &Client, workers: crate::plan::Workers) {
     wait_for(shared, Phase::Final).await;
+    if workers.feed > 0 {
+        // No later writer would remove the locks of the probes' failed transactions.
+        retry(shared, || client.unsafe_destroy_range(feed::probed_keys())).await;
+    }
     stores::wait_for_stores(shared, client).await;
     let mut reader = Worker::new(shared, client, 1_000);
     reader.is_final = true;

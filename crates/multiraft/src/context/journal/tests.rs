@@ -1,3 +1,5 @@
+//! Tests of the journal of recent commits.
+
 use cribwork_engine::MemoryEngine;
 use cribwork_testkit::ManualRuntime;
 use cribwork_types::KeyRange;

@@ -11,8 +11,8 @@ fn joined((key, value): Row) -> Vec<u8> {
     [&[key.len() as u8], &key[..], &value.unwrap_or_default()].concat()
 }
 
-#[test]
-fn placement_rows() {
+/// One valid row of each kind.
+fn sample_rows() -> [Row; 12] {
     let info = StoreInfo { id: StoreId(7), address: "a:1".into(), ..StoreInfo::default() };
     let point = ServiceSafePoint { service: "backup".into(), expires_ms: 5, safe_point: 6 };
     let descriptor = RangeDescriptor { id: RangeId(3), ..RangeDescriptor::default() };
@@ -30,7 +30,7 @@ fn placement_rows() {
         generation: 2,
         max_lag_ms: 3,
     };
-    let rows = [
+    [
         cursor("index", Some(&followed)),
         cluster(3),
         ids(&IdAllocator::new()),
@@ -43,8 +43,12 @@ fn placement_rows() {
         range(&descriptor),
         settings(&set),
         merge(&merging),
-    ];
-    target("placement_rows").seeds(rows.map(joined)).run(|bytes| {
+    ]
+}
+
+#[test]
+fn placement_rows() {
+    target("placement_rows").seeds(sample_rows().map(joined)).run(|bytes| {
         let (length, rest) = bytes.split_first().unwrap_or((&0, &[]));
         let (key, value) = rest.split_at(usize::from(*length).min(rest.len()));
         let mut stored = Stored::default();
