@@ -48,6 +48,10 @@ impl MetaRecovery {
         for (key, value) in rows {
             stored.row(key, value.clone())?;
         }
+        if rows.is_empty() {
+            // The level is lost too. Feeds may have run, and only this level can end their positions.
+            stored.features = FeatureLevel::FEED;
+        }
         Ok(Self { stored })
     }
 
@@ -250,5 +254,7 @@ mod tests {
         let stored = reloaded(tables, &recovered(&survivors, &[], 40_000));
         assert_eq!((stored.cluster, stored.window_ms), (Some(8), Some(50_000)));
         assert_eq!(stored.stores, [store(4, StoreState::Up)]);
+        assert_eq!(stored.recovered_at, Timestamp::new(49_999, 0).get(), "feeds cannot resume");
+        assert_eq!(stored.features, FeatureLevel::FEED);
     }
 }
