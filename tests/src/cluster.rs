@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::free_address;
 use crate::node::{Node, NodeFlags};
 use crate::poll::wait_until;
-use crate::ports::free_address;
 use crate::process::{Finished, Process};
 use crate::turn::Turn;
 

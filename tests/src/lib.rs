@@ -17,18 +17,19 @@
 
 mod bank;
 mod cluster;
+mod http;
 mod load;
 mod node;
 mod poll;
-mod ports;
 mod process;
 mod turn;
 
 pub use bank::assert_sound;
 pub use cluster::Cluster;
+pub use cribwork_testkit::free_address;
+pub use http::http_get;
 pub use load::{Load, Pulse};
 pub use node::{Node, NodeFlags};
 pub use poll::{wait_until, wait_until_async};
-pub use ports::{free_address, http_get};
 pub use process::{Finished, Memory, Process, run};
 pub use turn::Turn;

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::poll::wait_until;
-use crate::ports::{free_address, http_get};
 use crate::process::{Finished, Memory, Process};
+use crate::{free_address, http_get};
 
 /// How long a node may take to stop, including leadership transfers and disk writes.
 const STOP_LIMIT: Duration = Duration::from_secs(20);

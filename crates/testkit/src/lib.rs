@@ -1,4 +1,4 @@
-//! Test doubles shared by the workspace. A dev-dependency only.
+//! Test doubles shared by the workspace. Only tests depend on it.
 //!
 //! | A test needs | Use |
 //! |---|---|
@@ -6,6 +6,7 @@
 //! | a clock that moves only when the test sets it | [`ManualRuntime`] |
 //! | a real node whose wall clock jumps, or whose timers fire early | [`ClockOverride`] |
 //! | seeded random numbers | [`SplitMix64`] |
+//! | a port that no outgoing connection takes | [`free_address`] |
 //! | to wait for a condition | [`wait_until`], [`wait_for`], [`wait_until_blocking`] |
 //! | an engine that fails, blocks or counts | `cribwork_engine::testing::HookedEngine` |
 //!
@@ -19,6 +20,7 @@
 
 mod clock_override;
 mod manual_runtime;
+mod ports;
 mod random;
 mod test_runtime;
 mod wait;
@@ -26,5 +28,6 @@ mod wait;
 pub use clock_override::ClockOverride;
 pub use cribwork_types::SplitMix64;
 pub use manual_runtime::ManualRuntime;
+pub use ports::free_address;
 pub use test_runtime::{TestRuntime, TestRuntimeOptions};
 pub use wait::{WAIT_TIMEOUT, wait_for, wait_until, wait_until_blocking, wait_until_within};

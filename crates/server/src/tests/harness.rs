@@ -1,7 +1,7 @@
 //! Starts and stops nodes for tests.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,9 +37,7 @@ pub(crate) fn config(dir: &Path) -> Config {
 
 /// Addresses that were free a moment ago, for nodes that must know each other before they start.
 pub(crate) fn free_addresses(count: usize) -> Vec<String> {
-    let listeners: Vec<TcpListener> =
-        (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect()
+    (0..count).map(|_| cribwork_testkit::free_address()).collect()
 }
 
 impl TestNode {

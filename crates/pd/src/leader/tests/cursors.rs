@@ -57,6 +57,7 @@ fn a_cursor_is_durable_moves_only_forward_and_fences_earlier_consumers() {
     assert_eq!(code(commit(&node, &first, Position::at(Timestamp::MAX))), "CW-SERVER-INVALID");
 
     let node = node.crash();
+    assert!(now(&node) > later, "the node leads again");
     let other_keys = OpenRequest { spans: spans[..1].to_vec(), ..named("a") };
     assert_eq!(code(open(&node, other_keys)), "CW-SERVER-INVALID");
     let second = open(&node, named("a")).unwrap();
