@@ -313,6 +313,11 @@ impl InvariantChecker {
         let is_second = |it: &ReplicaDescriptor| {
             range.replica_on(it.store).is_some_and(|first| first.id != it.id)
         };
+        // A new Raft instance has acknowledged nothing, and does not report what it truncates. The acknowledgement of
+        // its predecessor holds until a later term begins, whose leader may replace that entry.
+        let newest_term = replica.leader().term.max(replica.promised_term());
+        let inherited = before.filter(|it| it.incarnation == incarnation);
+        let inherited = inherited.and_then(|it| it.acknowledged).filter(|it| it.0 >= newest_term);
         ReplicaState {
             incarnation,
             applied: replica.applied_index(),
@@ -323,9 +328,7 @@ impl InvariantChecker {
             term: replica.leader().term,
             promised_term: replica.promised_term(),
             vote: replica.saved_vote().or(before.and_then(|before| before.vote)),
-            acknowledged: replica.acknowledged_log().or(before
-                .filter(|before| before.incarnation == incarnation)
-                .and_then(|it| it.acknowledged)),
+            acknowledged: replica.acknowledged_log().or(inherited),
         }
     }
 
