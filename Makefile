@@ -28,7 +28,7 @@ endif
 ARGS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo test test-build test-workspace test-sim test-peers clients upgrade chaos verify lint fix bench peers sim mutants nightly fuzz figures
+.PHONY: help setup build demo test test-build test-workspace test-sim test-peers clients upgrade chaos verify audit lint fix bench peers sim mutants nightly fuzz figures
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-8s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -75,9 +75,10 @@ mutants: setup ## check that the simulator finds every mutant, and update docs/m
 	cargo run --profile sim -p cribwork-sim -- mutants \
 		$(or $(ARGS),--table docs/mutants.md --max-seeds 300 --duration 30s --jobs 2)
 
-nightly: setup ## thousands of seeds, every mutant and the long feed test: hours; exit code 2 if anything is wrong (ARGS="--jobs 8")
+nightly: setup ## thousands of seeds, every mutant, the long feed test and the audit: hours; exit code 2 if anything is wrong (ARGS="--jobs 8")
 	cargo run --profile sim -p cribwork-sim -- nightly --table docs/mutants.md $(ARGS)
 	FEED_SECONDS=300 RESTORES=20 $(MAKE) --no-print-directory clients ARGS=feed/test_bank.py
+	$(MAKE) --no-print-directory audit ARGS=--if-reachable
 
 chaos: setup ## faults on real processes under load, as root (ARGS="--duration 3m --kinds ..."; docs/reference/chaos.md)
 	@deploy/setup.sh chaos
@@ -93,13 +94,19 @@ figures: build ## measure the figures of docs/performance.md, about an hour (ARG
 fuzz: test-build ## fuzz every decoder (ARGS="--duration 10m --target frames --jobs 2")
 	cargo run --quiet -p cribwork-xtask -- fuzz $(ARGS)
 
-verify: setup ## read-only checks: format, lints, layering, tidiness, documentation
+verify: setup ## read-only checks: format, dependencies, lints, layering, tidiness, documentation
 	cargo fmt --all --check
+	deploy/deny-test.sh
+	deploy/deny.sh $(CACHE) verify
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 	cargo run --locked --quiet -p cribwork-xtask -- layering
 	cargo run --locked --quiet -p cribwork-xtask -- seeded
 	cargo run --locked --quiet -p cribwork-xtask -- tidy
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --workspace
+
+# Not a part of `verify`, because it needs the network, and its result changes without a commit.
+audit: ## check the dependencies against RustSec's advisories, which it fetches from GitHub
+	deploy/deny.sh $(CACHE) audit $(ARGS)
 
 lint: ## read-only checks of the shell, Python, Go and Java code in tests/clients, tests/upgrade, examples and benches/peers
 	tests/clients/lint.sh
