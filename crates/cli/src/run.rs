@@ -8,14 +8,14 @@ use clap::FromArgMatches;
 use cribwork_server::{TokioRuntime, tokio_runtime};
 
 use crate::args::{
-    Backup, Cli, Command, ConfigCommand, Format, Global, Inspect, LogStyle, Workload, help,
+    Backup, Cert, Cli, Command, ConfigCommand, Format, Global, Inspect, LogStyle, Workload, help,
 };
 use crate::commands::{
-    backup, completion, config, data, demo, explain, feed, init, inspect, operators, ranges, start,
-    store, verify, workload,
+    backup, cert, completion, config, data, demo, explain, feed, init, inspect, operators, ranges,
+    start, store, verify, workload,
 };
 use crate::context::deadline::{Kind, within};
-use crate::context::{Context, preflight};
+use crate::context::{Context, preflight, tls};
 use crate::output::failure::{Failure, exit};
 use crate::output::logging;
 
@@ -86,7 +86,9 @@ fn run(Cli { global, command }: Cli) -> Result<(), Failure> {
             log(&global, "warn")?;
             let tokio = tokio_runtime(1).map_err(|error| Failure::system("runtime", &error))?;
             let runtime = Arc::new(TokioRuntime::new(tokio.handle().clone()));
-            let context = Context { global, runtime };
+            let tls =
+                if uses_endpoints(&command) { tls::load(&global.certificates)? } else { None };
+            let context = Context { global, runtime, tls };
             let outcome = tokio.block_on(dispatch(&context, command));
             // Dropping the runtime would wait for a DNS lookup that hangs.
             tokio.shutdown_background();
@@ -99,6 +101,13 @@ fn uses_endpoints(command: &Command) -> bool {
     !matches!(
         command,
         Command::Workload(Workload::Check(_))
+            | Command::Cert(
+                Cert::Init { .. }
+                    | Cert::Node { .. }
+                    | Cert::User { .. }
+                    | Cert::Check { .. }
+                    | Cert::List { revoked: false }
+            )
             | Command::Backup(
                 Backup::List { .. } | Backup::Prune { .. } | Backup::Verify { against: false, .. }
             )
@@ -126,6 +135,8 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Restore(flags) => return backup::restore(context, flags).await,
         // These check their arguments first, and `follow` has no deadline.
         Command::Feed(command) => return feed::feed(context, command).await,
+        // Most of these need no cluster.
+        Command::Cert(command) => return cert::cert(context, command).await,
         Command::Workload(check @ Workload::Check(_)) => {
             return workload::workload(context, check).await;
         }
@@ -161,7 +172,9 @@ async fn run_on_cluster(context: &Context, command: Command) -> Result<(), Failu
         Command::Config(command) => config::config(context, command).await,
         Command::Verify { range } => verify::verify(context, range).await,
         Command::Workload(workload) => workload::workload(context, workload).await,
+        Command::Whoami => cert::whoami(context).await,
         Command::Demo(_)
+        | Command::Cert(_)
         | Command::Backup(_)
         | Command::Restore(_)
         | Command::Feed(_)

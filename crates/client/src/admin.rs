@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_proto::cribwork::admin;
+use cribwork_proto::cribwork::{admin, security};
 use cribwork_types::{RangeId, Runtime, RuntimeExt, StoreId};
 use parking_lot::Mutex;
 
-use crate::channel::endpoints::Survey;
+use crate::channel::endpoints::{Survey, is_tls_code};
 use crate::channel::{AdminChannel, ChannelError, Connector};
 use crate::routing::backoff::Backoff;
 use crate::routing::request::Effect;
@@ -331,6 +331,40 @@ impl AdminClient {
         Ok(response.await?.settings)
     }
 
+    /// Returns how the cluster sees this client.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn who_am_i(&self) -> Result<security::WhoAmIResponse, ClientError> {
+        self.call("whoami", Effect::Read, |node| async move { node.who_am_i().await }).await
+    }
+
+    /// Returns one node's copy of the security policy.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn security_policy(&self) -> Result<security::Policy, ClientError> {
+        self.call("security policy", Effect::Read, |node| async move {
+            node.security_policy(None).await
+        })
+        .await
+    }
+
+    /// Changes the security policy, and returns once every node enforces the change.
+    ///
+    /// # Errors
+    /// [`ClientError`]; a refusal with the code `CW-SECURITY-INCOMPLETE` if the change is stored, but a node is down.
+    pub async fn change_security_policy(
+        &self,
+        change: security::change_request::Change,
+    ) -> Result<security::Policy, ClientError> {
+        let call = self.call("security policy", Effect::Idempotent, move |node| {
+            let change = change.clone();
+            async move { node.security_policy(Some(change)).await }
+        });
+        call.await
+    }
+
     /// Tries the endpoints in turn, with backoff between rounds, until one responds or the call times out.
     async fn call<T, F>(
         &self,
@@ -352,6 +386,7 @@ impl AdminClient {
                 // The first endpoint decides which join list counts, and only it can resume its own `init`.
                 endpoints = self.options.endpoints.iter().collect();
             }
+            let mut refusals = Vec::new();
             for endpoint in endpoints {
                 if self.runtime.now() >= deadline {
                     break;
@@ -365,12 +400,19 @@ impl AdminClient {
                     ChannelError::Unknown(_) if effect == Effect::Once => {
                         return Err(ClientError::Unknown { what, why });
                     }
+                    // Another node may have a valid certificate.
+                    ChannelError::Refused { ref code, .. } if is_tls_code(code) => {
+                        refusals.push(error)
+                    }
                     ChannelError::Refused { retryable: false, .. } => {
                         return Err(ClientError::from_channel(what, error));
                     }
                     ChannelError::Unknown(_) => lost = effect != Effect::Read,
                     _ => {}
                 }
+            }
+            if let Some(refusal) = refusals.pop().filter(|_| !lost) {
+                return Err(ClientError::from_channel(what, refusal));
             }
             let pause = backoff.next(&*self.runtime);
             if self.runtime.now() + pause >= deadline {
@@ -455,6 +497,7 @@ impl AdminClient {
         let connecting = async {
             self.connector.connect_admin(endpoint).await.map_err(|error| match error {
                 ChannelError::Unsent(_) => error,
+                ChannelError::Refused { ref code, .. } if is_tls_code(code) => error,
                 error => ChannelError::Unsent(error.to_string()),
             })
         };

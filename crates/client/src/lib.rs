@@ -105,6 +105,8 @@ mod runtime;
 mod testing;
 #[cfg(test)]
 mod tests;
+#[cfg(feature = "tls")]
+pub mod tls;
 mod transact;
 mod txn;
 mod validate;
@@ -137,6 +139,6 @@ pub use txn::{
 
 /// The protobuf messages that appear in this crate's API, such as the responses of [`AdminClient`].
 pub mod proto {
-    pub use cribwork_proto::cribwork::{admin, feed, txn};
+    pub use cribwork_proto::cribwork::{admin, feed, security, txn};
     pub use cribwork_proto::kvrpcpb;
 }

@@ -15,7 +15,9 @@ mod admin;
 mod api;
 mod leader;
 
-pub use admin::{AdminService, InitHook, PlacementView, UNREACHABLE, placement_view};
+pub use admin::{
+    AdminService, ExternalSetting, InitHook, PlacementView, UNREACHABLE, placement_view,
+};
 pub use api::{CursorService, InternalKvClient, Located, PdService, Route, TxnStatus};
 pub use leader::{
     AWAITS_INIT, DeadlockDetector, MetaRecovery, PlacementDriver, PlacementDriverParts,

@@ -69,6 +69,11 @@ pub mod cribwork {
         tonic::include_proto!("cribwork.peer");
     }
 
+    /// The security policy.
+    pub mod security {
+        tonic::include_proto!("cribwork.security");
+    }
+
     /// Requests that support serializable transactions.
     pub mod txn {
         tonic::include_proto!("cribwork.txn");

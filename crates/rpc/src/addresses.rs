@@ -21,6 +21,10 @@ const CHANNELS_MAX: usize = 256;
 /// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A request extension that marks a call as received over TLS. URLs in its response then start with `https`.
+#[derive(Clone, Copy, Debug)]
+pub struct OverTls;
+
 /// The addresses, zone and state of a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreInfo {
@@ -128,11 +132,12 @@ impl AddressResolver for AddressBook {
 }
 
 /// RPC connections to other nodes, by address. A connection is opened on first use and cached until
-/// [`PeerClients::forget`] is called.
+/// [`PeerClients::forget`] is called or the connector's generation changes.
 pub struct PeerClients {
     connector: Arc<dyn Connector>,
     runtime: Arc<dyn Runtime>,
-    channels: Mutex<HashMap<String, Channel>>,
+    /// Each with the connector's generation when it was opened.
+    channels: Mutex<HashMap<String, (u64, Channel)>>,
 }
 
 impl PeerClients {
@@ -171,7 +176,10 @@ impl PeerClients {
     /// # Errors
     /// As [`PeerClients::node_client`].
     pub async fn channel(&self, address: &str) -> Result<Channel, ServerError> {
-        if let Some(channel) = self.channels.lock().get(address) {
+        let generation = self.connector.generation();
+        if let Some((_, channel)) =
+            self.channels.lock().get(address).filter(|it| it.0 == generation)
+        {
             return Ok(channel.clone());
         }
         let opened = self.runtime.timeout(CONNECT_TIMEOUT, self.connector.connect(address)).await;
@@ -181,7 +189,7 @@ impl PeerClients {
             // No cluster has this many addresses, so most are stale. Calls in flight keep their connections alive.
             channels.clear();
         }
-        channels.insert(address.to_owned(), channel.clone());
+        channels.insert(address.to_owned(), (generation, channel.clone()));
         Ok(channel)
     }
 }

@@ -9,7 +9,8 @@
 //!   open until its body has been received.
 //!
 //! A connection counts as a peer's from its first call of a service that only nodes use. Peers have their own budget,
-//! and only another peer can evict one.
+//! and only another peer can evict one. On a port with TLS, a connection is *unconfirmed* until its first admitted call.
+//! Those have a third budget, so a caller without credentials evicts no client.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -26,6 +27,8 @@ const FIRST_DATA_GRACE: Duration = Duration::from_secs(1);
 /// One in this many connections is reserved for clients, however many peers there are. A new connection counts as a
 /// client's until its first call, so peers need that reserve too.
 const CLIENT_RESERVE_DIVISOR: usize = 4;
+/// Unconfirmed connections may add the connection limit divided by this.
+const UNCONFIRMED_DIVISOR: usize = 4;
 
 /// The limits of one port.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +53,7 @@ struct Connections {
     last_id: u64,
     clients: Group,
     peers: Group,
+    unconfirmed: Group,
 }
 
 /// Connections that share one budget.
@@ -98,8 +102,15 @@ impl Connections {
     fn group_of(&mut self, id: u64) -> &mut Group {
         match self.peers.admitted.contains_key(&id) {
             true => &mut self.peers,
+            false if self.unconfirmed.admitted.contains_key(&id) => &mut self.unconfirmed,
             false => &mut self.clients,
         }
+    }
+
+    /// Evicts a client if there are `max` connections.
+    fn make_room(&mut self, max: usize, now_ms: u64) -> Option<Arc<ConnectionState>> {
+        let count = self.clients.admitted.len() + self.peers.admitted.len();
+        (count >= max).then(|| self.clients.evict_idlest(now_ms)).flatten()
     }
 }
 
@@ -142,6 +153,19 @@ impl ConnectionLimiter {
 
     /// Admits a connection, evicting another one at the limit. Cancelling `stop` closes the connection too.
     pub fn admit(self: &Arc<Self>, stop: &CancellationToken) -> Arc<ConnectionPermit> {
+        self.admit_as(stop, true)
+    }
+
+    /// As [`Self::admit`], for a connection that evicts only its own kind until [`ConnectionPermit::confirm`].
+    pub fn admit_unconfirmed(self: &Arc<Self>, stop: &CancellationToken) -> Arc<ConnectionPermit> {
+        self.admit_as(stop, false)
+    }
+
+    fn admit_as(
+        self: &Arc<Self>,
+        stop: &CancellationToken,
+        confirmed: bool,
+    ) -> Arc<ConnectionPermit> {
         let now_ms = self.now_ms();
         let mut connections = self.connections.lock();
         connections.last_id += 1;
@@ -154,12 +178,16 @@ impl ConnectionLimiter {
             last_active_ms: AtomicU64::new(now_ms),
         });
         // Evict before inserting, so that the new connection is not the victim when all clients are busy.
-        let mut victim = None;
-        let count = connections.clients.admitted.len() + connections.peers.admitted.len();
-        if count >= self.limits.connections_max {
-            victim = connections.clients.evict_idlest(now_ms);
-        }
-        connections.clients.admitted.insert(id, Slot { state: state.clone(), open_requests: 0 });
+        let max = self.limits.connections_max;
+        let (victim, group) = match confirmed {
+            true => (connections.make_room(max, now_ms), &mut connections.clients),
+            false => {
+                let group = &mut connections.unconfirmed;
+                let is_full = group.admitted.len() >= max.div_ceil(UNCONFIRMED_DIVISOR);
+                (is_full.then(|| group.evict_idlest(now_ms)).flatten(), group)
+            }
+        };
+        group.admitted.insert(id, Slot { state: state.clone(), open_requests: 0 });
         drop(connections);
         if let Some(victim) = victim {
             victim.close("too many connections");
@@ -188,6 +216,20 @@ impl ConnectionPermit {
     pub fn record_activity(&self) {
         self.state.has_sent.store(true, Ordering::Relaxed);
         self.state.last_active_ms.store(self.limiter.now_ms(), Ordering::Relaxed);
+    }
+
+    /// Moves an unconfirmed connection to the clients' budget.
+    pub fn confirm(&self) {
+        let mut connections = self.limiter.connections.lock();
+        let Some(slot) = connections.unconfirmed.remove(self.id) else { return };
+        let victim =
+            connections.make_room(self.limiter.limits.connections_max, self.limiter.now_ms());
+        connections.clients.open_requests += slot.open_requests;
+        connections.clients.admitted.insert(self.id, slot);
+        drop(connections);
+        if let Some(victim) = victim {
+            victim.close("too many connections");
+        }
     }
 
     /// Moves the connection to the peers' budget.
@@ -306,6 +348,17 @@ mod tests {
         assert_eq!(limiter.connections.lock().clients.open_requests, 3);
         drop((one, many, another, more, third));
         assert_eq!(limiter.connections.lock().clients.open_requests, 0);
+    }
+
+    #[tokio::test]
+    async fn unconfirmed_connections_evict_only_each_other() {
+        let (limiter, stop) = (limiter(8, 9), CancellationToken::new());
+        let clients: Vec<_> = (0..8).map(|_| limiter.admit(&stop)).collect();
+        let strangers: Vec<_> = (0..20).map(|_| limiter.admit_unconfirmed(&stop)).collect();
+        let open = |all: &[Arc<ConnectionPermit>]| all.iter().filter(|it| !it.is_evicted()).count();
+        assert_eq!((open(&clients), open(&strangers)), (8, 2));
+        strangers[19].confirm();
+        assert_eq!((open(&clients), open(&strangers)), (7, 2));
     }
 
     #[tokio::test(start_paused = true)]

@@ -22,7 +22,7 @@ pub mod feed_error;
 
 pub mod units;
 
-pub use addresses::{AddressBook, PeerClients, StoreInfo};
+pub use addresses::{AddressBook, OverTls, PeerClients, StoreInfo};
 pub use clock::HybridClock;
 pub use error::{CODE_METADATA, HINT_METADATA, STALE_CODE, STALE_HINT, ServerError};
 pub use units::{parse_duration, parse_size};

@@ -6,6 +6,7 @@
 mod listing;
 #[cfg(target_os = "linux")]
 mod machine;
+mod security;
 mod sizing;
 mod sources;
 
@@ -20,6 +21,8 @@ use cribwork_rpc::ServerError;
 use cribwork_rpc::units::field;
 use cribwork_types::StoreId;
 use serde::Deserialize;
+
+pub use self::security::{SecurityConfig, TlsMode};
 
 /// Maximum number of addresses in a join list.
 const JOIN_MAX: usize = 256;

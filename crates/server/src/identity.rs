@@ -8,9 +8,11 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_engine::{Engine, EngineError, EngineSnapshot, IDENTITY_KEY, StoreIdentity, identity};
 use cribwork_placement::BootstrapPlan;
+use cribwork_proto::cribwork::security::Policy;
 use cribwork_rpc::{AddressBook, ServerError, StoreInfo};
 use cribwork_types::codec::{Reader, put_bytes};
 use cribwork_types::{Cf, ClusterId, CodecError, StoreId, WriteBatch};
+use prost::Message;
 
 #[cfg(test)]
 mod fuzz;
@@ -29,6 +31,8 @@ const STORES_KEY: &[u8] = b"\xFFstores";
 /// The big-endian id of this store's former cluster. Present while a loss-of-quorum recovery has written to this store
 /// but perhaps not to all others.
 const RECOVERY_KEY: &[u8] = b"\xFFrecovery";
+/// The node's copy of the security policy, in protobuf. Absent until the policy first changes.
+const POLICY_KEY: &[u8] = b"\xFFsecurity";
 
 const INIT_BEGUN: u8 = 1;
 const INIT_FINISHED: u8 = 2;
@@ -154,6 +158,18 @@ impl NodeRecords {
     pub(crate) fn set_ranges_created(&self) -> Result<(), ServerError> {
         let mut batch = WriteBatch::new();
         batch.put(Cf::State, RANGES_CREATED_KEY, Bytes::new());
+        self.write(&batch)
+    }
+
+    pub(crate) fn policy(&self) -> Result<Policy, ServerError> {
+        let policy = Policy::decode(self.engine.get(Cf::State, POLICY_KEY)?.unwrap_or_default());
+        Ok(policy
+            .map_err(|_| CodecError::Malformed { what: "security policy", why: "not protobuf" })?)
+    }
+
+    pub(crate) fn save_policy(&self, policy: &Policy) -> Result<(), ServerError> {
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::State, POLICY_KEY, policy.encode_to_vec());
         self.write(&batch)
     }
 

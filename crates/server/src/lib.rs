@@ -9,6 +9,7 @@
 //! | module | role |
 //! | --- | --- |
 //! | `config`, `identity`, `process_metrics`, `mutants` | settings, persisted node metadata, process usage, mutant logic |
+//! | `security` | certificates, the security policy, and which calls they admit |
 //! | `net` | sockets and their limits |
 //! | [`health`] | cluster health checks, shared with the command line |
 //! | `lineage` | detection of stale and duplicate data directories |
@@ -34,13 +35,16 @@ mod mutants;
 mod net;
 mod node;
 mod process_metrics;
+mod security;
 mod state;
 #[cfg(test)]
 mod tests;
 mod workers;
 
 pub use compat::{admin, kv, pd, place};
-pub use config::{Config, EngineConfig, LimitsConfig, LogConfig, LogFormat, RaftConfig};
+pub use config::{
+    Config, EngineConfig, LimitsConfig, LogConfig, LogFormat, RaftConfig, SecurityConfig, TlsMode,
+};
 pub use cribwork_rpc::{
     AddressBook, CODE_METADATA, HINT_METADATA, HybridClock, PeerClients, ServerError, StoreInfo,
     parse_duration, parse_size,

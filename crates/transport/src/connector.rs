@@ -11,6 +11,11 @@ pub trait Connector: Send + Sync + 'static {
     /// A fresh connection to `address` (`host:port`). A channel is used for one stream only and
     /// dropped after it, so it need not reconnect by itself.
     fn connect(&self, address: &str) -> BoxFuture<Result<Channel, TransportError>>;
+
+    /// Changes whenever open connections should be replaced, for example after a certificate was renewed.
+    fn generation(&self) -> u64 {
+        0
+    }
 }
 
 /// Plain HTTP/2 over TCP.

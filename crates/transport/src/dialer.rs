@@ -29,6 +29,8 @@ struct Dialer {
     ever_opened: bool,
     /// The code of the last logged error, so that a persistent failure is logged once.
     logged: Option<&'static str>,
+    /// The connector's generation when this attempt began.
+    generation: u64,
 }
 
 /// Keeps the link connected until the transport shuts down or the store is no longer known.
@@ -41,6 +43,7 @@ pub(crate) async fn run(shared: Arc<Shared>, links: Arc<Links>, link: Arc<Link>)
         opened: false,
         ever_opened: false,
         logged: None,
+        generation: 0,
     };
     let mut shutdown = shared.shutdown.subscribe();
     tokio::select! {
@@ -60,6 +63,7 @@ impl Dialer {
     async fn stay_connected(&mut self) {
         loop {
             let started = self.shared.runtime.now();
+            self.generation = self.shared.connector.generation();
             let Err(error) = self.attempt().await;
             self.log(&error);
             self.shared.metrics.stream_failed(&error);
@@ -69,8 +73,14 @@ impl Dialer {
             if matches!(error, TransportError::UnknownStore { .. }) {
                 return;
             }
-            self.pause(&error, started).await;
+            if !self.is_outdated() {
+                self.pause(&error, started).await;
+            }
         }
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.generation != self.shared.connector.generation()
     }
 
     /// Runs one connection until it fails.
@@ -91,7 +101,7 @@ impl Dialer {
         // A process that was suspended sees the timeout before the acks waiting in its sockets, so only a second
         // consecutive check counts as a stall.
         let mut suspected = false;
-        loop {
+        while !self.is_outdated() {
             tokio::select! {
                 biased;
                 ack = acks.message() => {
@@ -110,6 +120,7 @@ impl Dialer {
                 }
             }
         }
+        Err(TransportError::Broken { why: "the TLS settings have changed".to_owned() })
     }
 
     async fn open_stream(&self) -> Result<Streaming<Ack>, TransportError> {

@@ -46,8 +46,10 @@ pub struct FeatureLevel(pub u32);
 impl FeatureLevel {
     /// The level of the change feed: the rows of cursors, and the log entry and record of destroyed history.
     pub const FEED: FeatureLevel = FeatureLevel(Feature::ALL.len() as u32 + 1);
+    /// The level of the security policy and its row.
+    pub const SECURITY: FeatureLevel = FeatureLevel(Self::FEED.0 + 1);
     /// The level of this build.
-    pub const OWN: FeatureLevel = Self::FEED;
+    pub const OWN: FeatureLevel = Self::SECURITY;
 
     /// True if this level includes `feature`.
     pub const fn has(self, feature: Feature) -> bool {

@@ -31,6 +31,7 @@ mod setup;
 mod shutdown;
 mod stores;
 mod tikv_rust;
+mod tls;
 mod txn_show;
 mod verify;
 mod wire;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{ArgMatches, Args, FromArgMatches, ValueEnum};
 use cribwork_server::{Config, LogFormat};
 
-use crate::args::parse;
+use crate::args::{Certificates, parse};
 
 /// The default of `--timeout`.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,6 +25,7 @@ pub(crate) struct Global {
     pub(crate) output: Format,
     pub(crate) log_level: Option<String>,
     pub(crate) log_format: Option<LogStyle>,
+    pub(crate) certificates: Certificates,
 }
 
 // `Global` as clap parses it. Here `endpoints` holds one comma-separated list for each use of the flag.
@@ -48,11 +49,14 @@ struct Flags {
     /// Log format on stderr: human or json [default: human]
     #[arg(long, global = true, env = parse::variable("CRIBWORK_LOG_FORMAT"), value_name = "FORM")]
     log_format: Option<LogFormat>,
+    #[command(flatten)]
+    certificates: Certificates,
 }
 
 /// Parses one value of `--endpoints`.
-fn addresses(text: &str) -> Result<Vec<String>, String> {
-    match Config::parse_endpoints(text) {
+fn addresses(text: &str, tls: bool) -> Result<Vec<String>, String> {
+    let text = if tls { text.replace("https://", "http://") } else { text.to_owned() };
+    match Config::parse_endpoints(&text) {
         Ok(addresses) if !addresses.is_empty() => Ok(addresses),
         Ok(_) => Err("the address list is empty (--endpoints, CRIBWORK_ENDPOINTS)".to_owned()),
         Err(why) => Err(format!("{why} (--endpoints, CRIBWORK_ENDPOINTS)")),
@@ -71,9 +75,10 @@ impl Args for Global {
 
 impl FromArgMatches for Global {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let Flags { endpoints, timeout, output, log_level, log_format } =
+        let Flags { endpoints, timeout, output, log_level, log_format, certificates } =
             Flags::from_arg_matches(matches)?;
-        let lists: Result<Vec<_>, _> = endpoints.iter().map(|list| addresses(list)).collect();
+        let lists: Result<Vec<_>, _> =
+            endpoints.iter().map(|list| addresses(list, certificates.are_given())).collect();
         let endpoints_error = lists.as_ref().err().cloned();
         let endpoints = lists.unwrap_or_default().concat();
         let log_level = log_level.filter(|level| !level.trim().is_empty());
@@ -84,6 +89,7 @@ impl FromArgMatches for Global {
             output,
             log_level,
             log_format: log_format.map(Into::into),
+            certificates,
         })
     }
 

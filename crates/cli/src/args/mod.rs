@@ -2,11 +2,12 @@
 //!
 //! - This file: the top-level commands, and the arguments of the small ones.
 //! - `global`: options that every command takes.
-//! - `backup`, `data`, `feed`, `inspect`, `start`, `workload`: the arguments of those command groups.
+//! - `backup`, `cert`, `data`, `feed`, `inspect`, `start`, `workload`: the arguments of those command groups.
 //! - `parse`: parsers for keys, durations and sizes.
 //! - `help`: the clap command with its help text reflowed.
 
 mod backup;
+mod cert;
 mod data;
 mod feed;
 mod global;
@@ -23,6 +24,7 @@ use bytes::Bytes;
 use clap::{Args, Parser, Subcommand};
 
 pub(crate) use self::backup::{Backup, BackupSource, Keys, Restore, S3, TempDir};
+pub(crate) use self::cert::{Cert, Certificates, Revoke, Validity};
 pub(crate) use self::data::{
     Apply, Cas, Data, Delete, Family, Get, Kv, KvCommand, Listing, Put, Show, Span, Txn,
 };
@@ -159,6 +161,11 @@ pub(crate) enum Command {
     /// Restore a backup into a cluster
     #[command(after_help = backup::RESTORE_HELP)]
     Restore(Restore),
+    /// Create, inspect or revoke TLS certificates
+    #[command(subcommand, after_help = cert::CERT_HELP)]
+    Cert(Cert),
+    /// Show which user the cluster sees in this client
+    Whoami,
     /// Run a benchmark or a correctness test against a cluster
     #[command(subcommand)]
     Workload(Workload),
@@ -361,6 +368,9 @@ pub(crate) struct Demo {
     /// Keep the cluster running afterwards, until Ctrl-C
     #[arg(long)]
     pub(crate) stay: bool,
+    /// Create certificates, and require mutual TLS on every connection
+    #[arg(long)]
+    pub(crate) secure: bool,
 }
 
 #[derive(Clone, Copy, Debug, Args)]

@@ -60,6 +60,10 @@ pub(crate) struct NodeFlags {
     /// limit]
     #[arg(long, env = variable("CRIBWORK_MEMORY"), value_name = "SIZE")]
     pub(crate) memory: Option<String>,
+    /// Which connections must use TLS: accept (none), peers (those of nodes) or required (all). The cluster setting
+    /// tls holds if it is stricter [default with --certs-dir: required]
+    #[arg(long, env = variable("CRIBWORK_TLS"), value_name = "MODE")]
+    pub(crate) tls: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Args)]

@@ -1,6 +1,8 @@
 //! `demo`: runs a cluster in one process, then the bank workload. Each node has its own directory, thread, runtime and
 //! metrics, and the nodes communicate over real gRPC.
 
+mod secure;
+
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
@@ -9,16 +11,18 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use cribwork_embedded::LocalNode;
-use cribwork_server::{Config, Node, NodeOptions, RunningNode, TokioRuntime, tokio_runtime};
+use cribwork_server::{
+    Config, Node, NodeOptions, RunningNode, SecurityConfig, TokioRuntime, tokio_runtime,
+};
 use cribwork_types::{Runtime, RuntimeExt};
 use cribwork_workload::{BankOptions, CommonOptions};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
 use super::workload;
-use crate::args::{Demo, Format, Global};
-use crate::context::Context;
+use crate::args::{Certificates, Demo, Format, Global};
 use crate::context::signals::Signals;
+use crate::context::{Context, tls};
 use crate::output::failure::Failure;
 use crate::output::logging;
 
@@ -31,7 +35,14 @@ pub(crate) fn demo(global: &Global, flags: &Demo) -> Result<(), Failure> {
         .map_err(|error| Failure::system("temporary directory", &error))?;
     let tokio = tokio_runtime(1).map_err(|error| Failure::system("runtime", &error))?;
     let runtime: Arc<dyn Runtime> = Arc::new(TokioRuntime::new(tokio.handle().clone()));
-    let mut cluster = Cluster::start(flags.nodes, directory.path(), global.output)?;
+    let certs_dir = flags.secure.then(|| directory.path().join("certs"));
+    if let Some(certs_dir) = &certs_dir {
+        secure::create_certificates(certs_dir, runtime.wall_ms())?;
+    }
+    let security = certs_dir.as_ref().map(SecurityConfig::from_dir).unwrap_or_default();
+    let certificates = Certificates { certs_dir, ..Certificates::default() };
+    let global = &Global { certificates, ..global.clone() };
+    let mut cluster = Cluster::start(flags.nodes, directory.path(), &security, global.output)?;
     let outcome = tokio.block_on(async {
         let mut signals = Signals::take()?;
         tokio::select! {
@@ -59,7 +70,8 @@ async fn run_bank_on(
 ) -> Result<(), Failure> {
     let endpoints = cluster.wait_started().await?;
     let global = Global { endpoints, ..global.clone() };
-    let context = Context { global, runtime: runtime.clone() };
+    let context =
+        Context { tls: tls::load(&global.certificates)?, global, runtime: runtime.clone() };
     let admin = context.admin().with_timeout(context.global.init_timeout());
     admin.init(flags.ranges).await?;
     let locals = match runtime.timeout(START_TIMEOUT, cluster.wait_ready()).await {
@@ -73,7 +85,12 @@ async fn run_bank_on(
             ));
         }
     };
-    let client = cribwork_embedded::connect(context.options(), locals, runtime.clone()).await?;
+    let client = if flags.secure {
+        secure::show_admission(&context).await?;
+        context.connect_with(context.options()).await?
+    } else {
+        cribwork_embedded::connect(context.options(), locals, runtime.clone()).await?
+    };
     let bank = BankOptions {
         common: CommonOptions {
             workers: flags.workers,
@@ -108,7 +125,12 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn start(count: u32, directory: &Path, format: Format) -> Result<Self, Failure> {
+    fn start(
+        count: u32,
+        directory: &Path,
+        security: &SecurityConfig,
+        format: Format,
+    ) -> Result<Self, Failure> {
         let ports = free_ports(2 * count as usize)
             .map_err(|error| Failure::system("free ports", &error))?;
         let addresses: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
@@ -125,7 +147,12 @@ impl Cluster {
                 join: grpc.to_vec(),
                 ..sized.clone()
             };
-            nodes.push(NodeThread::start(index + 1, config, stopping.clone(), format)?);
+            nodes.push(NodeThread::start(
+                index + 1,
+                (config, security.clone()),
+                stopping.clone(),
+                format,
+            )?);
         }
         Ok(Self { nodes, stopping })
     }
@@ -179,7 +206,7 @@ fn node_exited(index: usize) -> Failure {
 impl NodeThread {
     fn start(
         number: usize,
-        config: Config,
+        config: (Config, SecurityConfig),
         stopping: Arc<AtomicBool>,
         format: Format,
     ) -> Result<Self, Failure> {
@@ -207,7 +234,7 @@ impl NodeThread {
 }
 
 async fn run_node(
-    config: Config,
+    (config, security): (Config, SecurityConfig),
     (stopping, format): (Arc<AtomicBool>, Format),
     started_tx: oneshot::Sender<Result<Addresses, Failure>>,
     ready_tx: oneshot::Sender<LocalNode>,
@@ -222,7 +249,7 @@ async fn run_node(
             std::process::exit(1);
         }
     }));
-    let node = match Node::start(options).await {
+    let node = match Node::start_secure(options, security).await {
         Ok(node) => node,
         Err(error) => {
             // The send fails only if the demo is already stopping.

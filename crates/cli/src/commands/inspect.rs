@@ -68,6 +68,7 @@ async fn status(context: &Context) -> Result<(), Failure> {
 async fn health(context: &Context, wait: bool) -> Result<(), Failure> {
     let wait_for = if wait { WaitFor::UntilHealthy } else { WaitFor::Health };
     let check = Check::run(context, wait_for).await;
+    check.require_admission(context).await?;
     let report = Report::new(&check);
     match context.global.output {
         Format::Json => print_fields(Format::Json, &report)?,

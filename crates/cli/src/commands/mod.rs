@@ -6,9 +6,11 @@
 //! - `operators`: `move-replica`, `merge`, `scatter`, `drain` and `decommission`.
 //! - `data`: `kv` and `txn`.
 //! - `backup`: `backup` and `restore`.
+//! - `cert`: `cert` and `whoami`.
 //! - `completion`, `config`, `explain`, `feed`, `store`, `verify`, `workload`: the command of the same name.
 
 pub(crate) mod backup;
+pub(crate) mod cert;
 pub(crate) mod completion;
 pub(crate) mod config;
 pub(crate) mod data;

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_server::{
-    Config, LogFormat, Node, NodeOptions, RunningNode, TokioRuntime, tokio_runtime,
+    Config, LogFormat, Node, NodeOptions, RunningNode, SecurityConfig, TokioRuntime, tokio_runtime,
 };
 use cribwork_types::FeatureLevel;
 
 use self::settings::{Settings, settings};
 use crate::args::{Format, Global, LogStyle, Serve, Start};
-use crate::context::signals::Signals;
+use crate::context::signals::{Signals, hangups};
 use crate::output::failure::Failure;
 use crate::output::logging;
 
@@ -39,7 +39,7 @@ pub(crate) fn run(global: &Global, command: Serve) -> Result<(), Failure> {
     };
     let in_file = || LogFormat::in_file(flags.node.config.as_deref()?).map(LogStyle::from);
     let (style, ended) = match settings(global, &flags) {
-        Ok(settings) if flags.print_config => return print(&settings.config, global.output),
+        Ok(settings) if flags.print_config => return print(&settings, global.output),
         Ok(settings) => {
             (Some(settings.config.log.format.into()), start(global, settings, bootstrap))
         }
@@ -56,10 +56,10 @@ pub(crate) fn run(global: &Global, command: Serve) -> Result<(), Failure> {
 }
 
 /// Prints the settings as a configuration file, or as a JSON object of the same keys and TOML values.
-fn print(config: &Config, format: Format) -> Result<(), Failure> {
+fn print(settings: &Settings, format: Format) -> Result<(), Failure> {
     use std::io::Write;
 
-    let settings = config.settings().into_iter();
+    let settings = settings.config.settings().into_iter().chain(settings.security.settings());
     let text = match format {
         Format::Table => settings.map(|(key, value)| format!("{key} = {value}\n")).collect(),
         Format::Json => {
@@ -74,17 +74,17 @@ fn print(config: &Config, format: Format) -> Result<(), Failure> {
 
 /// Runs a node until it receives a shutdown signal.
 fn start(global: &Global, settings: Settings, bootstrap: Bootstrap) -> Result<(), Failure> {
-    let Settings { config, memory } = settings;
+    let Settings { config, security, memory } = settings;
     if bootstrap == Bootstrap::SingleNode {
         dev::check(&config)?;
     }
     logging::start(&config.log.level, config.log.format.into())?;
-    log_settings(&config, memory);
+    log_settings(&config, &security, memory);
     raise_open_file_limit();
     let tokio =
         tokio_runtime(config.workers).map_err(|error| Failure::system("runtime", &error))?;
     let runtime = TokioRuntime::new(tokio.handle().clone());
-    let served = tokio.block_on(serve(global, config, bootstrap, &runtime));
+    let served = tokio.block_on(serve(global, config, security, bootstrap, &runtime));
     // The runtime's tasks and threads hold the store, which closes when the last of them ends.
     drop(tokio);
     if !runtime.join_workers(WORKER_EXIT_TIMEOUT) {
@@ -93,7 +93,7 @@ fn start(global: &Global, settings: Settings, bootstrap: Bootstrap) -> Result<()
     served
 }
 
-fn log_settings(config: &Config, memory: Option<u64>) {
+fn log_settings(config: &Config, security: &SecurityConfig, memory: Option<u64>) {
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         feature_level = FeatureLevel::OWN.0,
@@ -101,8 +101,12 @@ fn log_settings(config: &Config, memory: Option<u64>) {
         memory_mib = memory.map(|bytes| bytes >> 20),
         "starting cribwork"
     );
-    let settings: Vec<_> =
-        config.settings().iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let settings: Vec<_> = config
+        .settings()
+        .into_iter()
+        .chain(security.settings())
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
     tracing::info!(settings = %settings.join(" "), "configuration");
     if memory.is_some_and(|memory| config.memory_budget() > memory) {
         tracing::warn!(
@@ -124,24 +128,35 @@ fn raise_open_file_limit() {
 async fn serve(
     global: &Global,
     config: Config,
+    security: SecurityConfig,
     bootstrap: Bootstrap,
     runtime: &TokioRuntime,
 ) -> Result<(), Failure> {
-    let mut signals = Signals::take()?;
+    let (mut signals, paths) = (Signals::take()?, security.paths()?);
+    let mut hangups = paths.as_ref().map(|_| hangups()).transpose()?;
     let options = NodeOptions { runtime: Arc::new(runtime.clone()), ..NodeOptions::new(config) };
     let node = tokio::select! {
-        started = Node::start(options) => started?,
+        started = Node::start_secure(options, security) => started?,
         () = signals.next() => return Ok(()),
     };
     announce(&node, bootstrap);
     let prepare = async {
         match bootstrap {
             Bootstrap::Wait => Ok(()),
-            Bootstrap::SingleNode => dev::prepare(&node, global.init_timeout()).await,
+            Bootstrap::SingleNode => dev::prepare(&node, paths, global.init_timeout()).await,
         }
+    };
+    let reload = async {
+        while let Some(hangups) = &mut hangups
+            && hangups.recv().await.is_some()
+        {
+            node.reload_certificates();
+        }
+        std::future::pending().await
     };
     let served = tokio::select! {
         Err(failure) = prepare => Err(failure),
+        () = reload => Ok(()),
         () = signals.next() => Ok(()),
     };
     logging::status("stopping: transferring leaderships; press Ctrl-C again to exit immediately");

@@ -30,7 +30,7 @@ pub(crate) async fn workload(context: &Context, workload: Workload) -> Result<()
     }
     let without_refresh = workload.without_refresh();
     let options = ClientOptions { without_refresh, ..context.options() };
-    let client = Client::connect(options, context.runtime.clone()).await?;
+    let client = context.connect_with(options).await?;
     match workload {
         Workload::Bank(options) => {
             bank(&client, &context.runtime, &BankOptions::from(options), format).await

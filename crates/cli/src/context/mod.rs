@@ -3,16 +3,20 @@
 //! - This file: [`Context`], which creates clients that respect the command's deadline.
 //! - `preflight`: checks that the endpoints lead to a cluster, and diagnoses setup mistakes.
 //! - `deadline`: runs a command within `--timeout`.
-//! - `signals`: SIGINT and SIGTERM.
+//! - `signals`: SIGINT, SIGTERM and SIGHUP.
+//! - `tls`: the certificates with which a command connects.
 
 pub(crate) mod deadline;
 pub(crate) mod preflight;
 pub(crate) mod signals;
+pub(crate) mod tls;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_client::{AdminClient, Client, ClientOptions};
+use cribwork_client::tls::TlsDial;
+use cribwork_client::{AdminClient, Client, ClientError, ClientOptions};
+use cribwork_server::health::Prober;
 use cribwork_types::Runtime;
 
 use crate::args::Global;
@@ -32,6 +36,8 @@ fn current_deadline() -> Option<Duration> {
 pub(crate) struct Context {
     pub(crate) global: Global,
     pub(crate) runtime: Arc<dyn Runtime>,
+    /// `None` for plaintext.
+    pub(crate) tls: Option<TlsDial>,
 }
 
 impl Context {
@@ -47,13 +53,34 @@ impl Context {
     }
 
     pub(crate) fn admin(&self) -> AdminClient {
-        AdminClient::new(self.options(), self.runtime.clone()).with_deadline(current_deadline())
+        let (options, runtime) = (self.options(), self.runtime.clone());
+        let admin = match self.tls.as_ref().map(|tls| tls.connector(&options, runtime.clone())) {
+            Some(connector) => AdminClient::with_connector(options, Arc::new(connector), runtime),
+            None => AdminClient::new(options, runtime),
+        };
+        admin.with_deadline(current_deadline())
+    }
+
+    pub(crate) fn prober(&self) -> Prober {
+        match self.tls.clone().map(tls::ProbeConnector) {
+            Some(connector) => Prober::with_connector(Arc::new(connector), self.runtime.clone()),
+            None => Prober::new(self.runtime.clone()),
+        }
+    }
+
+    /// Connects with `options`, and without the command's deadline.
+    pub(crate) async fn connect_with(&self, options: ClientOptions) -> Result<Client, ClientError> {
+        let runtime = self.runtime.clone();
+        match self.tls.as_ref().map(|tls| tls.connector(&options, runtime.clone())) {
+            Some(connector) => Client::connect_with(options, Arc::new(connector), runtime).await,
+            None => Client::connect(options, runtime).await,
+        }
     }
 
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {
         let timeout = self.time_left(self.global.timeout());
         let options = ClientOptions { timeout, ..self.options() };
-        let client = Client::connect(options, self.runtime.clone()).await?;
+        let client = self.connect_with(options).await?;
         client.set_deadline(current_deadline());
         Ok(client)
     }

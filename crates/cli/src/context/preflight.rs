@@ -92,7 +92,9 @@ async fn probe_all<'e>(
     while let Some(response) = probes.next().await {
         match response.2 {
             Probed::Uninitialised { .. } if !allow_uninitialised => found.push(response),
-            Probed::Unreachable(_) | Probed::Foreign(_) => found.push(response),
+            Probed::Unreachable(_) | Probed::Foreign(_) | Probed::Refused { .. } => {
+                found.push(response)
+            }
             _ => return None,
         }
     }
@@ -113,6 +115,9 @@ async fn diagnose(context: &Context, found: &[(&str, Probed)]) -> Failure {
         );
         let failure = Failure::from(ServerError::Uninitialised);
         return Failure { message, hint, retryable: true, ..failure };
+    }
+    if let Some(refusal) = first_refusal(found) {
+        return refusal;
     }
     let mut hint =
         "start a node with `cribwork dev` or `cribwork start`, or point --endpoints at a \
@@ -160,6 +165,9 @@ fn describe_http(endpoint: &str, response: &str, hint: &mut String) -> String {
             *hint = format!("use its gRPC port: --endpoints {grpc}");
             format!("{endpoint} is a node's HTTP port, not its gRPC port")
         }
+        None if index["service"] == "cribwork" => {
+            format!("{endpoint} is a node's HTTP port, not its gRPC port")
+        }
         None => format!("{endpoint} is an HTTP server, not a node's gRPC port"),
     }
 }
@@ -168,6 +176,18 @@ async fn probe_each<'c>(context: &'c Context) -> Vec<(&'c str, Probed)> {
     let admin = &context.admin();
     let probe = |endpoint: &'c String| async move { (&**endpoint, admin.probe(endpoint).await) };
     join_all(context.global.endpoints.iter().map(probe)).await
+}
+
+fn first_refusal(found: &[(&str, Probed)]) -> Option<Failure> {
+    found.iter().find_map(|(_, probed)| match probed {
+        Probed::Refused { code, message, hint } => Some(Failure::new(code, message, hint)),
+        _ => None,
+    })
+}
+
+/// The failure for an endpoint that does not accept this command's TLS settings, or the reverse.
+pub(crate) async fn tls_refusal(context: &Context) -> Option<Failure> {
+    first_refusal(&probe_each(context).await)
 }
 
 /// Rejects an `init` that would certainly leave some of the endpoints out of the new cluster.

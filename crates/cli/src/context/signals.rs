@@ -1,4 +1,4 @@
-//! Shutdown signals, from Ctrl-C or a service manager.
+//! Signals, from Ctrl-C or a service manager.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -27,4 +27,9 @@ impl Signals {
             _ = self.terminate.recv() => {}
         }
     }
+}
+
+/// Installs a handler for SIGHUP, which then no longer terminates the process.
+pub(crate) fn hangups() -> Result<Signal, Failure> {
+    signal(SignalKind::hangup()).map_err(|error| Failure::system("signals", &error))
 }

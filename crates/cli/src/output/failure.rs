@@ -4,6 +4,7 @@ use bytes::Bytes;
 use cribwork_backup::{BackupError, LocationError};
 use cribwork_client::ClientError;
 use cribwork_server::ServerError;
+use cribwork_tls::TlsError;
 use cribwork_types::{CodedError, Timestamp};
 use cribwork_workload::WorkloadError;
 use serde::Serialize;
@@ -160,6 +161,12 @@ impl From<WorkloadError> for Failure {
     }
 }
 
+impl From<TlsError> for Failure {
+    fn from(error: TlsError) -> Self {
+        Self::coded(&error)
+    }
+}
+
 impl From<BackupError> for Failure {
     fn from(error: BackupError) -> Self {
         match error {
@@ -184,6 +191,9 @@ impl From<ServerError> for Failure {
         let failure = Self::coded(&error);
         match error {
             ServerError::Config(_) => Self { exit: exit::USAGE, ..failure },
+            ServerError::Remote { code, hint, .. } if code.starts_with("CW-TLS-") => {
+                Self { code, hint, ..failure }
+            }
             _ => failure,
         }
     }

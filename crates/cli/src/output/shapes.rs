@@ -85,12 +85,19 @@ pub(crate) struct Node {
     disk_full: bool,
     /// Null if the node did not respond, or its build does not report a version.
     version: Option<String>,
+    /// The TLS level that the node enforces; null if it did not respond.
+    tls: Option<String>,
+    /// Open client connections without TLS; null unless the node has certificates.
+    plaintext_connections: Option<u64>,
 }
 
 impl Node {
     pub(crate) fn new(node: admin::NodeInfo, survey: &Survey) -> Self {
-        let version = survey.report(node.store).map(|report| report.version.clone());
+        let report = survey.report(node.store);
+        let version = report.map(|report| report.version.clone());
         Self {
+            tls: report.map(|it| if it.tls.is_empty() { "off" } else { &it.tls }.to_owned()),
+            plaintext_connections: report.and_then(|it| it.plaintext_connections),
             version: version.filter(|version| !version.is_empty()),
             store: node.store,
             address: node.address,
@@ -243,15 +250,29 @@ pub(crate) struct Acknowledged {
 }
 
 pub(crate) fn nodes_table(nodes: &Vec<Node>) -> Table {
-    let mut rows = table([
-        "STORE", "ADDRESS", "HTTP", "ZONE", "STATE", "LEADERS", "REPLICAS", "USED", "CAPACITY",
-    ]);
+    let header = [
+        "STORE",
+        "ADDRESS",
+        "HTTP",
+        "ZONE",
+        "STATE",
+        "LEADERS",
+        "REPLICAS",
+        "USED",
+        "CAPACITY",
+        "TLS",
+        "PLAINTEXT",
+    ];
+    let has_tls = nodes.iter().any(|node| node.plaintext_connections.is_some());
+    let columns = if has_tls { header.len() } else { header.len() - 2 };
+    let mut rows = table([]);
+    rows.set_header(&header[..columns]);
     for node in nodes {
         let state = match node.disk_full {
             true => format!("{}, full", node.state),
             false => node.state.clone(),
         };
-        rows.add_row(vec![
+        let cells = [
             node.store.to_string(),
             node.address.clone(),
             node.http.clone(),
@@ -261,7 +282,10 @@ pub(crate) fn nodes_table(nodes: &Vec<Node>) -> Table {
             node.replicas.to_string(),
             size(node.used_bytes),
             size(node.capacity_bytes),
-        ]);
+            node.tls.clone().unwrap_or("-".to_owned()),
+            node.plaintext_connections.map_or("-".to_owned(), |count| count.to_string()),
+        ];
+        rows.add_row(&cells[..columns]);
     }
     rows
 }

@@ -12,6 +12,11 @@ use crate::channel::{ChannelError, Connector};
 /// to connecting. A survey with a short limit waits for a quarter of that limit instead.
 const GRACE_MAX: Duration = Duration::from_millis(250);
 
+/// True for the error codes of TLS and certificates.
+pub(crate) fn is_tls_code(code: &str) -> bool {
+    code.starts_with("CW-TLS-")
+}
+
 /// What a probe of one endpoint found. See [`Connector::probe`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -27,6 +32,15 @@ pub enum Probed {
     Unreachable(String),
     /// The connection was accepted, but not by a node's gRPC port.
     Foreign(String),
+    /// The node and the client do not accept each other's TLS settings or certificates.
+    Refused {
+        /// The stable error code.
+        code: String,
+        /// What is wrong.
+        message: String,
+        /// What to do.
+        hint: String,
+    },
     /// Nothing is known: the probe timed out, or the connector cannot probe.
     Inconclusive,
 }

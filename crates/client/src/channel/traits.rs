@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use cribwork_proto::cribwork::{admin, txn};
+use cribwork_proto::cribwork::{admin, security, txn};
 use cribwork_proto::{kvrpcpb, tikvpb};
 use cribwork_types::{
     ClusterId, KeyRange, RangeDescriptor, RangeId, ReplicaDescriptor, StoreId, Timestamp,
@@ -337,6 +337,25 @@ pub trait AdminChannel: Send + Sync + 'static {
         &self,
         request: admin::ConfigRequest,
     ) -> Result<admin::ConfigResponse, ChannelError>;
+
+    /// How the node sees this client.
+    ///
+    /// # Errors
+    /// [`ChannelError`].
+    async fn who_am_i(&self) -> Result<security::WhoAmIResponse, ChannelError> {
+        Err(ChannelError::refused("this channel has no security service".to_owned()))
+    }
+
+    /// Returns the security policy, after making `change` if there is one.
+    ///
+    /// # Errors
+    /// [`ChannelError`].
+    async fn security_policy(
+        &self,
+        _change: Option<security::change_request::Change>,
+    ) -> Result<security::Policy, ChannelError> {
+        Err(ChannelError::refused("this channel has no security service".to_owned()))
+    }
 }
 
 /// Opens channels.

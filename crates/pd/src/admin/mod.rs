@@ -8,5 +8,5 @@
 mod service;
 mod status;
 
-pub use service::{AdminService, InitHook};
+pub use service::{AdminService, ExternalSetting, InitHook};
 pub use status::{PlacementView, UNREACHABLE, placement_view};

@@ -9,9 +9,9 @@ use cribwork_proto::cribwork::admin::{
     CompareReplicasRequest, ConfigRequest, ConfigResponse, DecommissionRequest, DrainRequest,
     ExplainRequest, ExplainResponse, GetRangeRequest, GetRangeResponse, InitRequest, InitResponse,
     MergeRequest, MoveReplicaRequest, NodesRequest, NodesResponse, Progress, RangeInfo,
-    RangesRequest, RangesResponse, ReplicaInfo, ScatterRequest, SplitRangeRequest, SplitRequest,
-    SplitResponse, StatusRequest, StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VerifyRangeRequest, VerifyRangeResponse, explain_request,
+    RangesRequest, RangesResponse, ReplicaInfo, ScatterRequest, Setting, SplitRangeRequest,
+    SplitRequest, SplitResponse, StatusRequest, StatusResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VerifyRangeRequest, VerifyRangeResponse, explain_request,
 };
 use cribwork_rpc::ServerError;
 use cribwork_types::{BoxFuture, KeyRange, RangeId, StoreId, limits};
@@ -40,11 +40,31 @@ pub trait InitHook: Send + Sync + 'static {
     async fn init(&self, ranges: u32) -> Result<InitResponse, ServerError>;
 }
 
+/// A cluster setting that the receiving node serves itself, because a change involves more than the placement leader.
+#[tonic::async_trait]
+pub trait ExternalSetting: Send + Sync + 'static {
+    /// Its name.
+    fn key(&self) -> &'static str;
+
+    /// Its value on this node.
+    ///
+    /// # Errors
+    /// [`ServerError::Shutdown`].
+    fn get(&self) -> Result<Setting, ServerError>;
+
+    /// Changes it for the request that has the extensions `caller`.
+    ///
+    /// # Errors
+    /// Why the change was refused or is incomplete.
+    async fn set(&self, caller: &tonic::Extensions, value: &str) -> Result<(), ServerError>;
+}
+
 /// Serves `cribwork.admin.Admin` on any node.
 #[derive(Clone)]
 pub struct AdminService {
     driver: PlacementDriver,
     init: Arc<dyn InitHook>,
+    external: Option<Arc<dyn ExternalSetting>>,
 }
 
 type Call<R> = BoxFuture<Result<Response<R>, Status>>;
@@ -52,7 +72,12 @@ type Call<R> = BoxFuture<Result<Response<R>, Status>>;
 impl AdminService {
     /// Creates the service on top of the node's placement driver.
     pub fn new(driver: PlacementDriver, init: Arc<dyn InitHook>) -> Self {
-        Self { driver, init }
+        Self { driver, init, external: None }
+    }
+
+    /// Adds a setting to those of the placement driver.
+    pub fn with_setting(self, setting: Arc<dyn ExternalSetting>) -> Self {
+        Self { external: Some(setting), ..self }
     }
 
     async fn serve<Q, R>(
@@ -337,7 +362,18 @@ impl Admin for AdminService {
             let settings = it.driver.config(&query.key, query.value.as_deref()).await?;
             Ok(ConfigResponse { settings })
         });
-        self.serve(request, local, remote!(config)).await
+        let external = self.external.as_ref().filter(|_| !is_forwarded(&request));
+        let ConfigRequest { key, value } = request.get_ref();
+        if let Some(external) = external.filter(|it| key.trim().eq_ignore_ascii_case(it.key())) {
+            if let Some(value) = value {
+                external.set(request.extensions(), value).await?;
+            }
+            return Ok(Response::new(ConfigResponse { settings: vec![external.get()?] }));
+        }
+        let listed = external.filter(|_| key.is_empty()).map(|it| it.get()).transpose()?;
+        let mut response = self.serve(request, local, remote!(config)).await?;
+        response.get_mut().settings.extend(listed);
+        Ok(response)
     }
 
     async fn verify_range(

@@ -57,7 +57,7 @@ impl Kv for PdService {
 impl Cluster for PdService {
     async fn member_list(
         &self,
-        _: Request<MemberListRequest>,
+        request: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
         let member = |member: pdpb::Member| Member {
             id: member.member_id,
@@ -65,7 +65,8 @@ impl Cluster for PdService {
             peer_urls: member.peer_urls,
             client_urls: member.client_urls,
         };
-        let members = responses::members(&self.driver).members.into_iter().map(member).collect();
+        let members =
+            responses::members(&self.driver, &request).members.into_iter().map(member).collect();
         Ok(Response::new(MemberListResponse { header: self.etcd_header(), members }))
     }
 }

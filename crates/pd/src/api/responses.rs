@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use cribwork_placement::{SCATTER, StoreState};
 use cribwork_proto::{metapb, pdpb};
-use cribwork_rpc::{ServerError, StoreInfo};
+use cribwork_rpc::{OverTls, ServerError, StoreInfo};
 use cribwork_types::limits::BATCH_KEYS_MAX;
 use cribwork_types::{KeyRange, RangeId, StoreId};
 
@@ -49,11 +49,15 @@ pub(super) fn is_partitioned(driver: &PlacementDriver) -> bool {
 }
 
 /// The members of the placement group. The leader's entry is identical to one of the members' entries.
-pub(super) fn members(driver: &PlacementDriver) -> pdpb::GetMembersResponse {
+pub(super) fn members<T>(
+    driver: &PlacementDriver,
+    request: &tonic::Request<T>,
+) -> pdpb::GetMembersResponse {
+    let scheme = if request.extensions().get::<OverTls>().is_some() { "https" } else { "http" };
     let parts = driver.parts();
     let member = |store: StoreId| {
         let info = parts.addresses.get(store)?;
-        let url = format!("http://{}", info.address);
+        let url = format!("{scheme}://{}", info.address);
         Some(pdpb::Member {
             name: format!("store-{store}"),
             member_id: store.get(),

@@ -139,7 +139,7 @@ impl Pd for PdService {
         {
             return Err(ServerError::NotPlacementLeader { leader: None }.status());
         }
-        Ok(Response::new(responses::members(&self.driver)))
+        Ok(Response::new(responses::members(&self.driver, &request)))
     }
 
     async fn tso(

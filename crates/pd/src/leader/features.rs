@@ -19,7 +19,7 @@ impl LeaderState {
     }
 
     /// The highest level that the cluster could use. Never above this build's, because this node must read the tables.
-    fn common_level(&self) -> FeatureLevel {
+    pub(super) fn common_level(&self) -> FeatureLevel {
         if self.settings.holds_features() {
             return self.features;
         }

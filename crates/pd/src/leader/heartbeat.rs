@@ -94,6 +94,9 @@ impl PlacementDriver {
             self.change(rows, |_, ()| {}).await?;
         }
         self.raise_feature_level().await?;
+        if let Some(copy) = &request.policy {
+            self.adopt_policy(copy).await?;
+        }
         self.heartbeat_response(request)
     }
 
@@ -115,6 +118,8 @@ impl PlacementDriver {
             full_stores: full_stores(state),
             disk_reserve_bytes: state.settings.disk_reserve_bytes(),
             feature_level: state.features.0,
+            policy_version: state.security.version,
+            policy: state.policy_after(request.policy_version),
             split_size_bytes: state.settings.split_size_bytes(),
             split_load: Some(state.settings.split_load()),
             cold_after_ms: Some(state.settings.quiesce_after().as_millis() as u64),

@@ -6,12 +6,14 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_engine::EngineSnapshot;
 use cribwork_placement::IdAllocator;
+use cribwork_proto::cribwork::security::Policy;
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::codec::{Reader, put_bytes};
 use cribwork_types::feed::Position;
 use cribwork_types::{
     Cf, CodecError, FeatureLevel, KeyRange, RangeDescriptor, RangeId, SpanSet, StoreId, Timestamp,
 };
+use prost::Message;
 
 #[cfg(test)]
 mod fuzz;
@@ -34,6 +36,8 @@ const FEATURES: u8 = b'v';
 const CURSOR: u8 = b'u';
 /// Needs [`FeatureLevel::FEED`].
 const RECOVERED: u8 = b'h';
+/// Needs [`FeatureLevel::SECURITY`].
+const SECURITY: u8 = b'a';
 
 /// A row to write: its key and value. `None` deletes the row.
 pub(super) type Row = (Vec<u8>, Option<Bytes>);
@@ -92,6 +96,22 @@ pub(super) fn recovered_at(ts: Timestamp) -> Row {
 /// The process instance that registered a store. It distinguishes a retried request from a node that has lost its data.
 pub(super) fn registration(store: StoreId, instance: u64) -> Row {
     (key(NEWCOMER, store.get()), Some(number(instance)))
+}
+
+/// The security policy, in protobuf.
+pub(super) fn security(policy: &Policy) -> Row {
+    let mut out = BytesMut::new();
+    out.put_u8(VERSION);
+    put_bytes(&mut out, &policy.encode_to_vec());
+    (key(SECURITY, 0), Some(out.freeze()))
+}
+
+fn read_security(bytes: Bytes) -> Result<Policy, CodecError> {
+    let mut reader = Reader::new("security policy", bytes);
+    reader.version(VERSION)?;
+    let policy = Policy::decode(reader.bytes()?).map_err(|_| reader.malformed("not protobuf"))?;
+    reader.finish()?;
+    Ok(policy)
 }
 
 /// A range's descriptor.
@@ -300,6 +320,7 @@ pub(super) struct Stored {
     pub(super) services: Vec<ServiceSafePoint>,
     pub(super) cursors: BTreeMap<String, CursorRow>,
     pub(super) recovered_at: u64,
+    pub(super) security: Policy,
     pub(super) stores: Vec<StoreInfo>,
     /// The process instance that registered each store.
     pub(super) registered_by: BTreeMap<StoreId, u64>,
@@ -343,6 +364,7 @@ impl Stored {
             CLUSTER => self.cluster = Some(read_number(value)?),
             IDS => self.ids = Some(IdAllocator::decode(value)?),
             RECOVERED => self.recovered_at = read_number(value)?,
+            SECURITY => self.security = read_security(value)?,
             WINDOW => self.window_ms = Some(read_number(value)?),
             FEATURES => {
                 let level = u32::try_from(read_number(value)?);

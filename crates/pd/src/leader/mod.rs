@@ -25,6 +25,7 @@
 //! | `admin_ops`, `explain` | Operations that administrators request, and `cribwork explain` |
 //! | `gc_safe_point`, `retention` | The GC safe point, and how long old versions are kept |
 //! | `cursors`, `cursor_metrics` | The change feed's named cursors |
+//! | `security` | The stored security policy |
 //! | `deadlock` | The deadlock detector |
 //! | `recovery` | Rewrites the tables in a loss-of-quorum recovery |
 //! | `metrics` | Metrics |
@@ -51,6 +52,7 @@ mod register;
 mod retention;
 mod scatter;
 mod schedule;
+mod security;
 mod settings;
 mod state;
 #[cfg(test)]

@@ -124,6 +124,9 @@ impl MetaRecovery {
                 stored.cursors.iter().map(|(name, row)| meta_storage::cursor(name, Some(row))),
             );
         }
+        if stored.security.version > 0 {
+            all.push(meta_storage::security(&stored.security));
+        }
         all.extend(stored.services.iter().map(meta_storage::service));
         all.extend(
             stored.registered_by.iter().map(|(store, by)| meta_storage::registration(*store, *by)),

@@ -212,6 +212,7 @@ impl PlacementDriver {
             store_id: id.get(),
             stores,
             placement_members: members,
+            policy: self.with_state(|state| state.policy_after(0))?,
         })
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use cribwork_placement::{
     Decision, Directory, IdAllocator, InconsistentReplica, Operator, RangeView, SlowDisks, Tso,
 };
+use cribwork_proto::cribwork::security::Policy;
 use cribwork_rpc::{ServerError, StoreInfo};
 use cribwork_types::mutant;
 use cribwork_types::{Cf, FeatureLevel, RangeId, ReplicaId, StoreId, WriteBatch};
@@ -128,6 +129,7 @@ pub(super) struct LeaderState {
     /// When this leader last saw each range split or created, by the runtime clock.
     pub(super) split_at: BTreeMap<RangeId, Duration>,
     pub(super) settings: Settings,
+    pub(super) security: Policy,
     /// The feature level that all stores support.
     pub(super) features: FeatureLevel,
     /// The placement group itself, as of the last scheduling pass.
@@ -184,6 +186,7 @@ impl LeaderState {
             changed_at: BTreeMap::new(),
             split_at: BTreeMap::new(),
             settings: Settings::new(stored.settings),
+            security: stored.security,
             features: stored.features,
             group: None,
             took_over_at: now,

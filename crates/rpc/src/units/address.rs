@@ -57,7 +57,9 @@ fn without_scheme(text: &str) -> Result<(Option<&'static str>, &str), &'static s
     let Some((scheme, rest)) = text.split_once("://") else { return Ok((None, text)) };
     match SCHEMES.into_iter().find(|known| known.eq_ignore_ascii_case(scheme)) {
         Some(known) => Ok((Some(known), rest)),
-        None if scheme.eq_ignore_ascii_case("https") => Err("TLS is not supported"),
+        None if scheme.eq_ignore_ascii_case("https") => {
+            Err("write HOST:PORT; TLS is turned on by --certs-dir")
+        }
         None => Err("the URL scheme is not http, grpc, tcp or tikv"),
     }
 }

@@ -8,6 +8,8 @@ use cribwork_proto::FILE_DESCRIPTOR_SET;
 use cribwork_proto::cribwork::admin::admin_server::AdminServer;
 use cribwork_proto::cribwork::admin::node_server::NodeServer;
 use cribwork_proto::cribwork::monitor::monitor_server::MonitorServer;
+use cribwork_proto::cribwork::security::policies_server::PoliciesServer;
+use cribwork_proto::cribwork::security::security_server::SecurityServer;
 use cribwork_rpc::connection_limiter::ConnectionLimits;
 use cribwork_transport::tune_server;
 use cribwork_types::limits::MESSAGE_BYTES_MAX;
@@ -15,14 +17,17 @@ use cribwork_types::{Runtime, RuntimeExt};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 use tonic_health::pb::health_server::{Health, HealthServer};
-use tower::util::MapRequestLayer;
+use tower::layer::layer_fn;
 
 use super::BootstrapHook;
+use super::admission::Admission;
 use super::init_service::InitService;
 use super::monitor_service::MonitorService;
 use super::node_service::NodeService;
+use super::security_service::SecurityService;
 use crate::net::{InboundQuota, Incoming};
 use crate::process_metrics;
+use crate::security::Guard;
 use crate::state::{Gates, NodeState};
 
 /// Concurrent streams per connection; TiKV's default. A client that does not batch commands uses one per request in
@@ -53,6 +58,7 @@ pub(crate) fn limits(configured: usize) -> ConnectionLimits {
 pub(crate) struct NodeServices {
     pub(crate) node: Weak<NodeState>,
     pub(crate) bootstrap: Arc<dyn BootstrapHook>,
+    pub(crate) guard: Arc<Guard>,
 }
 
 /// Serves until `stop` is cancelled, then waits up to [`GRACE`] for requests in flight.
@@ -65,7 +71,8 @@ pub(crate) async fn serve<H: Health>(
     runtime: Arc<dyn Runtime>,
     stop: CancellationToken,
 ) {
-    let NodeServices { node, bootstrap } = services;
+    let NodeServices { node, bootstrap, guard } = services;
+    let security = SecurityService(node.clone());
     let init = AdminServer::new(InitService::new(node.clone(), bootstrap.clone()));
     let monitor = MonitorServer::new(MonitorService(node.clone()));
     let node = NodeServer::new(NodeService::new(node, bootstrap))
@@ -76,7 +83,11 @@ pub(crate) async fn serve<H: Health>(
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .http2_max_pending_accept_reset_streams(Some(CANCELLED_STREAMS_MAX))
         .http2_max_header_list_size(HEADER_BYTES_MAX)
-        .layer(MapRequestLayer::new(move |request| quota.meter(request)))
+        .layer(layer_fn(move |inner| Admission {
+            inner,
+            guard: guard.clone(),
+            quota: quota.clone(),
+        }))
         .add_service(gates.tikv)
         .add_service(gates.txn)
         .add_service(gates.feed)
@@ -88,6 +99,8 @@ pub(crate) async fn serve<H: Health>(
         .add_service(gates.etcd_kv)
         .add_service(gates.etcd_cluster)
         .add_service(gates.admin.with_fallback(init))
+        .add_service(SecurityServer::new(security.clone()))
+        .add_service(PoliciesServer::new(security))
         .add_service(monitor)
         .add_service(node)
         .add_service(health);

@@ -2,18 +2,20 @@
 
 use std::sync::{Arc, Weak};
 
-use axum::extract::State;
+use axum::extract::{ConnectInfo, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::map_response;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use cribwork_rpc::ServerError;
 use cribwork_rpc::connection_limiter::ConnectionLimits;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use crate::net::Incoming;
+use crate::net::{ConnectionInfo, Incoming};
 use crate::process_metrics;
+use crate::security::policy::{self, Rule};
 use crate::state::NodeState;
 
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -41,7 +43,8 @@ pub(crate) async fn serve(incoming: Incoming, node: Weak<NodeState>, stop: Cance
         .route("/ready", get(ready))
         .route("/metrics", get(metrics))
         .layer(map_response(close_connection))
-        .with_state(node);
+        .with_state(node)
+        .into_make_service_with_connect_info::<ConnectionInfo>();
     let incoming = incoming.bytes_max(CONNECTION_BYTES_MAX);
     let served = axum::serve(incoming, router).with_graceful_shutdown(stop.cancelled_owned());
     if let Err(error) = served.await {
@@ -55,8 +58,18 @@ async fn close_connection(mut response: Response) -> Response {
     response
 }
 
-async fn index(State(node): State<Weak<NodeState>>) -> Response {
+type Caller = ConnectInfo<ConnectionInfo>;
+
+/// True if the caller may learn more than whether the node is up and ready.
+fn is_trusted(node: &NodeState, caller: &Caller) -> bool {
+    policy::admit(node.guard.level(), Rule::Client, caller.session.caller()).is_ok()
+}
+
+async fn index(State(node): State<Weak<NodeState>>, caller: Caller) -> Response {
     with_node(&node, |node| {
+        if !is_trusted(node, &caller) {
+            return Json(json!({ "service": "cribwork" })).into_response();
+        }
         let running = node.running();
         let identity = running.as_ref().ok().map(|running| (running.cluster(), running.store()));
         Json(json!({
@@ -76,18 +89,30 @@ async fn health() -> Response {
     Json(json!({ "status": "ok" })).into_response()
 }
 
-async fn ready(State(node): State<Weak<NodeState>>) -> Response {
+async fn ready(State(node): State<Weak<NodeState>>, caller: Caller) -> Response {
     with_node(&node, |node| match node.readiness() {
         Ok(()) => Json(json!({ "ready": true })).into_response(),
         Err(reason) => {
-            let body = Json(json!({ "ready": false, "reason": reason }));
+            let body = Json(match is_trusted(node, &caller) {
+                true => json!({ "ready": false, "reason": reason }),
+                false => json!({ "ready": false }),
+            });
             (StatusCode::SERVICE_UNAVAILABLE, body).into_response()
         }
     })
 }
 
-async fn metrics(State(node): State<Weak<NodeState>>) -> Response {
+async fn metrics(State(node): State<Weak<NodeState>>, caller: Caller) -> Response {
     with_node(&node, |node| {
+        if let Err(error) = node.guard.admit(&caller.session, Rule::Client) {
+            let body = match error {
+                ServerError::Remote { code, message, hint, .. } => {
+                    json!({ "code": code, "message": message, "hint": hint })
+                }
+                error => json!({ "message": error.to_string() }),
+            };
+            return (StatusCode::UNAUTHORIZED, Json(body)).into_response();
+        }
         let mut text = String::new();
         match prometheus_client::encoding::text::encode(&mut text, &node.registry.lock()) {
             Ok(()) => ([(header::CONTENT_TYPE, METRICS_TYPE)], text).into_response(),

@@ -4,13 +4,18 @@
 //! - `init_service`: the admin service before the node is a member.
 //! - `node_service`: calls between nodes.
 //! - `monitor_service`: the node's health report.
+//! - `security_service`, `policy_change`: the security policy, and how it is changed.
+//! - `admission`: the layer that checks every gRPC call.
 //! - `http`: the HTTP port.
 
+mod admission;
 pub(crate) mod grpc;
 pub(crate) mod http;
 mod init_service;
 mod monitor_service;
 mod node_service;
+mod policy_change;
+pub(crate) mod security_service;
 
 use cribwork_pd::InitHook;
 use cribwork_placement::BootstrapPlan;

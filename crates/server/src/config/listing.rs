@@ -120,7 +120,7 @@ fn of_limits(limits: &LimitsConfig) -> Listed {
 }
 
 /// A quoted string on one line, with every control character escaped.
-fn text(value: &str) -> String {
+pub(super) fn text(value: &str) -> String {
     let escape = |c: char| match c {
         '"' | '\\' => format!("\\{c}"),
         _ if c.is_control() => format!("\\u{:04X}", u32::from(c)),

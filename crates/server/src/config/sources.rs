@@ -4,8 +4,10 @@ use std::io::Read;
 use std::path::Path;
 
 use cribwork_rpc::{ServerError, units};
+use serde::Deserialize;
+use toml::de::{DeTable, Deserializer, ValueDeserializer};
 
-use super::{Config, LogFormat, sizing};
+use super::{Config, LogFormat, SecurityConfig, sizing};
 
 /// Size limit of a configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -34,15 +36,40 @@ impl Config {
     /// # Errors
     /// As [`Config::from_file`], and [`ServerError::Config`] if the file's caches cannot fit into `memory`.
     pub fn load(path: Option<&Path>, memory: Option<u64>) -> Result<Self, ServerError> {
+        Ok(Self::load_tables(path, memory, false)?.0)
+    }
+
+    /// As [`Config::load`], for a file that may have a `[security]` table. The other functions refuse that table,
+    /// because their callers would start a node without it.
+    ///
+    /// # Errors
+    /// As [`Config::load`].
+    pub fn load_secure(
+        path: Option<&Path>,
+        memory: Option<u64>,
+    ) -> Result<(Self, SecurityConfig), ServerError> {
+        Self::load_tables(path, memory, true)
+    }
+
+    fn load_tables(
+        path: Option<&Path>,
+        memory: Option<u64>,
+        secure: bool,
+    ) -> Result<(Self, SecurityConfig), ServerError> {
         let text = path.map(read).transpose()?.unwrap_or_default();
-        let in_file = |error: toml::de::Error| {
+        let in_file = |mut error: toml::de::Error| {
+            error.set_input(Some(&text));
             ServerError::Config(format!(
                 "{}: {}",
                 path.unwrap_or(Path::new("")).display(),
                 printable(&error)
             ))
         };
-        let mut config: Self = toml::from_str(&text).map_err(in_file)?;
+        let mut table = DeTable::parse(&text).map_err(in_file)?;
+        let security = secure.then(|| table.get_mut().remove("security")).flatten();
+        let security = security.map(|it| SecurityConfig::deserialize(ValueDeserializer::from(it)));
+        let security = security.transpose().map_err(in_file)?.unwrap_or_default();
+        let mut config = Self::deserialize(Deserializer::from(table)).map_err(in_file)?;
         if let Some(memory) = memory {
             let file = toml::from_str(&text).map_err(in_file)?;
             sizing::fit(&mut config, memory, &file)?;
@@ -50,7 +77,7 @@ impl Config {
             let cores = std::thread::available_parallelism().map_or(1, usize::from);
             sizing::fit_threads(&mut config, cores, &file);
         }
-        Ok(config)
+        Ok((config, security))
     }
 
     /// Parses `HOST:PORT` or a URL such as `http://HOST:PORT/`, and returns `HOST:PORT`.

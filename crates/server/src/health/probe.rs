@@ -36,6 +36,14 @@ impl Prober {
         Self::over(Arc::new(PeerClients::new(TcpNetwork.connector(), runtime.clone())), runtime)
     }
 
+    /// Creates a prober that connects through `connector`, for example over TLS.
+    pub fn with_connector(
+        connector: Arc<dyn cribwork_transport::Connector>,
+        runtime: Arc<dyn Runtime>,
+    ) -> Self {
+        Self::over(Arc::new(PeerClients::new(connector, runtime.clone())), runtime)
+    }
+
     pub(crate) fn over(peers: Arc<PeerClients>, runtime: Arc<dyn Runtime>) -> Self {
         Self { peers, runtime }
     }

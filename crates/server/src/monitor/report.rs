@@ -9,6 +9,7 @@ use cribwork_types::{FeatureLevel, RangeId, StoreId};
 
 use super::expected_peers;
 use crate::config::Config;
+use crate::security::policy::level_name;
 use crate::state::{NodeState, RunningStore, is_leaderless};
 
 /// Maximum number of lagging replicas in one report.
@@ -18,7 +19,7 @@ const LAGGING_MAX: usize = 16 * 1024;
 pub(crate) fn settings(node: &NodeState) -> Vec<NodeSetting> {
     let config = Config { advertise: Some(node.address.clone()), ..node.config.clone() };
     let setting = |(key, value): (&str, String)| NodeSetting { key: key.to_owned(), value };
-    config.settings().into_iter().map(setting).collect()
+    config.settings().into_iter().chain(node.guard.config.settings()).map(setting).collect()
 }
 
 /// The node's current report about itself.
@@ -35,8 +36,12 @@ pub(crate) fn report(node: &NodeState) -> NodeReport {
         feature_level: FeatureLevel::OWN.0,
         not_ready: node.readiness().err().unwrap_or_default(),
         stopping: node.stopping.load(Ordering::Acquire),
+        plaintext_connections: node.guard.plaintext_clients(),
         ..NodeReport::default()
     };
+    if node.guard.has_certificates() {
+        level_name(node.guard.level()).clone_into(&mut report.tls);
+    }
     match node.running() {
         Ok(running) => {
             add_cluster(&mut report, node, running);

@@ -22,7 +22,7 @@ use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
 use cribwork_kv::gateway::BATCH_PATH;
-use cribwork_rpc::connection_limiter::{ConnectionPermit, OpenRequest};
+use cribwork_rpc::connection_limiter::OpenRequest;
 use cribwork_transport::PeerAddress;
 use http::Request;
 use http_body::{Body as _, Frame, SizeHint};
@@ -30,6 +30,8 @@ use parking_lot::Mutex;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::Status;
 use tonic::body::Body;
+
+use crate::security::Session;
 
 /// Quota for clients, and separately for peers. It fits one message of maximum size and many of typical size.
 const UNFINISHED_BYTES_MAX: usize = 24 << 20;
@@ -50,7 +52,7 @@ fn is_peer_call(path: &str) -> bool {
 #[derive(Clone)]
 pub(crate) struct ConnectionInfo {
     pub(crate) address: PeerAddress,
-    pub(crate) permit: Arc<ConnectionPermit>,
+    pub(crate) session: Arc<Session>,
 }
 
 /// The quotas for incomplete messages of all connections.
@@ -89,17 +91,17 @@ impl InboundQuota {
         let is_peer = is_peer_call(request.uri().path());
         if let Some(connection) = &connection {
             if is_peer {
-                connection.permit.mark_as_peer();
+                connection.session.permit.mark_as_peer();
             }
             request.extensions_mut().insert(connection.address);
-            request.extensions_mut().insert(connection.permit.clone());
+            request.extensions_mut().insert(connection.session.permit.clone());
         }
         if request.body().is_end_stream() {
             return request;
         }
         let (refused, open) = match connection {
             None => (None, None),
-            Some(connection) => match connection.permit.open_request() {
+            Some(connection) => match connection.session.permit.open_request() {
                 None => (Some("too many open requests on this connection"), None),
                 open => (None, open),
             },

@@ -12,7 +12,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use cribwork_rpc::ServerError;
-use cribwork_rpc::connection_limiter::{ConnectionLimiter, ConnectionLimits, ConnectionPermit};
+use cribwork_rpc::connection_limiter::{ConnectionLimiter, ConnectionLimits};
+use cribwork_tls::Protocol;
 use cribwork_transport::PeerAddress;
 use cribwork_types::Runtime;
 use futures::Stream;
@@ -20,8 +21,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
+use super::handshake::Negotiated;
 use super::inbound_quota::ConnectionInfo;
-use super::network::{Accepted, Io, Listener, Network};
+use super::network::{Io, Listener, Network};
+use crate::security::{Guard, Session};
 
 /// Backoff after a failed `accept`. The usual cause is a lack of file descriptors, so an immediate retry would fail
 /// too.
@@ -35,6 +38,8 @@ pub(crate) struct Incoming {
     limiter: Arc<ConnectionLimiter>,
     /// Maximum number of bytes read from one connection.
     bytes_max: u64,
+    /// Set if the port accepts TLS.
+    tls: Option<(Arc<Guard>, Protocol)>,
 }
 
 impl Incoming {
@@ -52,7 +57,12 @@ impl Incoming {
         };
         let listener = network.listen(address).await.map_err(failed)?;
         let limiter = ConnectionLimiter::new(limits, runtime.clone());
-        Ok(Self { listener, stop, runtime, limiter, bytes_max: u64::MAX })
+        Ok(Self { listener, stop, runtime, limiter, bytes_max: u64::MAX, tls: None })
+    }
+
+    /// Accepts TLS too, if the node has certificates.
+    pub(crate) fn with_tls(self, guard: &Arc<Guard>, protocol: Protocol) -> Self {
+        Self { tls: guard.has_certificates().then(|| (guard.clone(), protocol)), ..self }
     }
 
     /// Limits the number of bytes read from each connection.
@@ -68,11 +78,23 @@ impl Incoming {
     async fn next(&mut self) -> (Connection, SocketAddr) {
         loop {
             match self.listener.accept().await {
-                Ok(Accepted { io, peer }) => {
-                    let permit = self.limiter.admit(&self.stop);
+                Ok(accepted) => {
+                    let permit = match self.tls {
+                        Some((_, Protocol::Grpc)) => self.limiter.admit_unconfirmed(&self.stop),
+                        _ => self.limiter.admit(&self.stop),
+                    };
                     let closing = Box::pin(permit.closing().clone().cancelled_owned());
-                    let bytes_left = self.bytes_max;
-                    return (Connection { io, peer, permit, closing, bytes_left }, peer);
+                    let (peer, session, bytes_left) =
+                        (accepted.peer, Session::new(permit), self.bytes_max);
+                    let io = match self.tls.clone() {
+                        None => accepted.io,
+                        Some((guard, protocol)) => {
+                            guard.watch(&session);
+                            let (session, runtime) = (session.clone(), self.runtime.clone());
+                            Box::new(Negotiated::start(accepted, protocol, guard, session, runtime))
+                        }
+                    };
+                    return (Connection { io, peer, session, closing, bytes_left }, peer);
                 }
                 Err(error) => {
                     let address = self.address();
@@ -110,7 +132,7 @@ impl axum::serve::Listener for Incoming {
 pub(crate) struct Connection {
     io: Box<dyn Io>,
     peer: SocketAddr,
-    permit: Arc<ConnectionPermit>,
+    session: Arc<Session>,
     /// Completes when the node stops or the connection is evicted.
     closing: Pin<Box<WaitForCancellationFutureOwned>>,
     bytes_left: u64,
@@ -126,14 +148,14 @@ impl AsyncRead for Connection {
         let read = Pin::new(&mut self.io).poll_read(context, buffer);
         let count = (buffer.filled().len() - before) as u64;
         if count > 0 {
-            self.permit.record_activity();
+            self.session.permit.record_activity();
         }
         // The stop signal is polled only when there is nothing to read, which costs nothing under load and lets
         // requests sent before the stop be served. Eviction and the byte limit apply even to a client that keeps
         // sending.
         let must_close = match read.is_pending() {
             true => self.closing.as_mut().poll(context).is_ready(),
-            false => self.bytes_left < count || self.permit.is_evicted(),
+            false => self.bytes_left < count || self.session.permit.is_evicted(),
         };
         if must_close {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
@@ -152,7 +174,7 @@ impl Connection {
     ) -> Poll<io::Result<T>> {
         match write.is_pending()
             && self.closing.as_mut().poll(context).is_ready()
-            && self.permit.is_evicted()
+            && self.session.permit.is_evicted()
         {
             true => Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
             false => write,
@@ -171,11 +193,13 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(context)
+        let flush = Pin::new(&mut self.io).poll_flush(context);
+        self.unless_closed(context, flush)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(context)
+        let shutdown = Pin::new(&mut self.io).poll_shutdown(context);
+        self.unless_closed(context, shutdown)
     }
 
     fn poll_write_vectored(
@@ -196,6 +220,14 @@ impl Connected for Connection {
     type ConnectInfo = ConnectionInfo;
 
     fn connect_info(&self) -> ConnectionInfo {
-        ConnectionInfo { address: PeerAddress(self.peer), permit: self.permit.clone() }
+        ConnectionInfo { address: PeerAddress(self.peer), session: self.session.clone() }
+    }
+}
+
+impl axum::extract::connect_info::Connected<axum::serve::IncomingStream<'_, Incoming>>
+    for ConnectionInfo
+{
+    fn connect_info(stream: axum::serve::IncomingStream<'_, Incoming>) -> Self {
+        stream.io().connect_info()
     }
 }

@@ -2,12 +2,14 @@
 //!
 //! - `network`: the traits for listening and connecting, and their TCP implementation.
 //! - `inbound_quota`: the memory quota for partly received gRPC messages.
+//! - `handshake`: detects TLS on a new connection, and runs its handshake.
 //! - `incoming`: a listener whose connections close on shutdown or eviction.
 
+mod handshake;
 mod inbound_quota;
 mod incoming;
 mod network;
 
-pub(crate) use inbound_quota::InboundQuota;
+pub(crate) use inbound_quota::{ConnectionInfo, InboundQuota};
 pub(crate) use incoming::Incoming;
 pub use network::{Accepted, Accepting, Io, Listener, Network, TcpNetwork};

@@ -83,6 +83,9 @@ async fn try_join(node: &Arc<NodeState>, address: &str) -> Result<(), ServerErro
         return Err(ServerError::Invalid("the placement driver assigned no store id".to_owned()));
     }
     tracing::info!(cluster = %identity.cluster, store = %identity.store, "registered");
+    if let Some(policy) = response.policy.clone() {
+        node.guard.install(&node.records, policy)?;
+    }
     node.become_member(identity, plan_for_new_store(response)).await
 }
 

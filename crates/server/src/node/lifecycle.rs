@@ -12,6 +12,8 @@ use cribwork_pd::{InitHook, PlacementDriver};
 use cribwork_proto::cribwork::admin::InitResponse;
 use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
 use cribwork_runtime::TokioRuntime;
+use cribwork_tls::Protocol;
+use cribwork_transport::Connector;
 use cribwork_types::{ClusterId, Runtime, RuntimeExt, StoreId};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -23,11 +25,12 @@ use super::bootstrap::Bootstrapper;
 use super::{join, open_store};
 use crate::api::grpc::{self, NodeServices};
 use crate::api::http;
-use crate::config::Config;
+use crate::config::{Config, SecurityConfig};
 use crate::identity::NodeRecords;
 use crate::monitor;
 use crate::net::{InboundQuota, Incoming, Network, TcpNetwork};
 use crate::process_metrics::ProcessMetrics;
+use crate::security::{Guard, NodeConnector};
 use crate::state::{FatalHook, Gates, NodeState};
 
 /// How long a shutdown waits for leadership transfers.
@@ -69,14 +72,27 @@ impl Node {
     /// [`ServerError::Config`] for invalid settings; [`ServerError::Engine`] if the data directory holds other files,
     /// is in use or has another format; [`ServerError::Listen`] if a port is in use.
     pub async fn start(options: NodeOptions) -> Result<RunningNode, ServerError> {
+        Self::start_secure(options, SecurityConfig::default()).await
+    }
+
+    /// As [`Node::start`], with TLS. Connections over TLS to other nodes use TCP, whatever the network of `options`.
+    ///
+    /// # Errors
+    /// As [`Node::start`]; [`ServerError::Remote`] with a `CW-TLS` code if the certificates are unusable.
+    pub async fn start_secure(
+        options: NodeOptions,
+        security: SecurityConfig,
+    ) -> Result<RunningNode, ServerError> {
         let config = options.config;
         config.check()?;
         let NodeOptions { runtime, network, .. } = options;
-        let connector = network.connector();
+        let guard = Guard::new(security, runtime.clone())?;
+        let connector: Arc<dyn Connector> =
+            Arc::new(NodeConnector { plaintext: network.connector(), guard: guard.clone() });
         let peers = Arc::new(PeerClients::new(connector.clone(), runtime.clone()));
         let engine: Arc<dyn Engine> = match options.engine {
-            Some(engine) => open_store::checked(engine, &config, &peers, &*runtime).await?,
-            None => open_store::open(&config, &peers, &*runtime).await?,
+            Some(engine) => open_store::checked(engine, &config, &guard, &peers, &*runtime).await?,
+            None => open_store::open(&config, &guard, &peers, &*runtime).await?,
         };
         let on_fatal =
             options.on_fatal.unwrap_or_else(|| open_store::exit_on_failure(&config, &runtime));
@@ -100,6 +116,7 @@ impl Node {
             addresses: Arc::new(AddressBook::new()),
             peers,
             connector,
+            guard,
             gates: Gates::default(),
             health,
             monitor: Arc::default(),
@@ -116,6 +133,7 @@ impl Node {
             runtime: runtime.clone(),
             config,
         });
+        start_guard(&state)?;
         let servers = start_servers(&state, grpc, http, health_service);
         let node = RunningNode { state, grpc_address, http_address, servers };
         if let Err(error) = node.enter_cluster().await {
@@ -126,6 +144,18 @@ impl Node {
     }
 }
 
+/// Checks the certificates against the advertised host, and starts reloading them.
+fn start_guard(state: &NodeState) -> Result<(), ServerError> {
+    let host = state.address.rsplit_once(':').map_or(&*state.address, |(host, _)| host);
+    state.guard.open(&state.records, host, &mut state.registry.lock())?;
+    if state.guard.has_certificates() {
+        let run =
+            state.stop.clone().run_until_cancelled_owned(state.guard.clone().run(host.to_owned()));
+        state.runtime.spawn(Box::pin(async move { _ = run.await }));
+    }
+    Ok(())
+}
+
 /// Starts serving both ports. Each returned channel closes when its server has exited.
 fn start_servers(
     state: &Arc<NodeState>,
@@ -134,8 +164,13 @@ fn start_servers(
     health: HealthServer<impl Health>,
 ) -> [oneshot::Receiver<()>; 2] {
     let (node, runtime, stop) = (Arc::downgrade(state), &state.runtime, &state.stop);
-    let services =
-        NodeServices { node: node.clone(), bootstrap: Arc::new(Bootstrapper(node.clone())) };
+    let services = NodeServices {
+        node: node.clone(),
+        bootstrap: Arc::new(Bootstrapper(node.clone())),
+        guard: state.guard.clone(),
+    };
+    let grpc = grpc.with_tls(&state.guard, Protocol::Grpc);
+    let http = http.with_tls(&state.guard, Protocol::Http);
     let quota = InboundQuota::new(state.config.limits.batch_bytes_max as usize);
     let gates = state.gates.clone();
     let serving = grpc::serve(grpc, gates, quota, services, health, runtime.clone(), stop.clone());
@@ -233,6 +268,11 @@ impl RunningNode {
     /// The placement driver, for clients in this process, once the node is a member.
     pub fn place(&self) -> Option<PlacementDriver> {
         self.state.running.get().map(|running| running.pd.clone())
+    }
+
+    /// Makes the node reread its certificates now, as it does every ten seconds. It logs the result.
+    pub fn reload_certificates(&self) {
+        self.state.guard.request_reload();
     }
 
     /// The node's metrics registry.

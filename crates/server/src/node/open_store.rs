@@ -12,8 +12,10 @@ use cribwork_types::{CodedError, Runtime};
 
 use super::rebuild_check;
 use crate::config::Config;
+use crate::identity::NodeRecords;
 use crate::lineage::check_before_start;
 use crate::process_metrics::open_files_max;
+use crate::security::Guard;
 use crate::state::FatalHook;
 
 /// Exit code of a process whose disk failed (`EX_SOFTWARE` of sysexits).
@@ -32,10 +34,24 @@ fn engine_options(config: &Config, files: Option<usize>) -> EngineOptions {
 pub(crate) async fn checked(
     engine: Arc<dyn Engine>,
     config: &Config,
+    guard: &Guard,
     peers: &PeerClients,
     runtime: &dyn Runtime,
 ) -> Result<Arc<dyn Engine>, ServerError> {
-    check_before_start(&*engine, config, peers, runtime).await?.map_or(Ok(engine), Err)
+    objection(&engine, config, guard, peers, runtime).await?.map_or(Ok(engine), Err)
+}
+
+/// Asks the peers whether the store may run. Its security policy decides how they are dialled, so that is restored
+/// first.
+async fn objection(
+    engine: &Arc<dyn Engine>,
+    config: &Config,
+    guard: &Guard,
+    peers: &PeerClients,
+    runtime: &dyn Runtime,
+) -> Result<Option<ServerError>, ServerError> {
+    guard.restore(&NodeRecords::new(engine.clone()))?;
+    check_before_start(&**engine, config, peers, runtime).await
 }
 
 /// Wraps the error for a stale store, so that it can be passed to a [`FatalHook`].
@@ -50,6 +66,7 @@ pub(crate) fn stale(refusal: &ServerError) -> EngineError {
 /// [`EngineError`] from [`RocksEngine::open`] and [`set_aside`]; [`ServerError::StillNeeded`].
 pub(crate) async fn open(
     config: &Config,
+    guard: &Guard,
     peers: &PeerClients,
     runtime: &dyn Runtime,
 ) -> Result<Arc<dyn Engine>, ServerError> {
@@ -62,7 +79,7 @@ pub(crate) async fn open(
             let note = note.display();
             tracing::warn!(why, %note, "the store was found damaged: use --rebuild-damaged, or remove the marker file");
         }
-        let checked = checked(open()?, config, peers, runtime).await;
+        let checked = checked(open()?, config, guard, peers, runtime).await;
         if let Err(ServerError::Engine(error @ EngineError::Corruption { .. })) = &checked {
             note_damage(dir, error)?;
         }
@@ -74,8 +91,8 @@ pub(crate) async fn open(
         _ => match open() {
             Err(error @ EngineError::Corruption { .. }) if has_database(dir)? => error.to_string(),
             opened => {
-                let engine = opened?;
-                match check_before_start(&*engine, config, peers, runtime).await {
+                let engine: Arc<dyn Engine> = opened?;
+                match objection(&engine, config, guard, peers, runtime).await {
                     Ok(None) => return Ok(engine),
                     Ok(Some(why))
                     | Err(why @ ServerError::Engine(EngineError::Corruption { .. })) => {
@@ -142,11 +159,12 @@ mod tests {
         let runtime: Arc<dyn Runtime> =
             Arc::new(TokioRuntime::new(tokio::runtime::Handle::current()));
         let peers = PeerClients::new(Arc::new(TcpConnector), runtime.clone());
-        drop(open(&config, &peers, &*runtime).await.unwrap());
+        let guard = Guard::new(Default::default(), runtime.clone()).unwrap();
+        drop(open(&config, &guard, &peers, &*runtime).await.unwrap());
         let found = EngineError::Corruption { what: "block", detail: "x".into() };
         note_damage(dir.path(), &found).unwrap();
         std::fs::rename(dir.path().join("db"), elsewhere.path().join("db")).unwrap();
-        let refused = open(&config, &peers, &*runtime).await.err().unwrap();
+        let refused = open(&config, &guard, &peers, &*runtime).await.err().unwrap();
         assert_eq!(refused.code(), "CW-ENGINE-CORRUPTION", "{refused}");
         assert!(!dir.path().join("damaged").exists());
     }

@@ -19,6 +19,7 @@ use cribwork_transport::{PeerIdentity, Transport, TransportMetrics, TransportOpt
 use cribwork_types::{RangeDescriptor, RangeId, ReplicaDescriptor, StoreId};
 
 use super::bootstrap::Bootstrapper;
+use crate::api::security_service::SecurityService;
 use crate::lineage::{Ledger, LedgerParts, LineageService};
 use crate::monitor;
 use crate::state::{DetachableSender, MonitorState, NodeState, RunningStore};
@@ -135,7 +136,8 @@ fn open_gates(node: &Arc<NodeState>, kv: &KvService, pd: &PlacementDriver) {
         kv.clone(),
         Forwarder::new(node.addresses.clone(), node.connector.clone(), node.runtime.clone()),
         PdService::new(pd.clone()),
-        AdminService::new(pd.clone(), Arc::new(Bootstrapper(Arc::downgrade(node)))),
+        AdminService::new(pd.clone(), Arc::new(Bootstrapper(Arc::downgrade(node))))
+            .with_setting(Arc::new(SecurityService(Arc::downgrade(node)))),
     );
 }
 
@@ -241,6 +243,7 @@ fn start_heartbeat(
         disk,
         writer: parts.writer.clone(),
         records: node.records.clone(),
+        guard: node.guard.clone(),
         runtime: node.runtime.clone(),
         clock: node.clock.clone(),
     });

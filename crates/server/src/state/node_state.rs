@@ -21,6 +21,7 @@ use super::{Gates, MonitorState, RunningStore};
 use crate::config::Config;
 use crate::identity::NodeRecords;
 use crate::lineage::Witness;
+use crate::security::Guard;
 use crate::workers::heartbeat::DECOMMISSIONED;
 
 /// Services whose status gRPC health checks can request by name.
@@ -41,6 +42,7 @@ pub(crate) struct NodeState {
     pub(crate) addresses: Arc<AddressBook>,
     pub(crate) peers: Arc<PeerClients>,
     pub(crate) connector: Arc<dyn Connector>,
+    pub(crate) guard: Arc<Guard>,
     pub(crate) gates: Gates,
     pub(crate) health: HealthReporter,
     pub(crate) monitor: Arc<MonitorState>,

@@ -35,6 +35,7 @@ use super::report_queue::ReportQueue;
 use super::split_check::SplitChecker;
 use super::stale_replicas::StaleReplicaCheck;
 use crate::identity::NodeRecords;
+use crate::security::Guard;
 
 /// Interval between heartbeats while nothing changes.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -86,6 +87,7 @@ pub(crate) struct HeartbeatParts {
     pub(crate) disk: Arc<DiskMonitor>,
     pub(crate) writer: LogWriter,
     pub(crate) records: Arc<NodeRecords>,
+    pub(crate) guard: Arc<Guard>,
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) clock: Arc<HybridClock>,
 }
@@ -108,6 +110,8 @@ pub(crate) struct HeartbeatSender {
     /// This store's state according to the placement leader; `None` before the first response.
     state: Mutex<Option<StoreState>>,
     scan: Mutex<ReplicaScan>,
+    /// The version of the placement leader's security policy; the maximum before the first response.
+    leader_policy: AtomicU64,
 }
 
 impl HeartbeatSender {
@@ -122,6 +126,7 @@ impl HeartbeatSender {
             inconsistent: Mutex::default(),
             state: Mutex::default(),
             scan: Mutex::default(),
+            leader_policy: AtomicU64::new(u64::MAX),
         })
     }
 
@@ -208,7 +213,8 @@ impl HeartbeatSender {
         let changed = self.parts.queue.take();
         let (request, reported) = self.request(full, &changed);
         match self.parts.pd.heartbeat(request).await {
-            Ok(response) => {
+            Ok(mut response) => {
+                self.apply_policy(&mut response);
                 let mut led = self.led.lock();
                 for (range, is_leader) in reported {
                     match is_leader {
@@ -237,7 +243,11 @@ impl HeartbeatSender {
         let (scan, doubtful) = self.scan();
         let (ranges, reported) = self.reports(full, changed);
         let sync_time = parts.writer.sync_time(parts.runtime.now());
+        let policy = parts.guard.policy();
+        let is_newer = policy.version > self.leader_policy.load(Ordering::Relaxed);
         let request = HeartbeatRequest {
+            policy_version: policy.version,
+            policy: is_newer.then(|| (*policy).clone()),
             cluster_id: parts.cluster.get(),
             store: parts.store.id.get(),
             address: parts.store.address.clone(),
@@ -375,6 +385,15 @@ impl HeartbeatSender {
         }
         self.execute(response.operators);
         response.want_full || (leader != before && !was_full)
+    }
+
+    fn apply_policy(&self, response: &mut HeartbeatResponse) {
+        self.leader_policy.store(response.policy_version, Ordering::Relaxed);
+        if let Some(policy) = response.policy.take()
+            && let Err(error) = self.parts.guard.install(&self.parts.records, policy)
+        {
+            tracing::error!(%error, "cannot store the security policy");
+        }
     }
 
     fn note_state(&self, state: StoreState) {

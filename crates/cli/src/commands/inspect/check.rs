@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use cribwork_server::health::{Health, NoAnswer, Prober, ProblemKind, Survey, judge};
+use cribwork_server::health::{Health, NoAnswer, ProblemKind, Survey, judge};
 use cribwork_types::RuntimeExt;
 
 use crate::args::Global;
-use crate::context::Context;
 use crate::context::deadline::{Kind, within};
+use crate::context::{Context, preflight};
 use crate::output::failure::Failure;
 
 /// Time limit for a node's response. It is doubled for a second attempt if the first found no placement leader.
@@ -44,7 +44,7 @@ impl Check {
     /// Returns the last completed survey, within `--timeout`.
     pub(super) async fn run(context: &Context, wait_for: WaitFor) -> Self {
         let (runtime, timeout) = (&context.runtime, context.global.timeout());
-        let (prober, endpoints) = (Prober::new(runtime.clone()), context.options().endpoints);
+        let (prober, endpoints) = (context.prober(), context.options().endpoints);
         let started = runtime.now();
         let elapsed = || runtime.now().saturating_sub(started);
         let mut check = Self::new(prober.survey(&endpoints, RESPONSE_TIMEOUT, timeout).await);
@@ -86,13 +86,21 @@ impl Check {
         let runtime = &context.runtime;
         let left = |limit: Duration| limit.saturating_sub(runtime.now().saturating_sub(started));
         let global = Global { timeout: context.global.timeout.map(left), ..context.global.clone() };
-        let rest = Context { global, runtime: runtime.clone() };
+        let rest = Context { global, runtime: runtime.clone(), tls: context.tls.clone() };
         within(&rest, Kind::Read, async { Ok(()) }).await?;
         // A node has started in the meantime.
         match runtime.timeout(left(context.global.timeout()), Self::run(context, wait_for)).await {
             Ok(again) if again.survey.cluster().is_some() => Ok(again),
             _ => Err(check.failure()),
         }
+    }
+
+    /// Fails if no member responded because of TLS. That says nothing about the cluster's health.
+    pub(super) async fn require_admission(&self, context: &Context) -> Result<(), Failure> {
+        if self.survey.cluster().is_some() || self.may_be_slow_network() {
+            return Ok(());
+        }
+        preflight::tls_refusal(context).await.map_or(Ok(()), Err)
     }
 
     fn new(survey: Survey) -> Self {

@@ -1,7 +1,6 @@
 //! `cribwork node-config`: the settings that a running node uses.
 
 use comfy_table::Table;
-use cribwork_server::health::Prober;
 use serde::Serialize;
 
 use super::check::{Check, RESPONSE_TIMEOUT, WaitFor};
@@ -28,6 +27,7 @@ struct Setting {
 pub(super) async fn node_config(context: &Context, store: Option<u64>) -> Result<(), Failure> {
     let deadline = context.runtime.now().saturating_add(context.global.timeout());
     let check = Check::run(context, WaitFor::None).await;
+    check.require_admission(context).await?;
     let survey = &check.survey;
     let is_member = |address: &str| survey.members().any(|(at, _)| at == address);
     let found = survey.contacts.iter().find(|contact| match store {
@@ -46,7 +46,7 @@ pub(super) async fn node_config(context: &Context, store: Option<u64>) -> Result
     })?;
     let address = &contact.address;
     let limit = RESPONSE_TIMEOUT.min(deadline.saturating_sub(context.runtime.now()));
-    let report = Prober::new(context.runtime.clone()).settings(address, limit).await;
+    let report = context.prober().settings(address, limit).await;
     let report =
         report.map_err(|why| not_responding(format!("{address} is not responding: {why}")))?;
     if report.settings.is_empty() {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cribwork_client::tls::{Paths, TlsDial};
 use cribwork_client::{AdminClient, ClientOptions};
 use cribwork_server::{Config, RunningNode};
 
@@ -18,14 +19,23 @@ pub(super) fn check(config: &Config) -> Result<(), Failure> {
 }
 
 /// Initialises the node if its store is empty, and prints a status line once it is ready.
-pub(super) async fn prepare(node: &RunningNode, timeout: Duration) -> Result<(), Failure> {
+pub(super) async fn prepare(
+    node: &RunningNode,
+    paths: Option<Paths>,
+    timeout: Duration,
+) -> Result<(), Failure> {
     if node.identity().is_none() {
         node.init(1).await?;
         node.wait_ready().await;
         // With the default replication factor, every range would count as under-replicated.
-        let options = ClientOptions::new([node.grpc_addr().to_string()]);
-        let admin = AdminClient::new(options, node.runtime()).with_timeout(timeout);
-        admin.config("replication_factor", Some("1")).await?;
+        let admin = match paths.map(TlsDial::new).transpose()? {
+            // The certificate covers the advertised host, but perhaps not the bound one.
+            Some(tls) => AdminClient::from_tls(ClientOptions::new([node.advertised()]), tls)?,
+            None => {
+                AdminClient::new(ClientOptions::new([node.grpc_addr().to_string()]), node.runtime())
+            }
+        };
+        admin.with_timeout(timeout).config("replication_factor", Some("1")).await?;
     }
     node.wait_ready().await;
     let endpoint = node.advertised();

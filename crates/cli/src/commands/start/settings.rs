@@ -1,6 +1,6 @@
 //! Resolves a node's settings. In order of precedence: flags, environment variables, the file, the defaults.
 
-use cribwork_server::{Config, LogFormat, ServerError, parse_size};
+use cribwork_server::{Config, LogFormat, SecurityConfig, ServerError, parse_size};
 
 use crate::args::{Global, LogStyle, Start};
 use crate::output::failure::Failure;
@@ -11,6 +11,7 @@ const MEMORY_MIN: u64 = 128 << 20;
 /// A node's resolved settings.
 pub(super) struct Settings {
     pub(super) config: Config,
+    pub(super) security: SecurityConfig,
     /// The bytes that caches and budgets are sized for; `None` if the system does not report its memory.
     pub(super) memory: Option<u64>,
 }
@@ -24,7 +25,7 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
     }
     let node = &flags.node;
     let memory = value("memory", &node.memory, parse_memory)?.or_else(Config::available_memory);
-    let mut config = Config::load(node.config.as_deref(), memory)?;
+    let (mut config, mut security) = Config::load_secure(node.config.as_deref(), memory)?;
     let join = flags.join.as_ref().map(|lists| lists.join(","));
     let advertise = value("advertise", &node.advertise, Config::parse_address)?;
     let rebuild = value("rebuild-damaged", &flags.rebuild_damaged, Config::parse_bool)?;
@@ -43,7 +44,15 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
         None => config.log.format,
     };
     config.check()?;
-    Ok(Settings { config, memory })
+    let files = global.certificates.clone();
+    set(&mut security.certs_dir, files.certs_dir.map(Some));
+    set(&mut security.ca, files.tls_ca.map(Some));
+    set(&mut security.users_ca, files.tls_users_ca.map(Some));
+    set(&mut security.cert, files.tls_cert.map(Some));
+    set(&mut security.key, files.tls_key.map(Some));
+    set(&mut security.tls, value("tls", &node.tls, str::parse)?.map(Some));
+    security.paths()?;
+    Ok(Settings { config, security, memory })
 }
 
 /// Parses the value of a flag. A blank one counts as not given, because service files pass `--flag ${VARIABLE}`.

@@ -8,6 +8,8 @@ use cribwork_proto::cribwork::admin::{
     RangesRequest, RangesResponse, SplitRequest, SplitResponse, StatusRequest, StatusResponse,
     TransferLeaderRequest,
 };
+use cribwork_proto::cribwork::security;
+use cribwork_proto::cribwork::security::security_client::SecurityClient;
 use cribwork_types::{RangeId, StoreId};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
@@ -17,11 +19,15 @@ use crate::channel::{AdminChannel, ChannelError};
 
 pub(super) struct GrpcAdmin {
     client: AdminClient<Channel>,
+    security: SecurityClient<Channel>,
 }
 
 impl GrpcAdmin {
     pub(super) fn new(channel: Channel) -> Self {
-        Self { client: AdminClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX) }
+        Self {
+            security: SecurityClient::new(channel.clone()),
+            client: AdminClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX),
+        }
     }
 }
 
@@ -106,5 +112,20 @@ impl AdminChannel for GrpcAdmin {
         request: admin::ConfigRequest,
     ) -> Result<admin::ConfigResponse, ChannelError> {
         into_result(self.client.clone().config(request).await)
+    }
+
+    async fn who_am_i(&self) -> Result<security::WhoAmIResponse, ChannelError> {
+        into_result(self.security.clone().who_am_i(security::WhoAmIRequest {}).await)
+    }
+
+    async fn security_policy(
+        &self,
+        change: Option<security::change_request::Change>,
+    ) -> Result<security::Policy, ChannelError> {
+        let mut client = self.security.clone();
+        into_result(match change {
+            None => client.get_policy(security::GetPolicyRequest {}).await,
+            change => client.change(security::ChangeRequest { change }).await,
+        })
     }
 }

@@ -22,6 +22,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use crate::Probed;
+use crate::channel::endpoints::is_tls_code;
 use crate::channel::{AdminChannel, ChannelError, Connector, FeedChannel, PdChannel, StoreChannel};
 
 /// Tells a node that this client handles errors embedded in responses, which TiKV's clients ignore or misread.
@@ -39,6 +40,11 @@ const CONNECTION_WINDOW: u32 = 32 * 1024 * 1024;
 pub trait Dial: Send + Sync + 'static {
     /// Opens one connection to `endpoint`, which carries the connector's settings.
     fn dial(&self, endpoint: Endpoint) -> BoxFuture<Result<Channel, tonic::transport::Error>>;
+
+    /// True if its connections use TLS, so that it may dial `https` addresses.
+    fn is_tls(&self) -> bool {
+        false
+    }
 }
 
 struct TcpDial;
@@ -49,7 +55,7 @@ impl Dial for TcpDial {
     }
 }
 
-/// Opens channels over gRPC without TLS.
+/// Opens channels over gRPC; in plaintext, unless its [`Dial`] adds TLS.
 #[derive(Clone)]
 pub struct GrpcConnector {
     runtime: Arc<dyn Runtime>,
@@ -75,7 +81,12 @@ impl GrpcConnector {
     }
 
     fn endpoint(&self, address: &str) -> Result<Endpoint, ChannelError> {
-        let plain = address.trim_start_matches("http://");
+        if address.starts_with("https://") && !self.dial.is_tls() {
+            return Err(ChannelError::refused(format!(
+                "{address} needs TLS, but the client has no certificates"
+            )));
+        }
+        let plain = without_scheme(address);
         let endpoint = Endpoint::from_shared(format!("http://{plain}"))
             .map_err(|error| ChannelError::refused(format!("bad address {address}: {error}")))?
             .user_agent(USER_AGENT)
@@ -93,7 +104,8 @@ impl GrpcConnector {
         let endpoint = self.endpoint(address)?;
         match self.runtime.timeout(self.connect_timeout, self.dial.dial(endpoint)).await {
             Ok(Ok(channel)) => Ok(channel),
-            Ok(Err(error)) => Err(ChannelError::Unsent(format!("{address}: {}", chain(&error)))),
+            Ok(Err(error)) => Err(tls_refusal(address, &error)
+                .unwrap_or_else(|| ChannelError::Unsent(format!("{address}: {}", chain(&error))))),
             Err(timed_out) => Err(ChannelError::Unsent(format!("{address}: {timed_out}"))),
         }
     }
@@ -102,7 +114,13 @@ impl GrpcConnector {
 #[async_trait]
 impl Connector for GrpcConnector {
     async fn connect_store(&self, address: &str) -> Result<Arc<dyn StoreChannel>, ChannelError> {
-        let channel = self.open(address).await?;
+        // A store with a bad certificate is like one that is down: another replica may serve.
+        let channel = self.open(address).await.map_err(|error| match error {
+            ChannelError::Refused { code, message, .. } if is_tls_code(&code) => {
+                ChannelError::Unsent(message)
+            }
+            error => error,
+        })?;
         Ok(Arc::new(store::GrpcStore::new(channel, self.runtime.clone())))
     }
 
@@ -122,6 +140,27 @@ impl Connector for GrpcConnector {
         let probed = self.runtime.timeout(self.connect_timeout, probe::probe(self, endpoint));
         probed.await.unwrap_or(Probed::Inconclusive)
     }
+}
+
+fn without_scheme(address: &str) -> &str {
+    address.trim_start_matches("http://").trim_start_matches("https://")
+}
+
+/// The refusal for a connection that failed in its TLS handshake.
+#[cfg(feature = "tls")]
+fn tls_refusal(address: &str, error: &tonic::transport::Error) -> Option<ChannelError> {
+    use cribwork_types::CodedError;
+    cribwork_tls::TlsError::find(error).map(|error| ChannelError::Refused {
+        code: error.code().to_owned(),
+        message: format!("{address}: {error}"),
+        hint: error.hint().to_owned(),
+        retryable: false,
+    })
+}
+
+#[cfg(not(feature = "tls"))]
+fn tls_refusal(_: &str, _: &tonic::transport::Error) -> Option<ChannelError> {
+    None
 }
 
 /// Formats an error with its sources: tonic hides "connection refused" in a source.

@@ -268,7 +268,7 @@ fn unconvertible(error: ConvertError) -> ChannelError {
 
 fn address_of(member: &pdpb::Member) -> Option<String> {
     let url = member.client_urls.first()?;
-    Some(url.trim_start_matches("http://").to_owned())
+    Some(super::without_scheme(url).to_owned())
 }
 
 fn members_of(response: pdpb::GetMembersResponse) -> Result<Members, ChannelError> {

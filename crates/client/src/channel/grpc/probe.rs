@@ -10,8 +10,9 @@ use cribwork_types::ClusterId;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::GrpcConnector;
-use crate::Probed;
+use super::{GrpcConnector, channel_error, tls_refusal};
+use crate::channel::endpoints::is_tls_code;
+use crate::{ChannelError, Probed};
 
 /// An uninitialised node sets this metadata if its join list names no other node.
 const STANDALONE_METADATA: &str = "cribwork-standalone";
@@ -23,7 +24,9 @@ pub(super) async fn probe(connector: &GrpcConnector, address: &str) -> Probed {
     };
     let channel = match connector.dial.dial(endpoint).await {
         Ok(channel) => channel,
-        Err(error) => return connect_failure(&error),
+        Err(error) => {
+            return tls_refusal(address, &error).map_or_else(|| connect_failure(&error), refused);
+        }
     };
     let status =
         match PdClient::new(channel.clone()).get_members(GetMembersRequest::default()).await {
@@ -39,6 +42,7 @@ pub(super) async fn probe(connector: &GrpcConnector, address: &str) -> Probed {
         Some("CW-SERVER-UNINITIALISED") => {
             Probed::Uninitialised { standalone: standalone(channel).await }
         }
+        Some(code) if is_tls_code(code) => refused(channel_error(status)),
         Some(_) => Probed::Inconclusive,
         None if status.code() == Code::Unimplemented => {
             Probed::Foreign("it is another gRPC service".to_owned())
@@ -46,6 +50,15 @@ pub(super) async fn probe(connector: &GrpcConnector, address: &str) -> Probed {
         // A status has a source only if the connection failed.
         None if status.source().is_some() => Probed::Foreign("it does not speak gRPC".to_owned()),
         None => Probed::Inconclusive,
+    }
+}
+
+fn refused(error: ChannelError) -> Probed {
+    match error {
+        ChannelError::Refused { code, message, hint, .. } => {
+            Probed::Refused { code, message, hint }
+        }
+        _ => Probed::Inconclusive,
     }
 }
 

@@ -12,7 +12,7 @@ fn joined((key, value): Row) -> Vec<u8> {
 }
 
 /// One valid row of each kind.
-fn sample_rows() -> [Row; 12] {
+fn sample_rows() -> [Row; 13] {
     let info = StoreInfo { id: StoreId(7), address: "a:1".into(), ..StoreInfo::default() };
     let point = ServiceSafePoint { service: "backup".into(), expires_ms: 5, safe_point: 6 };
     let descriptor = RangeDescriptor { id: RangeId(3), ..RangeDescriptor::default() };
@@ -32,6 +32,7 @@ fn sample_rows() -> [Row; 12] {
     };
     [
         cursor("index", Some(&followed)),
+        security(&Policy { version: 2, tls: 3, revoked: vec![Default::default()] }),
         cluster(3),
         ids(&IdAllocator::new()),
         window(9),

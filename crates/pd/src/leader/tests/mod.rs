@@ -8,4 +8,5 @@ pub(crate) mod harness;
 mod heartbeats;
 mod labels;
 mod merges;
+mod security;
 mod tables;

@@ -1,0 +1,84 @@
+//! `cert revoke`, `cert list --revoked` and `whoami`.
+
+use cribwork_client::proto::security::change_request::Change;
+use cribwork_client::proto::security::{CertificateId, Policy};
+use cribwork_tls::read_certificates;
+use serde::Serialize;
+
+use crate::args::Revoke;
+use crate::context::Context;
+use crate::output::failure::Failure;
+use crate::output::{print, print_fields, table};
+
+#[derive(Serialize)]
+struct Revoked {
+    serial: String,
+    /// Empty for any issuer.
+    issuer: String,
+}
+
+#[derive(Serialize)]
+struct Identity {
+    user: String,
+    tls: bool,
+    /// Null without a certificate.
+    serial: Option<String>,
+    expires: Option<String>,
+}
+
+/// The change that the arguments of `cert revoke` describe.
+pub(super) fn change(context: &Context, flags: Revoke) -> Result<Change, Failure> {
+    let file = match &flags.name {
+        Some(name) => context.global.certificates.of_user(name)?.certificate,
+        None => flags.file,
+    };
+    let id = match (flags.serial, file) {
+        (Some(serial), _) => CertificateId { serial, issuer: String::new() },
+        (None, Some(file)) => {
+            let first = read_certificates(&file)?.swap_remove(0);
+            if first.is_authority {
+                let hint = "remove it from ca.crt or users-ca.crt on every node";
+                return Err(Failure::usage("an authority cannot be revoked", hint));
+            }
+            CertificateId { serial: first.serial, issuer: first.issuer }
+        }
+        (None, None) => {
+            return Err(Failure::usage(
+                "anonymous has no certificate",
+                "use `cribwork config set tls required`",
+            ));
+        }
+    };
+    Ok(if flags.undo { Change::Reinstate(id.serial) } else { Change::Revoke(id) })
+}
+
+pub(super) async fn revoke(context: &Context, change: Change) -> Result<(), Failure> {
+    print_revoked(context, context.admin().change_security_policy(change).await?)
+}
+
+pub(super) async fn revoked(context: &Context) -> Result<(), Failure> {
+    print_revoked(context, context.admin().security_policy().await?)
+}
+
+fn print_revoked(context: &Context, policy: Policy) -> Result<(), Failure> {
+    let row = |CertificateId { serial, issuer }| Revoked { serial, issuer };
+    let revoked: Vec<_> = policy.revoked.into_iter().map(row).collect();
+    print(context.global.output, &revoked, |revoked| {
+        let mut rows = table(["REVOKED SERIAL", "ISSUER"]);
+        for it in revoked {
+            rows.add_row([&*it.serial, if it.issuer.is_empty() { "any" } else { &it.issuer }]);
+        }
+        rows
+    })
+}
+
+pub(crate) async fn whoami(context: &Context) -> Result<(), Failure> {
+    let seen = context.admin().who_am_i().await?;
+    let identity = Identity {
+        user: seen.user,
+        tls: seen.tls,
+        expires: seen.certificate.is_some().then_some(seen.expires),
+        serial: seen.certificate.map(|id| id.serial),
+    };
+    print_fields(context.global.output, &identity)
+}

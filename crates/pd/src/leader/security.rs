@@ -1,0 +1,101 @@
+//! Stores the cluster's security policy. Nodes interpret it; the placement leader only orders its versions.
+
+use cribwork_proto::cribwork::security::policies_client::PoliciesClient;
+use cribwork_proto::cribwork::security::{CommitRequest, Policy};
+use cribwork_rpc::ServerError;
+use cribwork_types::{BoxFuture, FeatureLevel};
+
+use super::state::LeaderState;
+use super::{PlacementDriver, forwarded, meta_storage};
+
+impl LeaderState {
+    fn check_security(&self) -> Result<(), ServerError> {
+        match self.features >= FeatureLevel::SECURITY {
+            true => Ok(()),
+            false if self.known().any(|(_, level)| level.is_none()) => {
+                Err(ServerError::Timeout { what: "waiting for the feature level of every store" })
+            }
+            false if self.common_level() >= FeatureLevel::SECURITY => {
+                Err(ServerError::Timeout { what: "raising the feature level" })
+            }
+            false => Err(ServerError::Invalid(
+                "the security policy cannot change until all nodes are upgraded and hold_features is off"
+                    .to_owned(),
+            )),
+        }
+    }
+
+    /// The policy for a store that has `version`; `None` if it is not newer.
+    pub(super) fn policy_after(&self, version: u64) -> Option<Policy> {
+        (self.security.version > version).then(|| self.security.clone())
+    }
+}
+
+impl PlacementDriver {
+    /// Stores `policy` if the stored one has `base_version`. Returns the stored policy afterwards, so `None` only
+    /// reads it.
+    ///
+    /// # Errors
+    /// [`ServerError`] if there is no placement leader, or a node runs an older build.
+    pub async fn commit_policy(
+        &self,
+        base_version: u64,
+        policy: Option<Policy>,
+    ) -> Result<Policy, ServerError> {
+        let request = CommitRequest { cluster_id: self.cluster().get(), base_version, policy };
+        self.serve_commit_policy(request, false).await
+    }
+
+    /// Serves the `Commit` RPC, as [`Self::commit_policy`].
+    pub async fn serve_commit_policy(
+        &self,
+        request: CommitRequest,
+        was_forwarded: bool,
+    ) -> Result<Policy, ServerError> {
+        let remote = |address: String| -> BoxFuture<_> {
+            let (driver, request) = (self.clone(), request.clone());
+            Box::pin(async move {
+                let mut client = PoliciesClient::new(driver.parts().peers.channel(&address).await?);
+                Ok(client.commit(forwarded(request)).await?.into_inner())
+            })
+        };
+        let local = || -> BoxFuture<_> {
+            // In a task of its own: a change that is cancelled midway would leave the leader's cache out of date.
+            let (done, outcome) = tokio::sync::oneshot::channel();
+            let (driver, CommitRequest { base_version, policy, .. }) =
+                (self.clone(), request.clone());
+            let work =
+                async move { drop(done.send(driver.commit_here(base_version, policy).await)) };
+            self.parts().runtime.spawn(Box::pin(work));
+            Box::pin(async move { outcome.await.unwrap_or(Err(ServerError::Shutdown)) })
+        };
+        self.route(was_forwarded, local, remote).await
+    }
+
+    async fn commit_here(&self, base: u64, policy: Option<Policy>) -> Result<Policy, ServerError> {
+        // Proves that this node still leads, in case nothing is written.
+        self.take_timestamps(1).await?;
+        let plan = |state: &LeaderState| {
+            state.check_security()?;
+            Ok(match policy.filter(|it| state.security.version == base && it.version > base) {
+                Some(policy) => (vec![meta_storage::security(&policy)], policy),
+                None => (Vec::new(), state.security.clone()),
+            })
+        };
+        self.change(plan, |state, policy| state.security = policy.clone()).await
+    }
+
+    /// Adopts a store's copy if it is newer than the stored policy, which a loss-of-quorum recovery may have lost.
+    pub(super) async fn adopt_policy(&self, copy: &Policy) -> Result<(), ServerError> {
+        let plan = |state: &LeaderState| {
+            let adopts = copy.version > state.security.version && state.check_security().is_ok();
+            Ok((adopts.then(|| meta_storage::security(copy)).into_iter().collect(), adopts))
+        };
+        let adopt = |state: &mut LeaderState, adopts: &bool| {
+            if *adopts {
+                state.security = copy.clone();
+            }
+        };
+        self.change(plan, adopt).await.map(drop)
+    }
+}

@@ -1,0 +1,243 @@
+//! Changes the security policy. The node that receives the request checks it, has the placement leader store it, and
+//! then installs it on every node. Heartbeats bring it to the nodes that were missed.
+//!
+//! Nodes learn of a change at different moments. So the TLS level passes through [`TlsLevel::Dial`] in both
+//! directions: no node demands a node certificate while another still connects in plaintext.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cribwork_proto::cribwork::security::change_request::Change;
+use cribwork_proto::cribwork::security::policies_client::PoliciesClient;
+use cribwork_proto::cribwork::security::{
+    CertificateId, InstallRequest, NodeSecurity, Policy, TlsLevel,
+};
+use cribwork_rpc::{ServerError, StoreInfo};
+use cribwork_types::RuntimeExt;
+use futures::future::join_all;
+use tonic::Code;
+
+use crate::security::Session;
+use crate::security::policy::{changed, id_of, level_of, parse_serial, refusal, revokes};
+use crate::state::NodeState;
+
+/// Timeout of a call to one node.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the nodes have to reconnect over TLS, and how often that is checked.
+const REDIAL_TIMEOUT: Duration = Duration::from_secs(4);
+const REDIAL_POLL: Duration = Duration::from_millis(50);
+/// Attempts to commit a change, if other changes intervene.
+const COMMIT_ATTEMPTS: usize = 8;
+
+type Answers = Vec<(StoreInfo, Result<NodeSecurity, ServerError>)>;
+
+fn refused(message: impl Into<String>, hint: &str) -> ServerError {
+    refusal(Code::FailedPrecondition, "CW-SECURITY-REFUSED", message, hint)
+}
+
+fn name(store: &StoreInfo) -> String {
+    format!("store {} at {}", store.id, store.address)
+}
+
+/// One request to change the policy.
+pub(super) struct PolicyChange {
+    pub(super) node: Arc<NodeState>,
+    pub(super) session: Arc<Session>,
+}
+
+impl PolicyChange {
+    /// Makes the change in a task of its own, so that a caller that gives up does not stop it halfway.
+    pub(super) async fn run(self, change: Change) -> Result<Policy, ServerError> {
+        let runtime = self.node.runtime.clone();
+        super::detached(&*runtime, Box::pin(async move { self.make(change).await })).await
+    }
+
+    async fn make(&self, change: Change) -> Result<Policy, ServerError> {
+        match change {
+            Change::Tls(level) => match TlsLevel::try_from(level) {
+                Ok(TlsLevel::Dial) | Err(_) => {
+                    Err(ServerError::Invalid(format!("the TLS level {level} cannot be set")))
+                }
+                Ok(level) => self.set_level(level).await,
+            },
+            Change::Revoke(id) => {
+                self.require_certificate("revoking a certificate")?;
+                let id = CertificateId { serial: parse_serial(&id.serial)?, ..id };
+                self.check_unused(&id).await?;
+                Ok(self.publish(Change::Revoke(id), None).await?.0)
+            }
+            Change::Reinstate(serial) => {
+                self.require_certificate("undoing a revocation")?;
+                Ok(self.publish(Change::Reinstate(parse_serial(&serial)?), None).await?.0)
+            }
+        }
+    }
+
+    fn require_certificate(&self, action: &str) -> Result<(), ServerError> {
+        match self.session.caller().has_certificate() {
+            true => Ok(()),
+            false => Err(refused(
+                format!("{action} needs a connection with a certificate"),
+                "run the command with --certs-dir",
+            )),
+        }
+    }
+
+    /// Refuses a revocation that would lock out its caller or a running node.
+    async fn check_unused(&self, entry: &CertificateId) -> Result<(), ServerError> {
+        let is_revoked = |id: &CertificateId| revokes(entry, &id.serial, &id.issuer);
+        if self.session.certificate().is_some_and(|own| is_revoked(&id_of(&own.info))) {
+            let why = "this is the caller's own certificate: revoke it with another one";
+            return Err(ServerError::Invalid(why.to_owned()));
+        }
+        for (store, answer) in self.call_all(None, false).await? {
+            if answer.is_ok_and(|it| it.certificate.as_ref().is_some_and(is_revoked)) {
+                return Err(ServerError::Invalid(format!(
+                    "{} uses this certificate: replace it there, or stop that node",
+                    name(&store)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    async fn set_level(&self, wanted: TlsLevel) -> Result<Policy, ServerError> {
+        let mut current =
+            level_of(&self.newest(&self.node.running()?.pd.commit_policy(0, None).await?));
+        if wanted == TlsLevel::Required || (wanted < current && current >= TlsLevel::Dial) {
+            self.require_certificate("requiring TLS or lowering the setting")?;
+        }
+        if wanted >= TlsLevel::Peers && current < TlsLevel::Peers {
+            self.check_handshakes().await?;
+            self.publish(Change::Tls(TlsLevel::Dial.into()), Some(current)).await?;
+            current = TlsLevel::Dial;
+            self.await_redial().await?;
+        } else if wanted < TlsLevel::Peers && current >= TlsLevel::Dial {
+            let (_, nodes) =
+                self.publish(Change::Tls(TlsLevel::Dial.into()), Some(current)).await?;
+            current = TlsLevel::Dial;
+            let strict = nodes.iter().filter(|it| it.tls >= TlsLevel::Peers.into()).count();
+            if strict > 0 && strict < nodes.len() {
+                return Err(refused(
+                    "the flags of some nodes demand TLS from their peers, so all nodes keep connecting over TLS",
+                    "restart those nodes with --tls accept, and run the command again",
+                ));
+            }
+        }
+        Ok(self.publish(Change::Tls(wanted.into()), Some(current)).await?.0)
+    }
+
+    /// Checks that every store can connect to every other over TLS.
+    async fn check_handshakes(&self) -> Result<(), ServerError> {
+        let answers = self.call_all(None, true).await?;
+        let own = answers.iter().filter_map(|(store, answer)| match answer {
+            Err(error) => Some(format!("{} does not respond: {error}", name(store))),
+            Ok(it) => {
+                it.certificate.is_none().then(|| format!("{} has no certificates", name(store)))
+            }
+        });
+        let of_peers = answers.iter().filter_map(|(store, answer)| {
+            let failure = Some(&answer.as_ref().ok()?.probe_failure).filter(|it| !it.is_empty())?;
+            Some(format!("{} cannot connect over TLS: {failure}", name(store)))
+        });
+        match own.chain(of_peers).next() {
+            None => Ok(()),
+            Some(why) => {
+                Err(refused(why, "first restart every node with --certs-dir DIR --tls accept"))
+            }
+        }
+    }
+
+    /// Waits until no stream of Raft messages is plaintext.
+    async fn await_redial(&self) -> Result<(), ServerError> {
+        let runtime = &self.node.runtime;
+        let deadline = runtime.now() + REDIAL_TIMEOUT;
+        loop {
+            let mut answers = self.call_all(None, false).await?.into_iter();
+            let late =
+                answers.find(|(_, it)| !it.as_ref().is_ok_and(|it| it.plaintext_peer_streams == 0));
+            match late {
+                None => return Ok(()),
+                Some((store, _)) if runtime.now() >= deadline => {
+                    let why =
+                        format!("not all peers of {} have reconnected over TLS", name(&store));
+                    return Err(refused(why, "check `cribwork status`, and run the command again"));
+                }
+                Some(_) => runtime.sleep(REDIAL_POLL).await,
+            }
+        }
+    }
+
+    /// Commits `change`, and installs the result on every node. `from` is the level for which it was checked.
+    async fn publish(
+        &self,
+        change: Change,
+        from: Option<TlsLevel>,
+    ) -> Result<(Policy, Vec<NodeSecurity>), ServerError> {
+        let policy = self.commit(&change, from).await?;
+        let (mut nodes, mut missed) = (Vec::new(), Vec::new());
+        for (store, answer) in self.call_all(Some(&policy), false).await? {
+            match answer {
+                Ok(node) => nodes.push(node),
+                Err(error) => missed.push(format!("{} ({error})", name(&store))),
+            }
+        }
+        if missed.is_empty() {
+            return Ok((policy, nodes));
+        }
+        Err(refusal(
+            Code::FailedPrecondition,
+            "CW-SECURITY-INCOMPLETE",
+            format!("the change is stored, but has not reached {}", missed.join(", ")),
+            "that node keeps its old policy until it is back; run the command again to confirm",
+        ))
+    }
+
+    /// The stored policy, or this node's copy if a loss-of-quorum recovery has left that the newer one.
+    fn newest(&self, stored: &Policy) -> Policy {
+        let own = self.node.guard.policy();
+        if own.version > stored.version { &*own } else { stored }.clone()
+    }
+
+    async fn commit(&self, change: &Change, from: Option<TlsLevel>) -> Result<Policy, ServerError> {
+        let pd = &self.node.running()?.pd;
+        let mut stored = pd.commit_policy(0, None).await?;
+        for _ in 0..COMMIT_ATTEMPTS {
+            let base = self.newest(&stored);
+            let next = changed(&base, change)?;
+            if next == stored {
+                return Ok(stored);
+            }
+            if from.is_some_and(|from| from != level_of(&base)) {
+                return Err(refused(
+                    "the setting tls was changed in the meantime",
+                    "check it, and run the command again",
+                ));
+            }
+            let next = Policy { version: base.version.saturating_add(1), ..next };
+            stored = pd.commit_policy(stored.version, Some(next)).await?;
+        }
+        Err(ServerError::Busy { what: "the queue of changes to the security policy" })
+    }
+
+    /// Calls `Install` on every store that has not left the cluster.
+    async fn call_all(&self, policy: Option<&Policy>, probe: bool) -> Result<Answers, ServerError> {
+        let (node, running) = (&self.node, self.node.running()?);
+        let mut stores = node.addresses.all();
+        stores.retain(|store| !store.is_decommissioned());
+        let probe = stores.iter().filter(|_| probe).map(|store| store.address.clone()).collect();
+        let request =
+            InstallRequest { cluster_id: running.cluster().get(), policy: policy.cloned(), probe };
+        let call = |store: StoreInfo| async {
+            let install = async {
+                let mut client = PoliciesClient::new(node.peers.channel(&store.address).await?);
+                Ok(client.install(request.clone()).await?.into_inner())
+            };
+            let answer = node.runtime.timeout(INSTALL_TIMEOUT, install).await;
+            let answer = answer.unwrap_or(Err(ServerError::Timeout { what: "the call" }));
+            let answer = answer.inspect_err(|_| node.peers.forget(&store.address));
+            (store, answer)
+        };
+        Ok(join_all(stores.into_iter().map(call)).await)
+    }
+}

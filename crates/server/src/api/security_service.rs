@@ -1,0 +1,126 @@
+//! The services `Security`, for operators, and `Policies`, between nodes; and the cluster setting `tls`.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use cribwork_pd::{ExternalSetting, is_forwarded};
+use cribwork_proto::cribwork::admin::Setting;
+use cribwork_proto::cribwork::security::change_request::Change;
+use cribwork_proto::cribwork::security::policies_server::Policies;
+use cribwork_proto::cribwork::security::security_server::Security;
+use cribwork_proto::cribwork::security::{
+    ChangeRequest, CommitRequest, GetPolicyRequest, InstallRequest, NodeSecurity, Policy,
+    WhoAmIRequest, WhoAmIResponse,
+};
+use cribwork_rpc::ServerError;
+use cribwork_tls::ANONYMOUS;
+use cribwork_types::RuntimeExt;
+use futures::future::join_all;
+use tonic::{Extensions, Request, Response, Status};
+
+use super::policy_change::PolicyChange;
+use crate::security::policy::{Caller, id_of, level_name, parse_level};
+use crate::security::{Session, connect_tls};
+use crate::state::NodeState;
+
+/// Timeout of the handshakes that an `Install` call requests.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const TLS_MEANING: &str = "Which traffic must use TLS: off, accept, peers (between nodes) or required (all). A node's --tls flag holds if it is stricter.";
+
+#[derive(Clone)]
+pub(crate) struct SecurityService(pub(crate) Weak<NodeState>);
+
+fn session_of(extensions: &Extensions) -> Result<Arc<Session>, ServerError> {
+    let missing = || ServerError::Invalid("this call must arrive on the gRPC port".to_owned());
+    extensions.get::<Arc<Session>>().cloned().ok_or_else(missing)
+}
+
+impl SecurityService {
+    fn node(&self) -> Result<Arc<NodeState>, ServerError> {
+        self.0.upgrade().ok_or(ServerError::Shutdown)
+    }
+
+    async fn make(&self, caller: &Extensions, change: Change) -> Result<Policy, ServerError> {
+        PolicyChange { node: self.node()?, session: session_of(caller)? }.run(change).await
+    }
+}
+
+#[tonic::async_trait]
+impl Security for SecurityService {
+    async fn who_am_i(
+        &self,
+        request: Request<WhoAmIRequest>,
+    ) -> Result<Response<WhoAmIResponse>, Status> {
+        let session = session_of(request.extensions())?;
+        let certificate = session.certificate().map(|certificate| &certificate.info);
+        Ok(Response::new(WhoAmIResponse {
+            user: certificate.map_or(ANONYMOUS, |it| &it.name).to_owned(),
+            tls: session.caller() != Caller::Plaintext,
+            certificate: certificate.map(id_of),
+            expires: certificate.map(|it| it.expiry()).unwrap_or_default(),
+        }))
+    }
+
+    async fn get_policy(&self, _: Request<GetPolicyRequest>) -> Result<Response<Policy>, Status> {
+        Ok(Response::new(Policy::clone(&self.node()?.guard.policy())))
+    }
+
+    async fn change(&self, request: Request<ChangeRequest>) -> Result<Response<Policy>, Status> {
+        let (_, caller, request) = request.into_parts();
+        let missing = || ServerError::Invalid("the request names no change".to_owned());
+        Ok(Response::new(self.make(&caller, request.change.ok_or_else(missing)?).await?))
+    }
+}
+
+#[tonic::async_trait]
+impl ExternalSetting for SecurityService {
+    fn key(&self) -> &'static str {
+        "tls"
+    }
+
+    fn get(&self) -> Result<Setting, ServerError> {
+        let value = level_name(self.node()?.guard.level()).to_owned();
+        Ok(Setting { key: self.key().to_owned(), value, meaning: TLS_MEANING.to_owned() })
+    }
+
+    async fn set(&self, caller: &Extensions, value: &str) -> Result<(), ServerError> {
+        self.make(caller, Change::Tls(parse_level(value)?.into())).await.map(drop)
+    }
+}
+
+#[tonic::async_trait]
+impl Policies for SecurityService {
+    async fn commit(&self, request: Request<CommitRequest>) -> Result<Response<Policy>, Status> {
+        let (node, was_forwarded) = (self.node()?, is_forwarded(&request));
+        node.check_cluster(request.get_ref().cluster_id)?;
+        let pd = &node.running()?.pd;
+        Ok(Response::new(pd.serve_commit_policy(request.into_inner(), was_forwarded).await?))
+    }
+
+    async fn install(
+        &self,
+        request: Request<InstallRequest>,
+    ) -> Result<Response<NodeSecurity>, Status> {
+        let (node, InstallRequest { cluster_id, policy, probe }) =
+            (self.node()?, request.into_inner());
+        node.check_cluster(cluster_id)?;
+        if let Some(policy) = policy {
+            node.guard.install(&node.records, policy)?;
+        }
+        // Only the addresses of stores, so that a caller cannot make the node connect elsewhere.
+        let mut stores = node.addresses.all();
+        stores.retain(|store| probe.contains(&store.address));
+        let handshakes = stores.into_iter().map(|store| try_handshake(&node, store.address));
+        let failure = join_all(handshakes).await.into_iter().find_map(Result::err);
+        let probe_failure = failure.unwrap_or_default();
+        Ok(Response::new(NodeSecurity { probe_failure, ..node.guard.describe() }))
+    }
+}
+
+async fn try_handshake(node: &NodeState, address: String) -> Result<(), String> {
+    let connecting = connect_tls(node.guard.clone(), address.clone());
+    match node.runtime.timeout(PROBE_TIMEOUT, connecting).await {
+        Ok(connected) => connected.map(drop).map_err(|error| error.to_string()),
+        Err(timed_out) => Err(format!("{address}: {timed_out}")),
+    }
+}

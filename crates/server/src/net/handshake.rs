@@ -1,0 +1,132 @@
+//! Tells TLS from plaintext by a connection's first byte, and runs the handshake.
+//!
+//! The handshake advances when the connection's own task reads or writes, so a slow client never delays the listener.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use cribwork_tls::{Protocol, TlsError};
+use cribwork_types::{BoxFuture, Runtime, RuntimeExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+
+use super::network::{Accepted, Io};
+use crate::security::{Guard, Handshake, Session};
+
+/// Time limit for the first byte and the handshake together.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The type of a TLS handshake record. No HTTP request starts with this byte.
+const TLS_HANDSHAKE: u8 = 0x16;
+
+/// A stream that may not be ready yet, or may start with a byte that was already read.
+pub(super) enum Negotiated {
+    Pending(BoxFuture<io::Result<Box<dyn Io>>>),
+    Ready { io: Box<dyn Io>, first: Option<u8> },
+    Failed,
+}
+
+impl Negotiated {
+    pub(super) fn start(
+        Accepted { io, peer }: Accepted,
+        protocol: Protocol,
+        guard: Arc<Guard>,
+        session: Arc<Session>,
+        runtime: Arc<dyn Runtime>,
+    ) -> Self {
+        Self::Pending(Box::pin(async move {
+            let negotiating = negotiate(io, peer, protocol, &guard, &session);
+            runtime.timeout(HANDSHAKE_TIMEOUT, negotiating).await.unwrap_or_else(|_| {
+                let why = format!("the client did not finish it within {HANDSHAKE_TIMEOUT:?}");
+                guard.handshake_failed(peer, &TlsError::Invalid(why));
+                Err(io::ErrorKind::TimedOut.into())
+            })
+        }))
+    }
+
+    fn poll_io(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut dyn Io>>> {
+        if let Self::Pending(negotiating) = self {
+            let negotiated = ready!(negotiating.as_mut().poll(context));
+            *self = negotiated.map_or(Self::Failed, |io| Self::Ready { io, first: None });
+        }
+        Poll::Ready(match self {
+            Self::Ready { io, .. } => Ok(Pin::new(&mut **io)),
+            _ => Err(io::ErrorKind::ConnectionAborted.into()),
+        })
+    }
+}
+
+async fn negotiate(
+    mut io: Box<dyn Io>,
+    peer: SocketAddr,
+    protocol: Protocol,
+    guard: &Guard,
+    session: &Session,
+) -> io::Result<Box<dyn Io>> {
+    let first = io.read_u8().await?;
+    let stream = Negotiated::Ready { io, first: Some(first) };
+    let Some(tls) = guard.certificates().filter(|_| first == TLS_HANDSHAKE) else {
+        return Ok(Box::new(stream));
+    };
+    let (stream, certificate) = tls.accept(protocol, stream).await.inspect_err(|error| {
+        let explained = match TlsError::of_handshake("the client's certificate", error) {
+            Some(TlsError::Plaintext) | None => TlsError::Invalid(error.to_string()),
+            Some(explained) => explained,
+        };
+        guard.handshake_failed(peer, &explained);
+    })?;
+    session.complete(Handshake { certificate });
+    // A revocation during the handshake has found no certificate in the session.
+    if session.certificate().is_some_and(|certificate| guard.is_revoked(&certificate.info)) {
+        return Err(io::ErrorKind::ConnectionAborted.into());
+    }
+    Ok(Box::new(stream))
+}
+
+impl AsyncRead for Negotiated {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if let Self::Ready { first, .. } = &mut *self
+            && let Some(byte) = first.take_if(|_| buffer.remaining() > 0)
+        {
+            buffer.put_slice(&[byte]);
+            return Poll::Ready(Ok(()));
+        }
+        ready!(self.poll_io(context))?.poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for Negotiated {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_io(context))?.poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffers: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_io(context))?.poll_write_vectored(context, buffers)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_io(context))?.poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_io(context))?.poll_shutdown(context)
+    }
+}

@@ -1,0 +1,60 @@
+//! Opens a node's connections to other nodes.
+
+use std::sync::Arc;
+
+use cribwork_proto::cribwork::security::TlsLevel;
+use cribwork_tls::{TlsError, connect_channel};
+use cribwork_transport::{Connector, TransportError, tune_endpoint};
+use cribwork_types::BoxFuture;
+use tonic::transport::{Channel, Endpoint, Uri};
+
+use super::Guard;
+
+/// Connects over TLS once the level says so, and through the node's network before that. It never falls back.
+pub(crate) struct NodeConnector {
+    pub(crate) plaintext: Arc<dyn Connector>,
+    pub(crate) guard: Arc<Guard>,
+}
+
+impl Connector for NodeConnector {
+    fn connect(&self, address: &str) -> BoxFuture<Result<Channel, TransportError>> {
+        match self.guard.level() >= TlsLevel::Dial {
+            true => Box::pin(connect_tls(self.guard.clone(), address.to_owned())),
+            false => self.plaintext.connect(address),
+        }
+    }
+
+    fn generation(&self) -> u64 {
+        self.guard.generation()
+    }
+}
+
+/// Connects to the node at `address` with this node's certificate.
+pub(crate) async fn connect_tls(
+    guard: Arc<Guard>,
+    address: String,
+) -> Result<Channel, TransportError> {
+    // The scheme only concerns tonic's own TLS, which cannot reload certificates.
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| {
+        TransportError::InvalidAddress { address: address.clone(), why: error.to_string() }
+    })?;
+    let dial = move |uri: Uri| {
+        let guard = guard.clone();
+        async move {
+            let missing = || TlsError::Invalid("this node has no certificates".to_owned());
+            let dialed = guard.certificates().ok_or_else(missing)?.client().dial(&uri).await?;
+            match guard.admit_dialled(uri.to_string(), &dialed.1) {
+                false => {
+                    Err(TlsError::Revoked("the node's certificate is revoked".to_owned()).into())
+                }
+                true => Ok(dialed),
+            }
+        }
+    };
+    connect_channel(tune_endpoint(endpoint), dial).await.map_err(|error| {
+        let causes =
+            std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
+        let why = causes.last().map(ToString::to_string).unwrap_or_default();
+        TransportError::Unreachable { address, why }
+    })
+}

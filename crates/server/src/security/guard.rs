@@ -1,0 +1,330 @@
+//! [`Guard`]: the node's certificates, its copy of the policy, and the connections that depend on them.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use cribwork_proto::cribwork::security::{NodeSecurity, Policy, TlsLevel};
+use cribwork_rpc::ServerError;
+use cribwork_tls::{CertificateInfo, NodeTls, Paths, TlsError};
+use cribwork_types::{CodedError, Runtime, RuntimeExt};
+use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
+use tokio::sync::Notify;
+use tonic::Code;
+
+use super::metrics::TlsMetrics;
+use super::policy::{self, Rule, id_of, level_name, level_of, refusal, revokes};
+use super::session::Session;
+use crate::config::{SecurityConfig, TlsMode};
+use crate::identity::NodeRecords;
+
+/// Interval at which the files are reread.
+const RELOAD_PERIOD: Duration = Duration::from_secs(10);
+/// Interval at which open connections are checked for expired certificates.
+const SWEEP_PERIOD: Duration = Duration::from_secs(1);
+/// At most one failed handshake is logged in this time.
+const LOG_PERIOD: Duration = Duration::from_secs(1);
+/// Addresses whose certificates are remembered. No cluster has this many, so the others are stale.
+const DIALLED_MAX: usize = 4096;
+/// The path of the stream of Raft messages.
+const PEER_STREAM: &str = "/cribwork.peer.Peer/Deliver";
+
+/// A [`TlsError`] as the error of a node, with the same code and hint.
+fn tls_error(error: &TlsError) -> ServerError {
+    refusal(Code::FailedPrecondition, error.code(), error.to_string(), error.hint())
+}
+
+/// Decides which connections and calls the node admits.
+pub(crate) struct Guard {
+    pub(crate) config: SecurityConfig,
+    paths: Option<Paths>,
+    runtime: Arc<dyn Runtime>,
+    certificates: ArcSwapOption<NodeTls>,
+    policy: Arc<ArcSwap<Policy>>,
+    /// Held while a policy is stored and installed.
+    installing: Mutex<()>,
+    /// Rises whenever connections to other nodes must be opened again.
+    generation: AtomicU64,
+    /// The inbound connections, if the node has certificates. Every sweep drops the closed ones.
+    sessions: Mutex<Vec<Weak<Session>>>,
+    /// The certificate of the node that was last dialled at each address.
+    dialled: Mutex<BTreeMap<String, CertificateInfo>>,
+    reload: Notify,
+    /// When the next failed handshake may be logged, by the runtime clock.
+    log_at: Mutex<Duration>,
+    metrics: TlsMetrics,
+}
+
+impl Guard {
+    /// Reads and validates the certificates, if `config` names any.
+    pub(crate) fn new(
+        config: SecurityConfig,
+        runtime: Arc<dyn Runtime>,
+    ) -> Result<Arc<Self>, ServerError> {
+        let guard = Self {
+            paths: config.paths()?,
+            config,
+            runtime,
+            certificates: ArcSwapOption::empty(),
+            policy: Arc::default(),
+            installing: Mutex::default(),
+            generation: AtomicU64::new(0),
+            sessions: Mutex::default(),
+            dialled: Mutex::default(),
+            reload: Notify::new(),
+            log_at: Mutex::default(),
+            metrics: TlsMetrics::default(),
+        };
+        guard.load(None).map_err(|error| tls_error(&error))?;
+        Ok(Arc::new(guard))
+    }
+
+    /// Enforces the policy that the store holds.
+    pub(crate) fn restore(&self, records: &NodeRecords) -> Result<(), ServerError> {
+        let policy = records.policy()?;
+        self.check_supported(&policy)?;
+        self.set_policy(policy);
+        Ok(())
+    }
+
+    fn check_supported(&self, policy: &Policy) -> Result<(), ServerError> {
+        if self.paths.is_none() && level_of(policy) >= TlsLevel::Dial {
+            let why = "this store's cluster uses TLS between its nodes: start it with --certs-dir";
+            return Err(ServerError::Config(why.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Prepares for serving from `records`, and checks that the certificate covers the advertised `host`.
+    pub(crate) fn open(
+        &self,
+        records: &NodeRecords,
+        host: &str,
+        registry: &mut Registry,
+    ) -> Result<(), ServerError> {
+        // A store that was set aside has left its policy in memory. The new one must store it again.
+        let policy = self.policy();
+        if policy.version > records.policy()?.version {
+            records.save_policy(&policy)?;
+        }
+        if self.paths.is_some() {
+            self.metrics.register(registry);
+        }
+        self.load(Some(host)).map(drop).map_err(|error| tls_error(&error))
+    }
+
+    /// Reads the files, and uses them if they are valid. Returns true if they have changed.
+    fn load(&self, host: Option<&str>) -> Result<bool, TlsError> {
+        let Some(paths) = &self.paths else { return Ok(false) };
+        let policy = self.policy.clone();
+        let revoked = move |it: &CertificateInfo| is_revoked(&policy.load(), it);
+        let loaded = NodeTls::load(paths, host, Arc::new(revoked))?;
+        if self.certificates().is_some_and(|current| current.is_same(&loaded)) {
+            return Ok(false);
+        }
+        self.metrics.expiry.set(loaded.certificate().not_after);
+        self.certificates.store(Some(Arc::new(loaded)));
+        self.generation.fetch_add(1, Ordering::SeqCst);
+        Ok(true)
+    }
+
+    pub(crate) fn certificates(&self) -> Option<Arc<NodeTls>> {
+        self.certificates.load_full()
+    }
+
+    pub(crate) fn has_certificates(&self) -> bool {
+        self.paths.is_some()
+    }
+
+    pub(crate) fn policy(&self) -> Arc<Policy> {
+        self.policy.load_full()
+    }
+
+    /// Records an outbound connection, so that a revocation of its certificate ends it. False if it is revoked already.
+    pub(super) fn admit_dialled(&self, address: String, certificate: &CertificateInfo) -> bool {
+        let mut dialled = self.dialled.lock();
+        if self.is_revoked(certificate) {
+            return false;
+        }
+        if dialled.len() >= DIALLED_MAX {
+            dialled.clear();
+            self.generation.fetch_add(1, Ordering::SeqCst);
+        }
+        dialled.insert(address, certificate.clone());
+        true
+    }
+
+    pub(crate) fn is_revoked(&self, certificate: &CertificateInfo) -> bool {
+        is_revoked(&self.policy.load(), certificate)
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::SeqCst)
+    }
+
+    /// The stricter of the node's own mode and the cluster's setting.
+    pub(crate) fn level(&self) -> TlsLevel {
+        let own = match self.config.mode() {
+            _ if self.paths.is_none() => TlsLevel::Off,
+            TlsMode::Accept => TlsLevel::Accept,
+            TlsMode::Peers => TlsLevel::Peers,
+            TlsMode::Required => TlsLevel::Required,
+        };
+        own.max(level_of(&self.policy.load()))
+    }
+
+    /// Stores `policy` durably and enforces it, unless the node has this version or a later one.
+    pub(crate) fn install(&self, records: &NodeRecords, policy: Policy) -> Result<(), ServerError> {
+        let _installing = self.installing.lock();
+        if policy.version > self.policy.load().version {
+            self.check_supported(&policy)?;
+            records.save_policy(&policy)?;
+            let version = policy.version;
+            self.set_policy(policy);
+            self.sweep(|_, certificate| self.is_revoked(&certificate.info));
+            tracing::info!(version, tls = level_name(self.level()), "installed a security policy");
+        }
+        Ok(())
+    }
+
+    fn set_policy(&self, policy: Policy) {
+        let dialled_tls = self.level() >= TlsLevel::Dial;
+        self.policy.store(Arc::new(policy));
+        let mut dialled = self.dialled.lock();
+        let count = dialled.len();
+        dialled.retain(|_, certificate| !self.is_revoked(certificate));
+        if dialled.len() < count || dialled_tls != (self.level() >= TlsLevel::Dial) {
+            self.generation.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    /// Watches a new connection from now on.
+    pub(crate) fn watch(&self, session: &Arc<Session>) {
+        self.sessions.lock().push(Arc::downgrade(session));
+    }
+
+    /// Decides on a call of the gRPC method `path`.
+    pub(crate) fn admit_call(&self, session: &Session, path: &str) -> Result<(), ServerError> {
+        let rule = policy::rule(path);
+        self.admit(session, rule)?;
+        if self.has_certificates() && rule != Rule::Open {
+            // If a stricter policy has arrived since the check, the next sweep closes the connection.
+            session.record(rule, path == PEER_STREAM);
+            session.permit.confirm();
+        }
+        Ok(())
+    }
+
+    /// Decides on a request that needs `rule`.
+    pub(crate) fn admit(&self, session: &Session, rule: Rule) -> Result<(), ServerError> {
+        let admitted = policy::admit(self.level(), rule, session.caller());
+        admitted.inspect_err(|_| _ = self.metrics.refused_calls.inc())
+    }
+
+    pub(crate) fn handshake_failed(&self, peer: SocketAddr, error: &TlsError) {
+        self.metrics.handshake_failures.inc();
+        let (now, mut log_at) = (self.runtime.now(), self.log_at.lock());
+        if now >= *log_at {
+            *log_at = now + LOG_PERIOD;
+            let (code, hint) = (error.code(), error.hint());
+            tracing::warn!(%peer, code, %error, hint, "a TLS handshake failed");
+        }
+    }
+
+    fn open_sessions(&self) -> Vec<Arc<Session>> {
+        let mut sessions = self.sessions.lock();
+        sessions.retain(|session| session.strong_count() > 0);
+        sessions.iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Closes the connections that the level no longer admits, and those whose certificate `is_invalid`.
+    fn sweep(&self, is_invalid: impl Fn(&NodeTls, &cribwork_tls::PeerCertificate) -> bool) {
+        let (Some(tls), level) = (self.certificates(), self.level()) else { return };
+        for session in self.open_sessions() {
+            if session.certificate().is_some_and(|certificate| is_invalid(&tls, certificate)) {
+                session.permit.close("its certificate is no longer valid");
+            } else if session.check_streams(level).is_err() {
+                session.permit.close("the TLS level was raised");
+            }
+        }
+    }
+
+    /// The open client connections without TLS; `None` if the node has no certificates.
+    pub(crate) fn plaintext_clients(&self) -> Option<u64> {
+        let count = self.open_sessions().iter().filter(|it| it.is_plaintext_client()).count();
+        self.has_certificates().then_some(count as u64)
+    }
+
+    /// The node's state, for the node that coordinates a change.
+    pub(crate) fn describe(&self) -> NodeSecurity {
+        let sessions = self.open_sessions();
+        let streams = sessions.iter().filter(|it| it.is_plaintext_peer_stream()).count();
+        NodeSecurity {
+            policy: Some(Policy::clone(&self.policy())),
+            tls: self.level().into(),
+            certificate: self.certificates().map(|tls| id_of(tls.certificate())),
+            plaintext_peer_streams: streams as u64,
+            probe_failure: String::new(),
+        }
+    }
+
+    /// Makes [`Self::run`] reread the files now.
+    pub(crate) fn request_reload(&self) {
+        self.reload.notify_one();
+    }
+
+    /// Rereads the files and closes connections whose certificates have expired, until the future is dropped.
+    pub(crate) async fn run(self: Arc<Self>, host: String) {
+        let (mut reload_at, mut logged) = (self.runtime.now() + RELOAD_PERIOD, None);
+        let mut has_changed = false;
+        loop {
+            let requested =
+                self.runtime.timeout(SWEEP_PERIOD, self.reload.notified()).await.is_ok();
+            // Verification is slow, so it waits for a reload. Sweeping a period after it gives peers time to
+            // reconnect, and covers the handshakes that began before it.
+            let (guard, verify) = (self.clone(), !requested && std::mem::take(&mut has_changed));
+            let now_s = (self.runtime.wall_ms() / 1000) as i64;
+            let sweep = move || {
+                guard.sweep(|tls, it| {
+                    it.info.not_after < now_s
+                        || guard.is_revoked(&it.info)
+                        || (verify && tls.verify(it).is_err())
+                });
+            };
+            self.runtime.blocking(sweep).await;
+            self.metrics.plaintext.set(self.plaintext_clients().unwrap_or(0) as i64);
+            if requested || self.runtime.now() >= reload_at {
+                reload_at = self.runtime.now() + RELOAD_PERIOD;
+                let (guard, host) = (self.clone(), host.clone());
+                let loaded = self.runtime.blocking(move || guard.load(Some(&host))).await;
+                has_changed |= loaded == Ok(true);
+                self.log_reload(&loaded, requested || logged != loaded.clone().err());
+                logged = loaded.err();
+            }
+        }
+    }
+
+    fn log_reload(&self, loaded: &Result<bool, TlsError>, is_news: bool) {
+        match loaded {
+            Ok(changed) if *changed || is_news => {
+                tracing::info!(changed, "reloaded the certificates")
+            }
+            Ok(_) => {}
+            Err(error) => {
+                self.metrics.reload_failures.inc();
+                if is_news {
+                    let (code, hint) = (error.code(), error.hint());
+                    tracing::error!(code, %error, hint, "cannot reload the certificates; keeping the old ones");
+                }
+            }
+        }
+    }
+}
+
+fn is_revoked(policy: &Policy, certificate: &CertificateInfo) -> bool {
+    policy.revoked.iter().any(|entry| revokes(entry, &certificate.serial, &certificate.issuer))
+}

@@ -1,0 +1,30 @@
+//! The metrics of TLS. Only a node with certificates exports them.
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+#[derive(Default)]
+pub(super) struct TlsMetrics {
+    pub(super) expiry: Gauge,
+    pub(super) plaintext: Gauge,
+    pub(super) handshake_failures: Counter,
+    pub(super) reload_failures: Counter,
+    pub(super) refused_calls: Counter,
+}
+
+impl TlsMetrics {
+    pub(super) fn register(&self, registry: &mut Registry) {
+        let registry = registry.sub_registry_with_prefix("cribwork_tls");
+        let help = "When the node's certificate expires, in Unix time";
+        registry.register("certificate_expiry_timestamp_seconds", help, self.expiry.clone());
+        let help = "Open client connections without TLS";
+        registry.register("plaintext_connections", help, self.plaintext.clone());
+        let help = "Inbound TLS handshakes that failed or timed out";
+        registry.register("handshake_failures", help, self.handshake_failures.clone());
+        let help = "Reloads that found invalid certificate files";
+        registry.register("reload_failures", help, self.reload_failures.clone());
+        let help = "Calls refused for lack of TLS or of the right certificate";
+        registry.register("refused_calls", help, self.refused_calls.clone());
+    }
+}

@@ -1,0 +1,209 @@
+//! The rules of the security policy. They are pure functions.
+
+use cribwork_proto::cribwork::security::change_request::Change;
+use cribwork_proto::cribwork::security::{CertificateId, Policy, TlsLevel};
+use cribwork_rpc::ServerError;
+use cribwork_tls::CertificateInfo;
+use tonic::Code;
+
+/// Maximum number of revocations. Every node holds all of them.
+const REVOKED_MAX: usize = 4096;
+/// Length limits of a revocation. RFC 5280 allows serial numbers of 20 bytes.
+const SERIAL_DIGITS_MAX: usize = 64;
+const ISSUER_BYTES_MAX: usize = 512;
+
+/// Who may make a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rule {
+    /// Every caller.
+    Open,
+    /// At [`TlsLevel::Required`], only a caller with a certificate.
+    Client,
+    /// From [`TlsLevel::Peers`] on, only a node.
+    Node,
+}
+
+/// How a caller has identified itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Caller {
+    Plaintext,
+    /// TLS without a client certificate.
+    Anonymous,
+    User,
+    Node,
+}
+
+impl Caller {
+    pub(crate) fn has_certificate(self) -> bool {
+        matches!(self, Caller::User | Caller::Node)
+    }
+}
+
+/// The rule of a gRPC method. A service of Cribwork's own that is not listed for clients is for nodes only.
+pub(crate) fn rule(path: &str) -> Rule {
+    match path.trim_start_matches('/').split_once('/').unwrap_or_default() {
+        ("grpc.health.v1.Health", _) => Rule::Open,
+        ("tikvpb.Tikv", "ReadIndex") => Rule::Node,
+        ("cribwork.monitor.Monitor", "Report")
+        | (
+            "cribwork.admin.Admin"
+            | "cribwork.txn.Txn"
+            | "cribwork.feed.Feed"
+            | "cribwork.feed.Cursors"
+            | "cribwork.security.Security",
+            _,
+        ) => Rule::Client,
+        (service, _) if service.starts_with("cribwork.") => Rule::Node,
+        _ => Rule::Client,
+    }
+}
+
+/// An error with its own code and hint.
+pub(crate) fn refusal(
+    grpc: Code,
+    code: &str,
+    message: impl Into<String>,
+    hint: &str,
+) -> ServerError {
+    let (code, hint) = (code.to_owned(), hint.to_owned());
+    ServerError::Remote { grpc, code, message: message.into(), hint }
+}
+
+/// Decides whether `caller` may make a call.
+pub(crate) fn admit(level: TlsLevel, rule: Rule, caller: Caller) -> Result<(), ServerError> {
+    let is_required = level >= TlsLevel::Required;
+    match (rule, caller) {
+        (Rule::Open, _) | (_, Caller::Node) => Ok(()),
+        (_, Caller::Plaintext) if is_required => Err(refusal(
+            Code::Unauthenticated,
+            "CW-TLS-REQUIRED",
+            "this node requires TLS, and the connection is plaintext",
+            "pass --certs-dir and --user, or configure the client with ca.crt and a user's certificate and key",
+        )),
+        (_, Caller::Anonymous) if is_required => Err(refusal(
+            Code::Unauthenticated,
+            "CW-TLS-NO-CERTIFICATE",
+            "this node requires a client certificate, and none was sent",
+            "create one with `cribwork cert user NAME`, and pass --user NAME",
+        )),
+        (Rule::Node, _) if level >= TlsLevel::Peers => Err(refusal(
+            Code::PermissionDenied,
+            "CW-TLS-NOT-A-NODE",
+            "this call needs TLS with a node certificate",
+            "start every node with --certs-dir, and a new node without --tls accept",
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// The policy's level. One that only a later build knows counts as the strictest.
+pub(crate) fn level_of(policy: &Policy) -> TlsLevel {
+    TlsLevel::try_from(policy.tls).unwrap_or(TlsLevel::Required)
+}
+
+/// The level as a value of the setting `tls`.
+pub(crate) fn level_name(level: TlsLevel) -> &'static str {
+    match level {
+        TlsLevel::Off => "off",
+        TlsLevel::Accept | TlsLevel::Dial => "accept",
+        TlsLevel::Peers => "peers",
+        TlsLevel::Required => "required",
+    }
+}
+
+/// Parses a value of the setting `tls`.
+pub(crate) fn parse_level(text: &str) -> Result<TlsLevel, ServerError> {
+    let mut levels =
+        [TlsLevel::Off, TlsLevel::Accept, TlsLevel::Peers, TlsLevel::Required].into_iter();
+    levels.find(|level| text.trim().eq_ignore_ascii_case(level_name(*level))).ok_or_else(|| {
+        ServerError::Invalid(format!("tls: {text:?} is not off, accept, peers or required"))
+    })
+}
+
+pub(crate) fn id_of(certificate: &CertificateInfo) -> CertificateId {
+    CertificateId { serial: certificate.serial.clone(), issuer: certificate.issuer.clone() }
+}
+
+/// True if the revocation `entry` applies to the certificate with this serial number and issuer.
+pub(crate) fn revokes(entry: &CertificateId, serial: &str, issuer: &str) -> bool {
+    entry.serial == serial && (entry.issuer.is_empty() || entry.issuer == issuer)
+}
+
+/// Normalises a serial number, as openssl or a browser prints it.
+pub(crate) fn parse_serial(text: &str) -> Result<String, ServerError> {
+    let lower = text.trim().to_ascii_lowercase();
+    let digits = lower.trim_start_matches("0x").replace([':', ' '], "");
+    if !(1..=SERIAL_DIGITS_MAX).contains(&digits.len())
+        || !digits.bytes().all(|digit| digit.is_ascii_hexdigit())
+    {
+        let why = format!("a serial number has 1 to {SERIAL_DIGITS_MAX} hexadecimal digits");
+        return Err(ServerError::Invalid(why));
+    }
+    Ok(format!("{:0>1}", digits.trim_start_matches('0')))
+}
+
+/// The policy after `change`, with the same version.
+pub(crate) fn changed(policy: &Policy, change: &Change) -> Result<Policy, ServerError> {
+    let mut next = policy.clone();
+    match change {
+        Change::Tls(level) => next.tls = *level,
+        Change::Revoke(id) if id.issuer.len() > ISSUER_BYTES_MAX => {
+            let why =
+                format!("the issuer's name is longer than {ISSUER_BYTES_MAX} bytes: use --serial");
+            return Err(ServerError::Invalid(why));
+        }
+        Change::Revoke(id) if next.revoked.contains(id) => {}
+        Change::Revoke(_) if next.revoked.len() >= REVOKED_MAX => {
+            return Err(ServerError::Invalid(format!(
+                "{REVOKED_MAX} certificates are revoked already: remove expired ones with --undo"
+            )));
+        }
+        Change::Revoke(id) => next.revoked.push(id.clone()),
+        Change::Reinstate(serial) => next.revoked.retain(|entry| entry.serial != *serial),
+    }
+    Ok(next)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_level_admits_exactly_its_callers() {
+        let admitted = |level, rule| {
+            let callers = [Caller::Plaintext, Caller::Anonymous, Caller::User, Caller::Node];
+            callers.map(|caller| admit(level, rule, caller).is_ok())
+        };
+        for level in [TlsLevel::Off, TlsLevel::Accept, TlsLevel::Dial] {
+            assert_eq!(admitted(level, Rule::Node), [true; 4]);
+        }
+        assert_eq!(admitted(TlsLevel::Peers, Rule::Client), [true; 4]);
+        assert_eq!(admitted(TlsLevel::Peers, Rule::Node), [false, false, false, true]);
+        assert_eq!(admitted(TlsLevel::Required, Rule::Open), [true; 4]);
+        assert_eq!(admitted(TlsLevel::Required, Rule::Client), [false, false, true, true]);
+        assert_eq!(admitted(TlsLevel::Required, Rule::Node), [false, false, false, true]);
+        assert_eq!(rule("/cribwork.later.Service/Call"), Rule::Node);
+        assert_eq!(level_of(&Policy { tls: 99, ..Policy::default() }), TlsLevel::Required);
+    }
+
+    #[test]
+    fn serial_numbers_have_one_form() {
+        for (text, serial) in [("0A:1b", "a1b"), (" 0x00FF\r", "ff"), ("00", "0")] {
+            assert_eq!(parse_serial(text).unwrap(), serial);
+        }
+        for text in ["", "xyz", "-1", &"f".repeat(65)] {
+            assert!(parse_serial(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn revocations_are_idempotent_and_bounded() {
+        let id = |serial: usize| CertificateId { serial: serial.to_string(), issuer: "a".into() };
+        let full = Policy { revoked: (0..REVOKED_MAX).map(id).collect(), ..Policy::default() };
+        assert_eq!(changed(&full, &Change::Revoke(id(7))).unwrap(), full);
+        assert!(changed(&full, &Change::Revoke(id(REVOKED_MAX))).is_err());
+        let rest = changed(&full, &Change::Reinstate("7".into())).unwrap().revoked;
+        assert_eq!((rest.len(), rest.contains(&id(7))), (REVOKED_MAX - 1, false));
+        assert!(revokes(&id(7), "7", "a") && !revokes(&id(7), "7", "b"));
+    }
+}

@@ -1,0 +1,37 @@
+//! TLS for nodes and clients: certificate files, their validation, and both sides of the handshake.
+//!
+//! There are two authorities. A *node* certificate chains to `ca.crt` and has the common name `node`. A *user*
+//! certificate chains to `users-ca.crt`, and its common name is the user's name.
+//!
+//! The modules, lowest first:
+//!
+//! - `error`: [`TlsError`], which says what is wrong and what to do.
+//! - `certificate`: the fields of a certificate.
+//! - `files`: the names of the files, and reading them.
+//! - `verify`: decides whether a certificate is a node's, a user's or neither.
+//! - `client`: [`ClientTls`], the connecting side.
+//! - `node`: [`NodeTls`], a node's certificates for both sides.
+//! - `issue`: creates authorities and certificates (feature `issue`).
+
+#![forbid(unsafe_code)]
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests unwrap and run on real time"))]
+
+mod certificate;
+mod client;
+mod error;
+mod files;
+#[cfg(test)]
+mod fuzz;
+#[cfg(any(test, feature = "issue"))]
+pub mod issue;
+mod node;
+#[cfg(test)]
+mod tests;
+mod verify;
+
+pub use certificate::{ANONYMOUS, CertificateInfo, NODE, ROOT, check_user_name};
+pub use client::{ClientTls, Dialed, connect_channel};
+pub use error::TlsError;
+pub use files::{Paths, read_certificates};
+pub use node::{NodeTls, PeerCertificate, Protocol};
+pub use verify::{Revoked, check_user};

@@ -1,0 +1,143 @@
+//! A node's certificates, with which it accepts and opens connections.
+
+use std::io;
+use std::sync::Arc;
+
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::NoServerSessionStorage;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{RootCertStore, ServerConfig};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use crate::client::server_name;
+use crate::files::{provider, read_pair, read_roots};
+use crate::verify::Verifier;
+use crate::{CertificateInfo, ClientTls, NODE, Paths, Revoked, TlsError};
+
+/// The protocol inside TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    /// HTTP/2.
+    Grpc,
+    /// HTTP/1.1.
+    Http,
+}
+
+/// The verified certificate of a client.
+#[derive(Clone, Debug)]
+pub struct PeerCertificate {
+    /// What it says.
+    pub info: CertificateInfo,
+    chain: Vec<CertificateDer<'static>>,
+}
+
+/// A validated set of a node's files, as they were when they were read.
+pub struct NodeTls {
+    grpc: Arc<ServerConfig>,
+    http: Arc<ServerConfig>,
+    client: ClientTls,
+    verifier: Arc<Verifier>,
+    pair: Arc<CertifiedKey>,
+    roots: [Arc<RootCertStore>; 2],
+    own: CertificateInfo,
+}
+
+impl NodeTls {
+    /// Reads a node's files, and checks that other nodes and clients would accept its certificate at `host`. Without
+    /// `host`, the certificate must list some host.
+    ///
+    /// # Errors
+    /// The first problem.
+    pub fn load(paths: &Paths, host: Option<&str>, revoked: Revoked) -> Result<Self, TlsError> {
+        let missing = || TlsError::Invalid("a node needs a certificate".to_owned());
+        let path = paths.certificate.as_deref().ok_or_else(missing)?;
+        let (nodes, users) = (read_roots(&paths.ca)?, read_roots(&paths.users_ca)?);
+        let (pair, subject) = (read_pair(path, &paths.key)?, path.display().to_string());
+        let own = CertificateInfo::parse(&pair.cert[0]).map_err(|it| TlsError::file(path, it))?;
+        if own.name != NODE {
+            let why = format!("{subject} has the common name {:?}, not {NODE}", own.name);
+            return Err(TlsError::WrongName(why));
+        }
+        let no_host = || TlsError::WrongName(format!("{subject} lists no host"));
+        let listed = own.hosts.first().map(|host| host.replace('*', "any"));
+        let name = server_name(host.or(listed.as_deref()).ok_or_else(no_host)?)?;
+        WebPkiServerVerifier::builder_with_provider(nodes.clone(), provider())
+            .build()
+            .map_err(|error| TlsError::Invalid(error.to_string()))?
+            .verify_server_cert(&pair.cert[0], &pair.cert[1..], &name, &[], UnixTime::now())
+            .map_err(|error| TlsError::of_rustls(&subject, &error))?;
+        let verifier = Arc::new(Verifier::new(nodes.clone(), users.clone(), revoked)?);
+        verifier.check(&subject, &pair.cert)?;
+        Ok(Self {
+            grpc: server_config(&verifier, &pair, b"h2")?,
+            http: server_config(&verifier, &pair, b"http/1.1")?,
+            client: ClientTls::new(nodes.clone(), Some(pair.clone()))?,
+            verifier,
+            pair,
+            roots: [nodes, users],
+            own,
+        })
+    }
+
+    /// The node's own certificate.
+    pub fn certificate(&self) -> &CertificateInfo {
+        &self.own
+    }
+
+    /// True if both have the same certificates and authorities.
+    pub fn is_same(&self, other: &Self) -> bool {
+        let mut roots = self.roots.iter().zip(&other.roots);
+        self.pair.cert == other.pair.cert && roots.all(|(ours, theirs)| ours.roots == theirs.roots)
+    }
+
+    /// The node's side when it connects to another node.
+    pub fn client(&self) -> &ClientTls {
+        &self.client
+    }
+
+    /// Runs the accepting side of a handshake, and returns the client's certificate if it sent one.
+    ///
+    /// # Errors
+    /// An I/O error, which [`TlsError::of_handshake`] explains.
+    pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        protocol: Protocol,
+        stream: S,
+    ) -> io::Result<(TlsStream<S>, Option<PeerCertificate>)> {
+        let config = if protocol == Protocol::Grpc { &self.grpc } else { &self.http };
+        let stream = TlsAcceptor::from(config.clone()).accept(stream).await?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        let info = chain.first().map(|der| CertificateInfo::parse(der)).transpose();
+        let peer = info.map_err(io::Error::other)?.map(|info| PeerCertificate { info, chain });
+        Ok((stream, peer))
+    }
+
+    /// Verifies the certificate of an open connection again.
+    ///
+    /// # Errors
+    /// If it has since expired or been revoked, or its authority is no longer trusted.
+    pub fn verify(&self, peer: &PeerCertificate) -> Result<(), TlsError> {
+        self.verifier.check("the client's certificate", &peer.chain)
+    }
+}
+
+fn server_config(
+    verifier: &Arc<Verifier>,
+    pair: &Arc<CertifiedKey>,
+    protocol: &[u8],
+) -> Result<Arc<ServerConfig>, TlsError> {
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .map_err(|error| TlsError::Invalid(error.to_string()))?
+        .with_client_cert_verifier(verifier.clone())
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(pair.clone())));
+    config.alpn_protocols = vec![protocol.to_vec()];
+    // A resumed session would skip the verification of the client's certificate.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(Arc::new(config))
+}

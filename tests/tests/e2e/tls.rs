@@ -1,0 +1,182 @@
+//! TLS from outside: who is admitted, what the others are told, and changes of certificates on running nodes.
+
+mod clients;
+mod lifecycle;
+mod matrix;
+mod ports;
+mod refusals;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use cribwork_tests::{Finished, Load, Node, NodeFlags, Turn, run, wait_until};
+use cribwork_tls::{ClientTls, Paths, connect_channel};
+use tempfile::TempDir;
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::{Request, Status};
+use tonic_prost::ProstCodec;
+
+/// How long any one step may take.
+const LIMIT: Duration = Duration::from_secs(60);
+const HOST: &str = "127.0.0.1";
+const WHO_AM_I: &str = "/cribwork.security.Security/WhoAmI";
+
+/// A directory with both authorities, a node at [`HOST`], and the users `root` and `alice`.
+struct Certs(TempDir);
+
+impl Certs {
+    fn new() -> Self {
+        let certs = Self(TempDir::new().unwrap());
+        for args in [&["init"][..], &["node", HOST], &["user", "root"], &["user", "alice"]] {
+            certs.run(&[&["cert"][..], args].concat()).ok();
+        }
+        certs
+    }
+
+    fn directory(&self) -> &Path {
+        self.0.path()
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory().join(name)
+    }
+
+    fn user(&self, name: &str) -> Paths {
+        Paths::of_user(self.directory(), name).unwrap()
+    }
+
+    /// Runs a command with these certificates.
+    #[track_caller]
+    fn run(&self, args: &[&str]) -> Finished {
+        run(&[args, &["--certs-dir", self.directory().to_str().unwrap()]].concat(), LIMIT)
+    }
+
+    /// The flags of a lone node that uses these certificates at the TLS level `level`.
+    fn node_flags(&self, data: &Path, level: &str) -> NodeFlags {
+        let directory = self.directory().display();
+        let settings = format!("[security]\ncerts-dir = '{directory}'\ntls = '{level}'\n");
+        std::fs::write(data.with_extension("toml"), settings).unwrap();
+        NodeFlags::alone(data)
+    }
+}
+
+/// Nodes that share one set of certificates. Dropping it shows their logs if the test has failed.
+struct Rig {
+    tasks: Load,
+    nodes: Vec<Node>,
+    certs: Certs,
+    data: TempDir,
+    _turn: Turn,
+}
+
+impl Rig {
+    /// Starts nodes that are not yet a cluster.
+    fn start(count: usize, level: &str) -> Self {
+        let (turn, certs, data) = (Turn::take(), Certs::new(), TempDir::new().unwrap());
+        let flags =
+            |number: usize| certs.node_flags(&data.path().join(format!("n{number}")), level);
+        let flags: Vec<_> = (0..count).map(flags).collect();
+        let join = flags.iter().map(|it| it.listen.as_str()).collect::<Vec<_>>().join(",");
+        let start = |flags: NodeFlags| Node::start(NodeFlags { join: join.clone(), ..flags });
+        let nodes = flags.into_iter().map(start).collect::<Result<_, _>>().unwrap();
+        Self { tasks: Load::new(), nodes, certs, data, _turn: turn }
+    }
+
+    /// Starts a cluster, and waits until it serves.
+    fn cluster(count: usize, level: &str) -> Self {
+        let rig = Self::start(count, level);
+        rig.run("root", &["init", "--ranges", "2"]).ok();
+        rig.wait_ready();
+        rig
+    }
+
+    fn wait_ready(&self) {
+        wait_until("all nodes are ready", LIMIT, || self.nodes.iter().try_for_each(Node::is_ready));
+    }
+
+    fn address(&self, node: usize) -> &str {
+        &self.nodes[node].flags().listen
+    }
+
+    /// Runs a command as `user` against one node.
+    #[track_caller]
+    fn run_at(&self, node: usize, user: &str, args: &[&str]) -> Finished {
+        self.certs.run(&[args, &["--user", user, "--endpoints", self.address(node)]].concat())
+    }
+
+    /// Runs a command as `user` against the first node.
+    #[track_caller]
+    fn run(&self, user: &str, args: &[&str]) -> Finished {
+        self.run_at(0, user, args)
+    }
+
+    /// Runs a command against the first node, without certificates.
+    #[track_caller]
+    fn run_plaintext(&self, args: &[&str]) -> Finished {
+        run(&[args, &["--endpoints", self.address(0)]].concat(), LIMIT)
+    }
+
+    /// Changes the security policy as `root`. Nodes that have just started may refuse that at first.
+    #[track_caller]
+    fn change_policy(&self, args: &[&str]) {
+        wait_until("the policy changes", LIMIT, || match self.run("root", args) {
+            ended if ended.code == Some(0) => Ok(()),
+            ended => Err(ended.stderr),
+        });
+    }
+
+    #[track_caller]
+    fn wait<T>(&self, work: impl Future<Output = T>) -> T {
+        let done = self.tasks.block_on(async { tokio::time::timeout(LIMIT, work).await });
+        done.expect("the step ends in time")
+    }
+
+    /// A gRPC connection to a node: over TLS as `user`, or else in plaintext.
+    fn channel(&self, node: usize, user: Option<&str>) -> Channel {
+        let endpoint = Endpoint::from_shared(format!("http://{}", self.address(node))).unwrap();
+        let Some(user) = user else { return self.wait(endpoint.connect()).unwrap() };
+        let tls = ClientTls::load(&self.certs.user(user)).unwrap();
+        let dial = move |uri: Uri| {
+            let tls = tls.clone();
+            async move { tls.dial(&uri).await }
+        };
+        self.wait(connect_channel(endpoint, dial)).unwrap()
+    }
+}
+
+impl Drop for Rig {
+    fn drop(&mut self) {
+        for node in &self.nodes {
+            let log = node.log();
+            if std::thread::panicking() {
+                eprintln!("--- log of {} ---\n{log}", node.flags().listen);
+            } else {
+                assert!(!log.contains("panicked at"), "a node has panicked:\n{log}");
+            }
+        }
+    }
+}
+
+/// Sends one empty message to a method of any kind, and waits for its first response.
+async fn call(channel: &Channel, method: &str) -> Result<(), Box<Status>> {
+    let mut grpc = Grpc::new(channel.clone());
+    grpc.ready().await.map_err(|error| Status::from_error(Box::new(error)))?;
+    let path: PathAndQuery = method.parse().unwrap();
+    let codec = ProstCodec::<(), ()>::default();
+    let mut responses = grpc.server_streaming(Request::new(()), path, codec).await?.into_inner();
+    responses.message().await?;
+    Ok(())
+}
+
+/// Checks that a node exits instead of starting, with the error `code`.
+#[track_caller]
+fn assert_does_not_start(flags: &NodeFlags, code: &str) {
+    let ended = flags.start().wait(LIMIT);
+    let status = if code == "CW-SERVER-CONFIG" { 64 } else { 1 };
+    assert!(
+        ended.code == Some(status) && ended.stderr.contains(code),
+        "expected {code}: {ended:?}"
+    );
+}
