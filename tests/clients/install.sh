@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs what the client tests need into CLIENTS_CACHE (see env.sh). A second run takes a few seconds.
-#   install.sh python|juicefs|go|ycsb|java|docs|backup|feed|lint...
+#   install.sh python|juicefs|go|ycsb|java|docs|backup|feed|tls|lint...
 #
 # A toolchain that is already on PATH is used as it is. A missing one comes from conda-forge if micromamba is there,
 # and otherwise from Debian's packages, which needs root.
@@ -12,6 +12,7 @@ readonly go_minimum=1.25.12
 
 has_python() { "${PYTHON:-python3.11}" -c 'import ensurepip, sys; sys.exit(sys.version_info[:2] != (3, 11))'; }
 has_java() { javac --release 17 --version && mvn --version; }
+has_openssl() { [[ $(openssl version) =~ ^OpenSSL\ [3-9] ]]; }
 has_shellcheck() { shellcheck --version; }
 has_go() {
   local version
@@ -86,6 +87,14 @@ install_backup() {
 
 install_feed() { pip_install --requirement "$clients/backup/requirements.txt"; }
 
+install_tls() {
+  install_go
+  install_juicefs
+  provide openssl "OpenSSL 3 or newer" "openssl=3" "openssl"
+  go -C "$clients/go" build -o "$CLIENTS_CACHE/bin/tlsprobe-2026" ./tlsprobe
+  go -C "$clients/go" build -modfile v207.mod -tags v207 -o "$CLIENTS_CACHE/bin/tlsprobe-v207" ./tlsprobe
+}
+
 install_lint() {
   install_go
   provide shellcheck ShellCheck "shellcheck=0.11.0" "shellcheck"
@@ -97,9 +106,9 @@ install_python
 for part in "$@"; do
   case $part in
     python) ;;
-    juicefs | go | ycsb | java | docs | backup | feed | lint) "install_$part" ;;
+    juicefs | go | ycsb | java | docs | backup | feed | tls | lint) "install_$part" ;;
     *)
-      echo "usage: $0 python|juicefs|go|ycsb|java|docs|backup|feed|lint..." >&2
+      echo "usage: $0 python|juicefs|go|ycsb|java|docs|backup|feed|tls|lint..." >&2
       exit 64
       ;;
   esac

@@ -11,7 +11,7 @@ set -euo pipefail
 cd "$clients/../.."
 # python/check.sh and the other figure scripts are older than this check.
 mapfile -t scripts < <(find tests/clients tests/upgrade benches/peers -name '*.sh' -not -path tests/clients/python/check.sh)
-shellcheck --external-sources "${scripts[@]}" tests/figures/{backup,feed,stall,scans}.sh .ci/run deploy/conda-rocksdb.sh examples/run.sh
+shellcheck --external-sources "${scripts[@]}" tests/figures/{backup,feed,stall,scans}.sh .ci/run deploy/{conda-rocksdb,deny,deny-test}.sh examples/run.sh
 
 cd "$clients"
 ruff check --quiet . ../upgrade ../../benches/peers
