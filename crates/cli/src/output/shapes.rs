@@ -374,7 +374,7 @@ mod tests {
         let node = admin::NodeInfo { store: 1, state: "up".to_owned(), ..Default::default() };
         assert_eq!(
             json(&Node::new(node, &Survey::default())),
-            r#"{"store":1,"address":"","http":"","zone":"","state":"up","leaders":0,"replicas":0,"used_bytes":0,"capacity_bytes":0,"disk_full":false,"version":null}"#
+            r#"{"store":1,"address":"","http":"","zone":"","state":"up","leaders":0,"replicas":0,"used_bytes":0,"capacity_bytes":0,"disk_full":false,"version":null,"tls":null,"plaintext_connections":null}"#
         );
     }
 
