@@ -75,7 +75,12 @@ fn check_nodes(cluster: &mut Cluster) {
         let fields = ["store", "address", "http", "zone", "state", "leaders", "replicas"];
         has_fields(
             node,
-            &[&fields[..], &["used_bytes", "capacity_bytes", "disk_full", "version"]].concat(),
+            &[
+                &fields[..],
+                &["used_bytes", "capacity_bytes", "disk_full", "version"],
+                &["tls", "plaintext_connections"],
+            ]
+            .concat(),
         );
         let flags = cluster.node(number).flags();
         assert_eq!(node["store"], number + 1, "stores in the order of the join list");
