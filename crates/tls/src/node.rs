@@ -9,7 +9,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{RootCertStore, ServerConfig};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
@@ -17,6 +17,9 @@ use crate::client::server_name;
 use crate::files::{provider, read_pair, read_roots};
 use crate::verify::Verifier;
 use crate::{CertificateInfo, ClientTls, NODE, Paths, Revoked, TlsError};
+
+/// Bytes that are read from a client after its handshake has failed.
+const LINGER_BYTES_MAX: u64 = 64 << 10;
 
 /// The protocol inside TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,7 +102,8 @@ impl NodeTls {
         &self.client
     }
 
-    /// Runs the accepting side of a handshake, and returns the client's certificate if it sent one.
+    /// Runs the accepting side of a handshake, and returns the client's certificate if it sent one. After a
+    /// failure it waits for the client to disconnect, so the caller needs a timeout.
     ///
     /// # Errors
     /// An I/O error, which [`TlsError::of_handshake`] explains.
@@ -109,7 +113,14 @@ impl NodeTls {
         stream: S,
     ) -> io::Result<(TlsStream<S>, Option<PeerCertificate>)> {
         let config = if protocol == Protocol::Grpc { &self.grpc } else { &self.http };
-        let stream = TlsAcceptor::from(config.clone()).accept(stream).await?;
+        let stream = match TlsAcceptor::from(config.clone()).accept(stream).into_fallible().await {
+            Ok(stream) => stream,
+            Err((error, stream)) => {
+                // An error here only means that the client has gone.
+                drop(linger(stream).await);
+                return Err(error);
+            }
+        };
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
         let info = chain.first().map(|der| CertificateInfo::parse(der)).transpose();
         let peer = info.map_err(io::Error::other)?.map(|info| PeerCertificate { info, chain });
@@ -123,6 +134,13 @@ impl NodeTls {
     pub fn verify(&self, peer: &PeerCertificate) -> Result<(), TlsError> {
         self.verifier.check("the client's certificate", &peer.chain)
     }
+}
+
+/// Reads until the client disconnects. Closing a socket with unread bytes resets the connection, and the client would
+/// report that instead of the alert that explains the refusal.
+async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<u64> {
+    stream.shutdown().await?;
+    tokio::io::copy(&mut stream.take(LINGER_BYTES_MAX), &mut tokio::io::sink()).await
 }
 
 fn server_config(

@@ -9,8 +9,8 @@ use std::time::{Duration, SystemTime};
 
 use cribwork_types::CodedError;
 use tempfile::TempDir;
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpListener;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::Uri;
 
 use crate::issue::{self, Terms};
@@ -124,7 +124,6 @@ async fn shake(node: &NodeTls, client: &Paths) -> Result<Option<PeerCertificate>
             }
             Err(error) => Err(error),
         };
-        // The socket stays open, because a reset could discard the alert.
         (accepted, tcp)
     };
     let ((accepted, _tcp), dialed) = tokio::join!(accept, dial(client, &uri));
@@ -393,4 +392,24 @@ async fn a_client_recognises_a_plaintext_server() {
     let alice = files.user("alice");
     let (_tcp, dialed) = tokio::join!(serve, dial(&alice, &uri));
     assert_eq!(dialed, Err(TlsError::Plaintext));
+}
+
+#[tokio::test]
+async fn a_client_that_is_still_writing_gets_the_alert_and_no_reset() {
+    const ALERT_RECORD: u8 = 0x15;
+    let files = Files::new();
+    let node = NodeTls::load(&files.node(), None, Arc::new(|_| false)).unwrap();
+    let (listener, _) = listen().await;
+    let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    // A malformed handshake record, followed by more than the node reads at once.
+    let bytes = [&[0x16, 3, 3, 0, 4, 1, 0, 0, 0][..], &[0; 16 << 10]].concat();
+    client.write_all(&bytes).await.unwrap();
+    let (tcp, _) = listener.accept().await.unwrap();
+    let read = async move {
+        let mut received = Vec::new();
+        client.read_to_end(&mut received).await.map(|_| received)
+    };
+    let (accepted, received) = tokio::join!(node.accept(Protocol::Grpc, tcp), read);
+    assert!(accepted.is_err());
+    assert_eq!(received.unwrap()[0], ALERT_RECORD);
 }

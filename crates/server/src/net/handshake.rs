@@ -72,7 +72,9 @@ async fn negotiate(
     };
     let (stream, certificate) = tls.accept(protocol, stream).await.inspect_err(|error| {
         let explained = match TlsError::of_handshake("the client's certificate", error) {
-            Some(TlsError::Plaintext) | None => TlsError::Invalid(error.to_string()),
+            // The connection broke, which says nothing about the certificates.
+            None => return,
+            Some(TlsError::Plaintext) => TlsError::Invalid(error.to_string()),
             Some(explained) => explained,
         };
         guard.handshake_failed(peer, &explained);
