@@ -1,5 +1,5 @@
-//! Creates authorities and certificates: X.509 version 3, with ECDSA P-256 keys in PKCS#8, which all of TiKV's
-//! clients read. No function overwrites a key.
+//! Creates authorities and certificates: X.509 version 3, with ECDSA P-256 keys in PKCS#8.
+//! No function overwrites a key.
 
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::{ErrorKind, Write};
